@@ -33,7 +33,7 @@ def main(given: Sequence[str]) -> int:
     """Run the measurements; a missed target is shown, not an error: the machine may be busy."""
     options = arguments(given)
     names = options.only or [name for name, row in ROWS.items() if not options.quick or row.in_quick]
-    if absent(PACKAGES):
+    if absent([*PACKAGES, *(package for name in names for package in ROWS[name].packages)]):
         return 1
     missed, failed = [], []
     with started() as servers:

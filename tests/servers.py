@@ -12,7 +12,8 @@ import pytest
 from scripts.services import Postgres, RabbitMQ, Redis, Server, ServerError
 
 
-def _private(make: Callable[[], Server]) -> Iterator[Server]:
+def private(make: Callable[[], Server]) -> Iterator[Server]:
+    """Start a server for whoever asks, and end it; without its program the tests are skipped."""
     try:
         server = make()
     except ServerError as error:
@@ -26,7 +27,7 @@ def _shared(variable: str, make: Callable[[], Server]) -> Iterator[str]:
     if url and not url.startswith("sqlite"):
         yield url
         return
-    for server in _private(make):
+    for server in private(make):
         yield server.url
 
 
@@ -45,16 +46,16 @@ def redis_url() -> Iterator[str]:
 @pytest.fixture
 def own_postgres() -> Iterator[Server]:
     """A durable PostgreSQL for one test."""
-    yield from _private(Postgres)
+    yield from private(Postgres)
 
 
 @pytest.fixture
 def own_redis() -> Iterator[Server]:
     """A Redis without persistence for one test."""
-    yield from _private(Redis)
+    yield from private(Redis)
 
 
 @pytest.fixture
 def own_rabbitmq() -> Iterator[Server]:
     """A RabbitMQ for one test; takes 5 to 8 s to start."""
-    yield from _private(RabbitMQ)
+    yield from private(RabbitMQ)

@@ -36,11 +36,12 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """Where a measurement is, and whether the quick run has it."""
+    """Where a measurement is, whether the quick run has it, and the packages of servers it starts itself."""
 
     module: str
     function: str
     in_quick: bool = True
+    packages: tuple[str, ...] = ()
 
 
 ROWS = {
@@ -48,7 +49,7 @@ ROWS = {
     "throughput_10": Row("throughput", "ten_endpoints"),
     "https": Row("throughput", "https"),
     "https_hosts": Row("throughput", "https_hosts", in_quick=False),
-    "brokers": Row("brokers", "beside_https", in_quick=False),
+    "brokers": Row("brokers", "beside_https", in_quick=False, packages=("nats-server", "rabbitmq-server")),
     "slow_receivers": Row("throughput", "slow_receivers"),
     "many_endpoints": Row("throughput", "many_endpoints"),
     "signing": Row("signing", "beside_cryptography"),

@@ -18,8 +18,9 @@ from urllib.parse import quote
 import pytest
 import trustme
 
-from scripts.services import Server, ServerError
+from scripts.services import Server
 from tests.patience import PATIENCE
+from tests.servers import private
 from webhooks_app.core.formats import Content
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.core.signing import SigningKey, new_key
@@ -106,12 +107,7 @@ class Conformance:
     @pytest.fixture(scope="class")
     @classmethod
     def server(cls) -> Iterator[Server]:
-        try:
-            server = cls.start()
-        except ServerError as error:
-            pytest.skip(f"not run: {error}")
-        with server:
-            yield server
+        yield from private(cls.start)
 
     @pytest.fixture(autouse=True)
     def _settings(self, settings: Any) -> None:

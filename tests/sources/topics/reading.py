@@ -12,8 +12,9 @@ from typing import Any, ClassVar
 import pytest
 from django.db import OperationalError, connections
 
-from scripts.services import Server, ServerError
+from scripts.services import Server
 from tests.patience import PATIENCE
+from tests.servers import private
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
@@ -123,12 +124,7 @@ class Topics:
     @pytest.fixture(scope="class")
     @classmethod
     def server(cls) -> Iterator[Server]:
-        try:
-            server = cls.start()
-        except ServerError as error:
-            pytest.skip(f"not run: {error}")
-        with server:
-            yield server
+        yield from private(cls.start)
 
     @pytest.fixture(autouse=True)
     def _settings(self, settings: Any) -> None:

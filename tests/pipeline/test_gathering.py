@@ -2,21 +2,34 @@
 
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from itertools import count
+from itertools import chain, count
+from random import Random
 from typing import Any
 
 import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from tests.actions.builders import OPERATOR
+from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.destinations import memory
+from webhooks_app.destinations.base import carry_out
+from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
-from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import in_flight
+from webhooks_app.models import Delivery, Endpoint, EndpointState
+from webhooks_app.pipeline import in_flight, inline
+from webhooks_app.pipeline.fan_out.batch import fan_out_batch
+from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.lanes import CHAIN
+from webhooks_app.pipeline.lease import objects
+from webhooks_app.pipeline.lease.claim import claim_due
+from webhooks_app.pipeline.send import Configs, post
 
 from .breakers import breaker_of, opened
 from .conftest import Clock
-from .driving import attempt, claim, next_look, run_path, send, waiting
-from .factories import EndpointFactory
+from .driving import ALIAS, attempt, claim, next_look, run_path, send, waiting
+from .factories import EndpointFactory, emit_for
 from .receiver import Receiver
 
 pytestmark = pytest.mark.django_db
@@ -38,6 +51,7 @@ class Heap(Memory):
 @pytest.fixture(autouse=True)
 def _kind(configure: Callable[..., None]) -> Iterator[None]:
     configure(DEV_RECEIVERS=True, DESTINATIONS=[f"{__name__}.Heap"])
+    batches_of.cache_clear()
     memory.forget()
     yield
     memory.forget()
@@ -52,7 +66,7 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
     waiting(endpoint, 3)
     run_path()
     assert memory.records_in("heap") == []
-    assert SECONDS - 5 < (next_look(endpoint) or 0) <= SECONDS, "nobody looks in vain meanwhile"
+    assert next_look(endpoint, claim(endpoint)) == objects.LOOK_EVERY
     clock.advance(seconds=SECONDS - 5)
     waiting(endpoint)
     run_path()
@@ -90,7 +104,7 @@ def test_nothing_waits_until_it_is_too_late(receiver: Receiver, clock: Clock):
     endpoint = heap()
     waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=30))
     run_path()
-    assert 20 < (next_look(endpoint) or 0) < 30
+    assert memory.records_in("heap") == []
     clock.advance(seconds=26)
     assert len(claim(endpoint).deliveries) == 1
 
@@ -124,11 +138,11 @@ def test_nothing_overtakes_a_failure(receiver: Receiver, monkeypatch: pytest.Mon
 
 def test_only_so_many_bytes_are_read_at_once(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap()
-    monkeypatch.setattr(in_flight, "GATHERED", 600)
+    monkeypatch.setattr(objects, "BATCH_BYTES", 600)
     waiting(endpoint, MOST)
     recorded = attempt(endpoint)
     assert 0 < len(recorded.attempts) < MOST
-    assert len(recorded.attempts) + recorded.released == MOST
+    assert Delivery.objects.filter(state="pending", batch=None).count() == MOST - len(recorded.attempts)
 
 
 def written_to(monkeypatch: pytest.MonkeyPatch, *answers: bool) -> list[list[str]]:
@@ -188,3 +202,90 @@ def test_a_breaker_is_probed_with_a_whole_object(receiver: Receiver, monkeypatch
     attempt(endpoint)
     assert [len(each) for each in written] == [3]
     assert breaker_of(endpoint) == "closed"
+
+
+@pytest.mark.parametrize("ordering", ["fifo", "subject"])
+def test_one_lane_can_fill_an_object(monkeypatch: pytest.MonkeyPatch, ordering: str):
+    monkeypatch.setattr(Heap, "most_events", 2 * CHAIN)
+    endpoint = heap(ordering=ordering)
+    waiting(endpoint, 2 * CHAIN, owner=("order", "1"))
+    assert [len(unit) for unit in claim(endpoint).units] == [2 * CHAIN]
+
+
+def test_an_object_that_fills_up_later_does_not_wait_for_its_time(clock: Clock):
+    """New events set no alarm where others are due already."""
+    endpoint = heap()
+    waiting(endpoint)
+    inline.run()
+    waiting(endpoint, MOST - 1)
+    clock.advance(seconds=6)
+    inline.run()
+    assert len(memory.records_in("heap")) == MOST
+
+
+def test_what_waits_is_not_read_again_for_each_new_event():
+    endpoint = heap()
+    waiting(endpoint)
+    inline.run()
+    alarm = EndpointState.objects.get().next_at
+    emit_for(endpoint)
+    with CaptureQueriesContext(connection) as queries:
+        done = fan_out_batch(ALIAS, ALIAS, lambda states: claim_due(states, Room(10, 10)))
+    assert done.lease is not None
+    assert [each["sql"] for each in queries if "FROM webhooks_app_delivery" in each["sql"]] == []
+    assert EndpointState.objects.get().next_at == alarm
+
+
+def test_a_replayed_event_has_left_its_old_object(clock: Clock, monkeypatch: pytest.MonkeyPatch):
+    endpoint = heap(ordering="fifo")
+    written = written_to(monkeypatch, True, False)
+    waiting(endpoint, 2 * MOST)
+    run_path()
+    replay(OPERATOR, endpoint, event_ids=written[0][:1])
+    run_path()
+    clock.advance(seconds=3_600)
+    run_path()
+    assert written[2:] == [written[1], written[0][:1]]
+
+
+def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.MonkeyPatch):
+    """Else a crash in between would leave a part of it, to be written again under another name."""
+    monkeypatch.setattr(in_flight, "FULL", 2)
+    endpoint, configs, counts = heap(), Configs(), list[int]()
+    waiting(endpoint, MOST)
+    sending = in_flight.begin(
+        ALIAS, claim(endpoint), configs, lambda each: counts.append(len(each.record(ALIAS).attempts))
+    )
+    for steps in sending.works(configs, lambda: False):
+        carry_out(steps, post)
+    assert counts == [MOST]
+
+
+@pytest.mark.parametrize("ordering", ["none", "fifo", "subject"])
+@pytest.mark.parametrize("seed", range(4))
+def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
+    clock: Clock, monkeypatch: pytest.MonkeyPatch, ordering: str, seed: int
+):
+    chance, endpoint = Random(seed), heap(ordering=ordering)
+    if seed % 2:
+        monkeypatch.setattr(objects, "BATCH_BYTES", 700)
+    answers = [chance.random() < 0.5 for _ in range(10)]
+    written, rows = written_to(monkeypatch, *answers), list[Delivery]()
+    for turn in range(25):
+        rows += waiting(endpoint, chance.randint(0, 2), owner=("order", chance.choice("abc")))
+        clock.advance(seconds=chance.choice([0, 10, SECONDS]))
+        held = claim(endpoint)
+        record = send(held)
+        # Who has killed a worker twice is sent in smaller parts.
+        if turn % 4 or any(each.lapses for each in held.deliveries):
+            record()
+    for _ in answers:
+        clock.advance(hours=13)
+        run_path()
+    assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
+    # An object counts from when it was written for the last time.
+    stored = list(chain.from_iterable(reversed(dict.fromkeys(map(tuple, reversed(written))))))
+    assert sorted(stored) == sorted(row.event.public_id for row in rows)
+    for lane in {row.lane for row in rows} - {None}:
+        ids = [row.event.public_id for row in rows if row.lane == lane]
+        assert [each for each in stored if each in ids] == ids

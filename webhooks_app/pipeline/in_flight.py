@@ -18,8 +18,8 @@ from . import announce
 from .lease.probes import ping_payloads
 from .limits import TOKEN_BYTES, charge_bytes
 from .record.write import Recorded, give_back, record
-from .send import Configs, lost, read_payloads, read_sizes, send_delivery, send_together
-from .work import LONGEST_UNIT, ClaimedDelivery, Done, Lease, Payload, Unit
+from .send import Configs, lost, read_payloads, send_delivery, send_together
+from .work import BATCH_BYTES, LONGEST_UNIT, ClaimedDelivery, Done, Lease, Payload, Unit
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -27,8 +27,6 @@ FULL = 100
 LINGER = 0.1
 # Bytes of bodies that wait in one chain behind what is being sent; the memory of a process is everybody's.
 WAITING = 262_144
-# The same for events that go together, such as the lines of a file.
-GATHERED = 16_777_216
 
 
 class OutcomesKeptError(Exception):
@@ -71,22 +69,16 @@ class InFlight:
     def _send_together(self, unit: Unit, config: EndpointConfig, stopping: Callable[[], bool]) -> Steps[None]:
         """Send a unit to a broker in rounds: of each lane one delivery at a time, of what has no order all.
 
-        The end of its last delivery frees the unit's place, so it is told after all others.
+        All outcomes are handed in at once: recorded in parts, an object could be repeated in parts.
         """
-        waiting, last = list(unit), unit[-1]
-        ended: Done | None = None
+        waiting, outcomes = list(unit), list[Done]()
         while waiting:
             turn, behind = (waiting, []) if self._is_object(unit) else _next_round(waiting)
             found = yield from self._send_round(turn, config, stopping)
-            stopped = {done.delivery.lane for done in found if not self._goes_on(done)}
+            stopped = {done.delivery.lane for done in found if behind and not self._goes_on(done)}
             waiting = [delivery for delivery in behind if delivery.lane not in stopped]
-            for done in (*found, *(self._unsent(each) for each in behind if each.lane in stopped)):
-                if done.delivery is last:
-                    ended = done
-                else:
-                    self.finish(done, last=False)
-        if ended is not None:
-            self.finish(ended)
+            outcomes += [*found, *(self._unsent(each) for each in behind if each.lane in stopped)]
+        self.finish(outcomes)
 
     def _is_object(self, unit: Sequence[ClaimedDelivery]) -> bool:
         """Whether a unit becomes one object, whose lines are in order."""
@@ -119,11 +111,6 @@ class InFlight:
         in_time = time.monotonic() - self.sent_at < LONGEST_UNIT
         return in_time and done.sent is not None and done.sent.result.ok
 
-    def _leave(self, deliveries: Sequence[ClaimedDelivery]) -> None:
-        """Give back the rest of a unit."""
-        for delivery in deliveries:
-            self.finish(self._unsent(delivery), last=delivery is deliveries[-1])
-
     def _unsent(self, delivery: ClaimedDelivery) -> Done:
         """Return the end of a delivery that is given back."""
         return Done(delivery, self._payloads.get(delivery.event_id), None, self.lease.now(time.monotonic()))
@@ -137,10 +124,10 @@ class InFlight:
         for place, delivery in enumerate(unit, 1):
             done = yield from self._send(delivery, config, stopping)
             done.url = config.shown_url if config else ""
-            self.finish(done, last=place == len(unit))
             if not self._goes_on(done):
-                self._leave(unit[place:])
+                self.finish([done, *map(self._unsent, unit[place:])])
                 return
+            self.finish([done])
 
     def _send(
         self, delivery: ClaimedDelivery, config: EndpointConfig | None, stopping: Callable[[], bool]
@@ -155,17 +142,18 @@ class InFlight:
             logger.error("a request met a fault of ours: %s", type(error).__name__)
             return lost(self.lease, delivery, payload)
 
-    def finish(self, done: Done, *, last: bool = True) -> None:
-        """Take an outcome; the worker is told when there is enough to record. `last` frees the sender."""
+    def finish(self, outcomes: Sequence[Done]) -> None:
+        """Take outcomes; the worker is told when there is enough to record. A unit's last frees a sender."""
         with self._lock:
             self._first_at = self._first_at or time.monotonic()
-            self._done.append(done)
-            self._open -= 1
-            self._needed[done.delivery.event_id] -= 1
-            if not self._needed[done.delivery.event_id]:
-                self._payloads.pop(done.delivery.event_id, None)
-            if last and (unit := self._units.pop(done.delivery.id, None)):
-                self.ended.append(unit)
+            self._done += outcomes
+            self._open -= len(outcomes)
+            for done in outcomes:
+                self._needed[done.delivery.event_id] -= 1
+                if not self._needed[done.delivery.event_id]:
+                    self._payloads.pop(done.delivery.event_id, None)
+                if unit := self._units.pop(done.delivery.id, None):
+                    self.ended.append(unit)
             ripe = not self._open or len(self._done) >= FULL
         if ripe:
             self._notify(self)
@@ -293,29 +281,13 @@ def prepare(alias: str, lease: Lease, configs: Configs) -> None:
 def payloads_of(alias: str, lease: Lease) -> dict[int, Payload]:
     """Return what a lease sends, by event; large bodies cost more tokens of shared limits."""
     deliveries = (*lease.deliveries, *lease.lost)
-    left = _too_much(alias, lease)
-    wanted = {delivery.event_id for delivery in deliveries if not delivery.is_ping} - left
-    payloads = read_payloads(alias, wanted)
-    payloads |= {key: Payload("", "", b"", is_put_off=True) for key in left}
+    payloads = read_payloads(alias, {delivery.event_id for delivery in deliveries if not delivery.is_ping})
     _put_off(lease, payloads)
     sizes = {key: len(each.body or b"") for key, each in payloads.items()}
     large = {key: size for key, size in sizes.items() if size >= TOKEN_BYTES}
     if large:
         run_transaction(alias, lambda tx: charge_bytes(tx, lease, large), durable=False)
     return {**payloads, **ping_payloads(deliveries, lease.gates, lease.claimed_at)}
-
-
-def _too_much(alias: str, lease: Lease) -> set[int]:
-    """Return the events behind those whose bodies fill a batch that is gathered; they are not even read."""
-    left = set[int]()
-    for unit in lease.units:
-        if lease.gates[unit[0].endpoint_id].gathers is not None:
-            sizes, size = read_sizes(alias, {delivery.event_id for delivery in unit}), 0
-            for place, delivery in enumerate(unit):
-                size += sizes[delivery.event_id]
-                if place and size > GATHERED:
-                    left.add(delivery.event_id)
-    return left
 
 
 def _put_off(lease: Lease, payloads: dict[int, Payload]) -> None:
@@ -327,7 +299,7 @@ def _put_off(lease: Lease, payloads: dict[int, Payload]) -> None:
     for unit in units:
         waiting = 0
         gate = lease.gates[unit[0].endpoint_id]
-        most = inf if gate.gathers is not None else GATHERED if gate.together > 1 else WAITING
+        most = inf if gate.gathers is not None else BATCH_BYTES if gate.together > 1 else WAITING
         for place, delivery in enumerate(unit):
             payload = payloads.get(delivery.event_id)
             waiting += len(payload.body or b"") if place and payload else 0

@@ -52,12 +52,14 @@ class Row:
     is_leased: bool
 
 
-def read_heads(tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime) -> dict[Lane, list[Row]]:
-    """Read the oldest rows of each lane, at most CHAIN; `columns` begins with id and endpoint_id."""
+def read_heads(
+    tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime, *, most: int
+) -> dict[Lane, list[Row]]:
+    """Read the oldest rows of each lane, at most so many; `columns` begins with id and endpoint_id."""
     moment = tx.dialect.time(now)
     found: dict[Lane, list[Row]] = {}
     question = _HEADS.replace("{columns}", columns)
-    for row in _ask(tx, question, lanes, before=(moment, moment), after=(CHAIN,)):
+    for row in _ask(tx, question, lanes, before=(moment, moment), after=(most,)):
         *asked, lane, is_later, is_leased = row
         each = Row(tuple(asked), bool(is_later), bool(is_leased))
         found.setdefault((asked[1], lane), []).append(each)

@@ -98,7 +98,7 @@ def _number(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
 _REOPENED: Final = {"job": "bigint", "place": "bigint", "new_lane": "text", "new_priority": "int"}
 # The ids are named twice: with the join alone, young statistics make PostgreSQL read the whole table.
 _REOPEN: Final = """UPDATE webhooks_app_delivery SET state = 'pending', lane = v.new_lane,
-position = v.place, priority = v.new_priority, due_at = %s, started_at = %s,
+position = v.place, priority = v.new_priority, due_at = %s, started_at = %s, batch = NULL,
 finished_at = NULL, step = 0, deferrals = 0, lapses = 0, lease_token = NULL, lease_until = NULL
 FROM {} WHERE id = v.job AND {} AND state <> 'pending' AND {} AND (lease_until IS NULL OR lease_until < %s)"""
 

@@ -257,20 +257,6 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     return payloads
 
 
-_SIZES = """SELECT e.id, COALESCE(length(e.body), length(o.body)) FROM webhooks_app_event e
-LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id AND e.outbox_alias = %s WHERE {}"""
-
-
-def read_sizes(alias: str, event_ids: Collection[int]) -> dict[int, int]:
-    """Return how many bytes the bodies of events have; of those that are elsewhere, at most."""
-    most = current().MAX_BODY_BYTES
-    with reading(alias) as tx:
-        condition, values = tx.dialect.among("e.id", sorted(event_ids))
-        tx.execute(_SIZES.format(condition), [alias, *values])
-        found = {key: most if size is None else size for key, size in tx.rows()}
-    return {key: found.get(key, 0) for key in event_ids}
-
-
 def _copied(alias: str, copies: Sequence[Row]) -> Bodies:
     """Put the bodies of copies together; those whose original cannot be read just now are left out."""
     originals = read_payloads(alias, {row[8] for row in copies})

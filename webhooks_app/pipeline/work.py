@@ -106,10 +106,12 @@ class HealthChange:
     at: datetime | None = None
 
 
-# Deliveries that are sent one after another: those of a lane, and a series to an endpoint that is quick.
+# What one sender works through: a lane, a series to an endpoint that is quick, or a batch for a broker.
 Unit: TypeAlias = tuple[ClaimedDelivery, ...]
 # Seconds for which a unit goes on. What is left is claimed anew: so it follows a change of its endpoint.
 LONGEST_UNIT: Final = 1.0
+# Bytes of the bodies that go to a broker or into an object together, and so are in memory together.
+BATCH_BYTES: Final = 16_777_216
 
 
 @dataclass(slots=True, kw_only=True)

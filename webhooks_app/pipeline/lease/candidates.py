@@ -9,6 +9,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from itertools import chain
+from math import ceil
 from typing import Any
 from uuid import UUID
 
@@ -18,7 +19,7 @@ from ...db.dialect import Dialect, literal
 from ...db.transactions import Tx
 from ..ending import end_unsent
 from ..gates import Gate
-from ..lanes import STRICT, Lane, Row, park, read_heads
+from ..lanes import CHAIN, STRICT, Lane, Row, park, read_heads
 from ..states import EPOCH
 from ..work import ClaimedDelivery, Ended, Unit
 
@@ -39,8 +40,8 @@ ORDER BY due_at, id LIMIT q.n) d"""
 _ONE = """SELECT {columns} FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND priority = %s AND due_at >= %s AND {free} ORDER BY due_at, id LIMIT %s"""
 
-_TOGETHER = """SELECT {columns} FROM webhooks_app_delivery
-WHERE endpoint_id = %s AND batch = %s AND due_at <= %s AND {free}"""
+_MEMBERS = """SELECT {columns}, COALESCE(due_at > %s OR lease_until >= %s, FALSE) FROM webhooks_app_delivery
+WHERE endpoint_id = %s AND batch = %s AND state = 'pending' ORDER BY position, id"""
 
 _IN_TURN = """SELECT {columns}, turn FROM webhooks_app_delivery WHERE endpoint_id = %s AND priority = %s
 AND turn > %s AND due_at <= %s AND {free} ORDER BY turn, due_at, id LIMIT %s"""
@@ -105,7 +106,7 @@ def find_candidates(tx: Tx, sizes: Mapping[int, int], gates: Mapping[int, Gate],
     found, late, lanes = Candidates(), list[_Late](), dict[Lane, None]()
     seconds = now.timestamp()
     read: dict[tuple[int, int], int] = {}
-    rows = list(_rows(tx, sizes, gates, now))
+    rows = list(_rows(tx, sizes, gates, now)) if sizes else []
     for row in chain(_shared(tx, rows, sizes, gates, now=now), rows):
         delivery, place = _job(row, gates[row[1]]), (row[1], row[13])
         if delivery.id in found.moments.get(delivery.endpoint_id, ()):
@@ -137,20 +138,23 @@ def _repeat_together(tx: Tx, found: Candidates, gate: Gate, now: datetime) -> No
 
     Its answer may have been lost: written with others, the events would be in two objects.
     """
-    known = [each for units in found.by_endpoint[gate.endpoint_id] for each in chain(*units) if each.batch]
-    if not known:
+    heads = [unit[0] for units in found.by_endpoint[gate.endpoint_id] for unit in units if unit[0].batch]
+    if not heads:
         return
-    oldest = min(known, key=lambda each: (each.due or 0.0, each.id))
-    moment = tx.dialect.time(now)
-    statement = _TOGETHER.format(columns=_columns(tx.dialect), free=_FREE)
-    tx.execute(statement, [gate.endpoint_id, oldest.batch, moment, moment])
-    batch = [_job(row, gate) for row in tx.rows()]
-    found.by_endpoint[gate.endpoint_id] = [
-        [tuple(each for each in batch if not _end_of(each, gate, now.timestamp()))],
-        [],
-        [],
-        [],
-    ]
+    oldest, moment = min(heads, key=lambda each: (each.due or 0.0, each.id)), tx.dialect.time(now)
+    tx.execute(
+        _MEMBERS.format(columns=_columns(tx.dialect)), [moment, moment, gate.endpoint_id, oldest.batch]
+    )
+    members, blocked = list[ClaimedDelivery](), set[str | None]()
+    for row in tx.rows():
+        delivery, must_wait = _job(row, gate), row[-1]
+        if must_wait and delivery.lane is not None:
+            blocked.add(delivery.lane)
+        elif not (must_wait or delivery.lane in blocked or _end_of(delivery, gate, now.timestamp())):
+            members.append(delivery)
+    del found.by_endpoint[gate.endpoint_id]
+    if members:
+        found.add(tuple(members), oldest.priority)
     found.bound(gate.endpoint_id, now.timestamp())
 
 
@@ -182,7 +186,7 @@ def _add_chains(
     late: list[_Late],
 ) -> None:
     blocked: dict[Lane, Row] = {}
-    for lane, rows in read_heads(tx, lanes, _columns(tx.dialect), now).items():
+    for lane, rows in _heads(tx, lanes, gates, now):
         chain, blocker = _chain(rows, gates[lane[0]], now.timestamp(), late=late)
         if chain:
             found.add(chain, ORDERED)
@@ -195,6 +199,19 @@ def _add_chains(
     for endpoint_id in more:
         found.bound(endpoint_id, now.timestamp())
     found.moved |= {endpoint_id for endpoint_id, _ in blocked} if parked else set()
+
+
+def _heads(
+    tx: Tx, lanes: Sequence[Lane], gates: Mapping[int, Gate], now: datetime
+) -> Iterator[tuple[Lane, list[Row]]]:
+    """Yield the oldest rows of each lane: a chain of them, or enough for its lanes to fill an object."""
+    counts, by_depth = Counter(key for key, _ in lanes), dict[int, list[Lane]]()
+    for lane in lanes:
+        gate = gates[lane[0]]
+        depth = CHAIN if gate.gathers is None else max(CHAIN, ceil(gate.together / counts[lane[0]]))
+        by_depth.setdefault(depth, []).append(lane)
+    for depth, some in by_depth.items():
+        yield from read_heads(tx, some, _columns(tx.dialect), now, most=depth).items()
 
 
 def _chain(rows: Sequence[Row], gate: Gate, now: float, *, late: list[_Late]) -> tuple[Unit, Row | None]:

@@ -4,22 +4,20 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import chain, cycle, islice
-from math import inf
 from typing import TypeVar
 
 from ...models import Delivery
 from ..gates import BATCH, BATCH_IN_ALL, Gate, Room
 from ..limits import Buckets
-from ..work import LONGEST_UNIT, ClaimedDelivery, Unit
+from ..work import LONGEST_UNIT, Unit
 from .candidates import ENDS_AT_ONCE, Candidates
+from .objects import gathered, is_gathering
 from .probes import ping
 
 BULK = int(Delivery.Priority.BULK)
 ALONE_FROM = 2
 # Of events that went together when their workers died, such a part goes next.
 FEWER = 8
-# Seconds before its end at which a delivery leaves that is gathered with others.
-HURRY = 5.0
 # Seconds between two lots of bulk work of an endpoint, beside live work.
 BULK_REST = 0.05
 # How many deliveries to read where only probes may leave, so that expired ones still end.
@@ -45,7 +43,8 @@ def depths(gates: Sequence[Gate], now: datetime, room: Room) -> dict[int, int]:
         elif gate.is_open(now) and gate.admission(now) == "probe":
             found[gate.endpoint_id] = PROBE_DEPTH if gate.gathers is None else gate.together
         elif gate.is_open(now) and gate.free and gate.gathers is not None:
-            found[gate.endpoint_id] = gate.together
+            if not is_gathering(gate, now):
+                found[gate.endpoint_id] = gate.together
         elif gate.is_open(now) and gate.free:
             found[gate.endpoint_id] = min(min(gate.free, size) * gate.series, most)
     return found
@@ -61,7 +60,7 @@ def choose(
     for key, by_priority in found.by_endpoint.items():
         gate = by_id[key]
         if gate.gathers is not None:
-            together, wait = _gathered(gate, by_priority, now)
+            together, wait = gathered(gate, by_priority, now)
             if wait > 0 and key not in probing:
                 choice.waits[key] = wait
             else:
@@ -107,32 +106,6 @@ def _joined(gate: Gate, free: Sequence[Unit], ordered: Sequence[Unit], turn: flo
     by_priority = sorted(free, key=lambda unit: unit[0].priority)
     both = _live(by_priority, take_turns(lanes, sum(map(len, lanes))), turn)
     return tuple(chain.from_iterable(both[: gate.together]))
-
-
-def _gathered(gate: Gate, by_priority: Sequence[Sequence[Unit]], now: datetime) -> tuple[Unit, float]:
-    """Return what goes together, the oldest first, and in how many seconds: when it is old or many enough.
-
-    What was in an object before has waited already, and nothing waits until it is too late.
-    """
-    seconds, most = gate.gathers or 0, gate.together
-    units = sorted(chain.from_iterable(by_priority), key=lambda unit: (unit[0].due or 0.0, unit[0].id))
-    together = tuple(chain.from_iterable(units))[:most]
-    if len(together) == most or any(each.batch or each.attempts for each in together):
-        return together, 0.0
-    until = min(delivery.started for delivery in together) + seconds
-    return together, min(
-        until, *(_ends_at(gate, delivery) - HURRY for delivery in together)
-    ) - now.timestamp()
-
-
-def _ends_at(gate: Gate, delivery: ClaimedDelivery) -> float:
-    """Return when a delivery ends unless it is sent before."""
-    life, window = gate.policy.time_to_live, gate.policy.window
-    return min(
-        delivery.expires or inf,
-        inf if life is None else delivery.started + life,
-        inf if window is None else delivery.started + delivery.held + window,
-    )
 
 
 def _in_series(units: Sequence[Unit], places: int) -> list[Unit]:

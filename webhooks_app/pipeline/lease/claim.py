@@ -30,6 +30,7 @@ from ..states import EPOCH, States, lock_ringing, lock_states
 from ..work import ClaimedDelivery, HealthChange, Lease, Unit
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose, depths
+from .objects import fix_members, is_gathering
 
 MARGIN = timedelta(seconds=15)
 LOST_AT = 3
@@ -105,7 +106,7 @@ def claim_deliveries(
         if endpoint_ids is not None:
             states = lock_states(tx, endpoint_ids)
             for state in states.rows.values():
-                state.due_at = EPOCH
+                state.due_at = state.next_at = EPOCH
             return claim_due(states, room)
         return claim_due(lock_ringing(tx, since, now, most), room)
 
@@ -173,6 +174,10 @@ def _wanted(
 
 def _write_claims(tx: Tx, lease: Lease, units: Sequence[Unit], now: datetime) -> None:
     """Write the claim of the chosen units into their rows, and fill in the lease."""
+    units = [
+        unit if lease.gates[unit[0].endpoint_id].gathers is None else fix_members(tx, unit, lease.token)
+        for unit in units
+    ]
     longest = max((lease.gates[unit[0].endpoint_id].policy.total_timeout for unit in units), default=0.0)
     lease.until = now + MARGIN + timedelta(seconds=longest)
     _mark(
@@ -185,11 +190,7 @@ def _write_claims(tx: Tx, lease: Lease, units: Sequence[Unit], now: datetime) ->
     lease.lost = tuple(unit[0] for unit in units if unit[0].lapses >= LOST_AT)
     for delivery in lease.lost:
         delivery.trigger = "schedule"  # nothing is sent, so it probes nobody; and it must not go on for ever
-    lease.units = tuple(
-        unit if lease.gates[unit[0].endpoint_id].gathers is None else _bind(tx, unit, lease.token)
-        for unit in units
-        if unit[0].lapses < LOST_AT
-    )
+    lease.units = tuple(unit for unit in units if unit[0].lapses < LOST_AT)
     for unit in lease.units:
         state, rule = lease.gates[unit[0].endpoint_id].state, lease.gates[unit[0].endpoint_id].policy.breaker
         if unit[0].trigger == "probe" and rule is not None and state.probe_token != lease.token:
@@ -198,20 +199,6 @@ def _write_claims(tx: Tx, lease: Lease, units: Sequence[Unit], now: datetime) ->
             state.probe_token, state.probe_until = lease.token, lease.until
         if any(delivery.lane is not None for delivery in unit):
             state.owner, state.owner_until = node_name(), lease.until
-
-
-def _bind(tx: Tx, unit: Unit, token: UUID) -> Unit:
-    """Note which deliveries become one object, and return them in the order of its lines.
-
-    Those that are repeated together become the same object again.
-    """
-    condition, ids = tx.dialect.among("id", sorted(delivery.id for delivery in unit if not delivery.is_ping))
-    tx.execute(
-        f"UPDATE webhooks_app_delivery SET batch = %s WHERE {condition} RETURNING id, position",
-        [tx.dialect.uuid(token), *ids],
-    )
-    places = {key: (position, key) for key, position in tx.rows()}
-    return tuple(sorted(unit, key=lambda delivery: places.get(delivery.id, (0, delivery.id))))
 
 
 def _mark(
@@ -243,6 +230,8 @@ def _set_alarms(
             if counts[key]:
                 live[lease.token.hex] = (lease.until.timestamp(), counts[key])
             state.claims = live
+        elif is_gathering(gate, now):
+            continue
         if key in buckets.own and buckets.own[key].taken:
             state.tokens, state.tokens_at = (
                 buckets.own[key].tokens - buckets.own[key].taken,

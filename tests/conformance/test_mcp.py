@@ -16,10 +16,12 @@ from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import tick
 from webhooks_app import event_types
 from webhooks_app.actions.endpoints import proof
-from webhooks_app.actions.endpoints.lifecycle import disable
+from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
+from webhooks_app.actions.jobs import job
 from webhooks_app.agents import mcp
 from webhooks_app.models import Endpoint
 from webhooks_app.pages.tries import try_of
+from webhooks_app.pipeline import inline
 
 CLIENT = tenant()
 NONCE = "a nonce"
@@ -70,7 +72,12 @@ def test_a_subscription(consumer: Consumer, emit: Emit):
     occurrence = json.loads(second.body)
     moment = datetime.fromisoformat(occurrence.pop("timestamp"))
     assert abs(moment - now()) < timedelta(minutes=1)
-    assert occurrence == {"eventId": event_id, "name": "order.paid", "data": {"total": 7}}
+    assert occurrence == {
+        "eventId": event_id,
+        "name": "order.paid",
+        "cursor": made["cursor"],
+        "data": {"total": 7},
+    }
     for request in (first, second):
         assert request.headers["x-mcp-subscription-id"] == made["id"]
         assert request.headers["content-type"] == "application/json"
@@ -140,6 +147,133 @@ def test_it_lasts_while_it_is_refreshed(consumer: Consumer, emit: Emit, clock: C
     assert json.loads(consumer.requests[-1].body)["data"] == {"n": 3}
 
 
+def later(clock: Clock, **amount: float) -> None:
+    """Let time pass, and the worker do what there is to do."""
+    clock.advance(**amount)
+    inline.run_jobs()
+    tick()
+
+
+def numbers(consumer: Consumer) -> list[int]:
+    """The `n` of each event that has arrived."""
+    bodies = [json.loads(each.body) for each in consumer.requests]
+    return [each["data"]["n"] for each in bodies if "data" in each]
+
+
+def test_with_its_cursor_a_client_gets_what_it_has_missed(consumer: Consumer, emit: Emit, clock: Clock):
+    """And neither what was before the subscription, nor what it has taken or declined."""
+    emit({"n": 0})
+    later(clock, seconds=1)
+    consumer.answer(YES, YES, reply("410 Gone"), reply("500 Oops"))
+    cursor = subscribe(consumer)["cursor"]
+    for number in (1, 2, 3):
+        emit({"n": number})
+    later(clock, days=2)
+    emit({"n": 4}, occurred_at=now() - timedelta(days=5))
+    assert numbers(consumer) == [1, 2, 3]
+    consumer.answer(reply("503 Away"), YES)
+    assert subscribe(consumer, cursor=cursor)["code"] == -32027, "the URL has to confirm again"
+    again = subscribe(consumer, cursor=cursor, maxAgeMs=10**30)
+    assert (again["cursor"], again["truncated"]) == (cursor, False)
+    later(clock, seconds=1)
+    assert sorted(numbers(consumer)[3:]) == [3, 4]
+    assert not subscribe(consumer, cursor=cursor)["truncated"]
+    later(clock, seconds=1)
+    assert len(numbers(consumer)) == 5
+    assert not [each for each in consumer.requests if b'"gap"' in each.body]
+
+
+@pytest.mark.parametrize(
+    ("days", "params", "most", "expected"),
+    [
+        (0, {"maxAgeMs": 3 * 86_400_000}, 9, [2]),
+        (0, {"cursor": "of another server"}, 9, []),
+        (0, {}, 1, []),
+        (8, {}, 9, []),
+    ],
+    ids=["too old", "unknown cursor", "too many", "away for too long"],
+)
+def test_a_client_is_told_when_events_are_skipped(
+    consumer: Consumer,
+    emit: Emit,
+    clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    days: int,
+    params: dict[str, Any],
+    most: int,
+    expected: list[int],
+):
+    monkeypatch.setattr(job, "MAX_TOTAL", most)
+    consumer.always = YES
+    cursor = subscribe(consumer)["cursor"]
+    later(clock, days=2)
+    emit({"n": 1}, occurred_at=now() - timedelta(days=5))
+    emit({"n": 2})
+    later(clock, days=days)
+    again = subscribe(consumer, **{"cursor": cursor, **params})
+    assert again["truncated"]
+    later(clock, seconds=1)
+    emit({"n": 3})
+    assert numbers(consumer) == [*expected, 3]
+    assert not subscribe(consumer, cursor=again["cursor"])["truncated"]
+
+
+def test_a_crash_does_not_resume_without_what_was_missed(
+    consumer: Consumer, emit: Emit, clock: Clock, monkeypatch: pytest.MonkeyPatch
+):
+    consumer.always = YES
+    cursor = subscribe(consumer)["cursor"]
+    later(clock, days=2)
+    emit({"n": 1})
+    with monkeypatch.context() as patch:
+        patch.setattr(job, "begin", lambda *_, **__: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            subscribe(consumer, cursor=cursor)
+    subscribe(consumer, cursor=cursor)
+    later(clock, seconds=1)
+    assert numbers(consumer) == [1]
+
+
+def test_lapsed_subscriptions_stay_until_their_room_is_needed(product: Any, consumer: Consumer, clock: Clock):
+    product(MAX_ENDPOINTS=2)
+    consumer.always = YES
+    one, two, three = ({"identityIds": [each]} for each in "123")
+    subscribe(consumer, arguments=one)
+    later(clock, days=2)
+    cursor = subscribe(consumer, arguments=two)["cursor"]
+    later(clock, days=2)
+    assert "id" in subscribe(consumer, arguments=three)
+    assert not subscribe(consumer, arguments=two, cursor=cursor)["truncated"]
+
+
+def test_an_event_that_is_given_up_is_a_gap(consumer: Consumer, emit: Emit, clock: Clock):
+    """It is signed and retried like an event, and one that is given up makes no further one."""
+    too_large = reply("413 Too Large")
+    consumer.answer(YES, too_large, reply("500 Oops"), too_large)
+    made = subscribe(consumer)
+    emit({"n": 1})
+    later(clock, minutes=1)
+    later(clock, minutes=10)
+    first, second = consumer.requests[2:]
+    assert first.headers["webhook-id"] == second.headers["webhook-id"]
+    assert first.headers["webhook-id"].startswith("msg_gap_")
+    assert first.headers["x-mcp-subscription-id"] == made["id"]
+    assert Webhook(SECRET).verify(first.body, first.headers) == {"type": "gap", "cursor": made["cursor"]}
+
+
+def test_events_that_expire_unsent_are_one_gap(consumer: Consumer, emit: Emit, clock: Clock):
+    consumer.answer(YES)
+    subscribe(consumer)
+    pause(OPERATOR, Endpoint.objects.get())
+    for number in range(3):
+        emit({"n": number}, expires_at=now() + timedelta(minutes=1))
+    later(clock, minutes=2)
+    resume(OPERATOR, Endpoint.objects.get())
+    later(clock, seconds=1)
+    assert [json.loads(each.body)["type"] for each in consumer.requests] == ["verification", "gap"]
+
+
 @pytest.mark.parametrize(("asked", "hours"), [(1, 1), (7_200_000, 2), (None, 24), (10**12, 24)])
 def test_how_long_is_granted(consumer: Consumer, clock: Clock, asked: int | None, hours: int):
     consumer.answer(YES)
@@ -198,6 +332,8 @@ def test_a_refusal_is_about_one_event(consumer: Consumer, emit: Emit):
         ({"arguments": {"severity": "P1"}}, -32602),
         ({"arguments": {"identityIds": "42"}}, -32602),
         ({"ttlMs": "1"}, -32602),
+        ({"cursor": 7}, -32602),
+        ({"cursor": "c", "maxAgeMs": -1}, -32602),
         ({"delivery": None}, -32602),
         ({"delivery": {"url": "https://hooks.customer.com/", "mode": "push"}}, -32026),
         ({"delivery": {"url": "https://hooks.customer.com/"}}, -32602),

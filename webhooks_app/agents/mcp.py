@@ -9,21 +9,27 @@ import json
 import secrets
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
+from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeAlias
+
+from django.db import transaction
+from django.db.models import Q
 
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.callers import caller_mark
 from ..actions.access.quotas import waiting
-from ..actions.access.visible import require_reading
+from ..actions.access.visible import get_endpoint, require_reading
 from ..actions.endpoints import proof
 from ..actions.endpoints.fields import Faults, identity_ids
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.endpoints.update import EXPIRED, confirm, update_endpoint
+from ..actions.jobs.recover import catch_up, count_catch_up
 from ..core.envelope import timestamp
 from ..core.formats import MCP, Content
+from ..core.formats.mcp import CURSOR
 from ..core.ids import format_id
 from ..core.matching import NONE
 from ..core.states import AttemptResult
@@ -74,6 +80,12 @@ ARGUMENTS: Final[dict[str, Any]] = {
 # Each time that one is kept alive is in the audit.
 SHORTEST, LONGEST = timedelta(hours=1), timedelta(days=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
+# For so long one that has lapsed is kept, unless its client needs the room.
+RESUMABLE: Final = timedelta(days=7)
+LAPSED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
+# A client that calls again is alive; what a person has stopped, only a person lets go on.
+_WHY: Final = EndpointState.DisabledReason
+RESUMED: Final = frozenset({EXPIRED, _WHY.FAILING, _WHY.GONE, _WHY.CONSUMER})
 # An answer 410 is about one event there, and 413, too.
 RETRIED: Final = [status for status in range(300, 600) if status not in (410, 413)]
 POLICY: Final = {"retried": RETRIED, "gone_disables": False, "breaker": False}
@@ -103,34 +115,73 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
 
 
 def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
-    """Answer `events/subscribe`: begin a subscription, or keep it alive.
+    """Answer `events/subscribe`: begin a subscription, keep it alive, or resume it by its cursor.
 
     Nothing is sent before the URL has repeated a nonce, once for each client and URL.
 
     Raises ActionError: one of the classes in CODES, or a Refusal.
     """
-    key, until = Key.of(params), _until(params.get("ttlMs"))
+    key, until, start = Key.of(params), _until(params.get("ttlMs")), Start.of(params)
     if known_type(key.name) is None:
         raise Refusal("there is no such event", NOT_FOUND, kind="event")
     secret = _secret(params["delivery"])
     require_reading(actor, [key.name])
-    _keep(actor, key, secret, until)
-    return {**COMPLETE, "id": key.id(actor), "refreshBefore": timestamp(until), "truncated": False}
+    endpoint = _webhook(actor, key, secret=secret, until=until, cursor=start.cursor)
+    has_skipped = _keep(actor, endpoint, {"events": [key.name], "expires_at": until}, start)
+    return {
+        **COMPLETE,
+        "id": key.id(actor),
+        "refreshBefore": timestamp(until),
+        "cursor": endpoint.source or None,
+        "truncated": has_skipped or start.cursor not in (None, endpoint.source),
+    }
 
 
-def _keep(actor: Actor, key: "Key", secret: str, until: datetime) -> None:
-    """Find or make the webhook of a subscription, and let it last until then."""
+def _webhook(actor: Actor, key: "Key", *, secret: str, until: datetime, cursor: str | None) -> Endpoint:
+    """Find or make the webhook of a subscription, with this secret and a URL that has confirmed.
+
+    One that has lapsed goes on only for a client that brings its cursor.
+    """
     ours = webhooks_of(actor, _prefix(actor))
-    delete_all(actor, ours.filter(state__disabled_reason=EXPIRED))
     named = ours.filter(description=_prefix(actor) + key.id(actor))
-    endpoint, is_new = found_or_made(actor, named, lambda: _register(actor, key, secret, until))
+    delete_all(actor, ours.filter(LAPSED, state__disabled_at__lt=_now() - RESUMABLE))
+    delete_all(actor, [each for each in named.filter(LAPSED) if each.source != cursor])
+    register = partial(_register, actor, key, secret, until)
+    try:
+        endpoint, is_new = found_or_made(actor, named, register)
+    except LimitReached:
+        delete_all(actor, ours.filter(LAPSED).order_by("state__disabled_at")[:1])
+        endpoint, is_new = found_or_made(actor, named, register)
     if not is_new:
         _rotate(actor, endpoint, secret)
-    if not endpoint.events:
+    if not endpoint.events or endpoint.state.disabled_reason == EXPIRED:
         if not ours.filter(url=key.url, state__enabled=True).exclude(events=[]).exists():
             _verify(actor, endpoint)
         confirm(actor, endpoint, key.url, attempt=key.id(actor))
-    update_endpoint(actor, endpoint, {"events": [key.name], "expires_at": until, **_revived(endpoint)})
+    return get_endpoint(actor, endpoint.public_id)
+
+
+def _keep(actor: Actor, endpoint: Endpoint, changes: Json, start: "Start") -> bool:
+    """Renew a subscription; one that was away gets what it has missed. Return whether some is skipped."""
+
+    def unless_stopped_since(_: Endpoint, state: EndpointState) -> None:
+        if not state.enabled and state.generation != endpoint.state.generation:
+            raise Refusal("the subscription was stopped this moment; subscribe again", SERVER_ERROR)
+
+    if endpoint.state.enabled:
+        update_endpoint(actor, endpoint, changes, check=unless_stopped_since)
+        return False
+    if endpoint.state.disabled_reason not in RESUMED:
+        raise Refusal("the subscription was stopped", FORBIDDEN, reason="stopped")
+    try:
+        total, has_skipped = count_catch_up(actor, endpoint, since=start.since)
+    except InvalidRequest:  # too many: the protocol lets it go on from now
+        total, has_skipped = None, True
+    with transaction.atomic(using=conf.current().DATABASE):
+        update_endpoint(actor, endpoint, {**changes, "enabled": True}, check=unless_stopped_since)
+        if total is not None:
+            catch_up(actor, endpoint, since=start.since, total=total)
+    return has_skipped
 
 
 def unsubscribe(actor: Actor, params: Json) -> dict[str, Any]:
@@ -148,7 +199,7 @@ def terminate(actor: Actor, reason: str) -> int:
     Each may take some seconds. Call it outside of a transaction.
     """
     found = list(webhooks_of(actor, _prefix(actor)))
-    configs = [_config(each) for each in found if each.events]
+    configs = [_config(each) for each in found if each.events and each.state.disabled_reason != EXPIRED]
     delete_all(actor, found)
     error = {"code": FORBIDDEN, "message": "Forbidden", "data": {"reason": reason}}
     for config in configs:
@@ -217,6 +268,28 @@ class Key(NamedTuple):
         return "sub_" + sha256(text.encode()).hexdigest()[:32]
 
 
+class Start(NamedTuple):
+    """Where a client wants to go on: at its cursor, but with no event from before `since`."""
+
+    cursor: str | None
+    since: datetime | None
+
+    @classmethod
+    def of(cls, params: Json) -> "Start":
+        """Read it from a request. Raises InvalidRequest."""
+        cursor, age = params.get("cursor"), params.get("maxAgeMs")
+        if not isinstance(cursor, str | None):
+            raise InvalidRequest([("cursor", "must be text or null")])
+        if cursor is None or age is None:
+            return cls(cursor, None)
+        if isinstance(age, bool) or not isinstance(age, int) or age < 0:
+            raise InvalidRequest([("maxAgeMs", "must be a whole number, 0 or more")])
+        try:
+            return cls(cursor, _now() - age * MILLISECOND)
+        except OverflowError:  # older than any event
+            return cls(cursor, None)
+
+
 def _secret(delivery: Json) -> str:
     """Return the secret that a client brings, where it wants what there is."""
     if (mode := delivery.get("mode", "webhook")) != "webhook":
@@ -233,7 +306,11 @@ def _until(milliseconds: object) -> datetime:
     if isinstance(milliseconds, bool) or not isinstance(milliseconds, int):
         raise InvalidRequest([("ttlMs", "must be a whole number or null")])
     granted = min(max(milliseconds, SHORTEST // MILLISECOND), LONGEST // MILLISECOND)
-    return transactions.db_now(conf.current().DATABASE) + granted * MILLISECOND
+    return _now() + granted * MILLISECOND
+
+
+def _now() -> datetime:
+    return transactions.db_now(conf.current().DATABASE)
 
 
 def _prefix(actor: Actor) -> str:
@@ -253,6 +330,7 @@ def _register(actor: Actor, key: Key, secret: str, until: datetime) -> Endpoint:
         signing=["v1"],
         headers=[{"name": "X-MCP-Subscription-Id", "value": subscription_id}],
         format=MCP,
+        source=CURSOR + secrets.token_hex(16),
         ordering=NONE,
         policy_overrides=POLICY,
         expires_at=until,
@@ -266,23 +344,6 @@ def _rotate(actor: Actor, endpoint: Endpoint, secret: str) -> None:
         rotate_secret(actor, endpoint, secret=secret, signing=["v1"], overlap_hours=1)
 
 
-# A client that calls again is alive; what a person has stopped, only a person lets go on.
-BY_FAILURE: Final = frozenset(
-    {
-        EndpointState.DisabledReason.FAILING,
-        EndpointState.DisabledReason.GONE,
-        EndpointState.DisabledReason.CONSUMER,
-    }
-)
-
-
-def _revived(endpoint: Endpoint) -> dict[str, bool]:
-    state = EndpointState.objects.using(conf.current().DATABASE).get(pk=endpoint.pk)
-    if not state.enabled and state.disabled_reason not in BY_FAILURE:
-        raise Refusal("the subscription was stopped", FORBIDDEN, reason="stopped")
-    return {} if state.enabled else {"enabled": True}
-
-
 # The protocol's words for why a URL could not be reached; the others are `connection_refused`.
 REASONS: Final = {
     "timeout": "timeout",
@@ -294,13 +355,14 @@ REASONS: Final = {
 
 
 def _verify(actor: Actor, endpoint: Endpoint) -> None:
-    """Ask whoever runs the URL to repeat a nonce. Raises Refusal, and the webhook is gone."""
+    """Ask whoever runs the URL to repeat a nonce. Raises Refusal, and a new webhook is gone."""
     nonce = proof.new_challenge()
     with waiting(actor, LONGEST_WAIT):
         result = _post(_config(endpoint), {"type": "verification", "challenge": nonce})
     if result.ok and _repeats(result.body, nonce):
         return
-    delete_all(actor, [endpoint])
+    if not endpoint.events:
+        delete_all(actor, [endpoint])
     reason = "challenge_failed" if result.ok else REASONS.get(result.error, "connection_refused")
     raise Refusal("the URL does not confirm that it wants events", CALLBACK_ERROR, reason=reason)
 
@@ -315,14 +377,13 @@ def _repeats(body: bytes, nonce: str) -> bool:
 
 def _post(config: EndpointConfig, told: Json) -> AttemptResult:
     """Send a message about a subscription, once, signed like its events."""
-    now = transactions.db_now(conf.current().DATABASE)
     message = Message(
         event_id=f"msg_{told['type']}_{secrets.token_hex(16)}",
         event_type=told["type"],
         content=Content(json.dumps(told).encode()),
         attempt_id=format_id("att", new_token().int),
         number=1,
-        timestamp=int(now.timestamp()),
+        timestamp=int(_now().timestamp()),
     )
     return https.send(proof.listening(config.within(LONGEST_WAIT)), message).result
 

@@ -9,6 +9,8 @@ import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from .matching import GIVEN_UP
+
 CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 # Events, endpoints, deliveries, attempts, API keys, audit entries, links to the portal, jobs, requests,
 # subscriptions to topics.
@@ -127,9 +129,10 @@ def attempt_id(token: uuid.UUID, pk: int) -> int:
     return value & ~_LOW_80 | (value + pk) & _LOW_80
 
 
-def message_id(endpoint: str, pk: int) -> str:
+def message_id(endpoint: str, pk: int, event_type: str) -> str:
     """Return an id for a delivery's messages that says nothing of its event, as MCP wants it."""
-    return "msg_" + hashlib.sha256(f"{endpoint} {pk}".encode()).hexdigest()[:32]
+    prefix = "msg_gap_" if event_type == GIVEN_UP else "msg_"
+    return prefix + hashlib.sha256(f"{endpoint} {pk}".encode()).hexdigest()[:32]
 
 
 def _netstring(text: str) -> bytes:

@@ -64,12 +64,11 @@ def wider(before: Sequence[str], after: Sequence[str]) -> list[str]:
 
 # Sent to one endpoint on request; never an event that others should have had.
 NEVER_FANNED_OUT = frozenset({"webhook.test", "webhook.ping", "webhook.verify"})
-# About an endpoint; for those who run it, and for its tenant only where the policy says so.
 # The sender's own events tell of a webhook alone; hosts cannot emit such types.
 OWN = "webhook."
-OPERATIONAL = frozenset(
-    {"webhook.attempt_exhausted", "webhook.disabled", "webhook.recovered", "webhook.warning"}
-)
+GIVEN_UP: Final = "webhook.attempt_exhausted"
+# About an endpoint; for those who run it, and for its tenant only where the policy says so.
+OPERATIONAL = frozenset({GIVEN_UP, "webhook.disabled", "webhook.recovered", "webhook.warning"})
 Scope = Literal["tenant", "partner", "platform"]
 
 

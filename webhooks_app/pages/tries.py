@@ -61,8 +61,9 @@ def try_of(attempt: Attempt, begins: str, *, may_read: bool) -> Try:
 
 
 def _webhook_id(attempt: Attempt) -> str:
-    is_own = attempt.delivery_id is not None and attempt.endpoint.format == MCP
-    return message_id(attempt.endpoint.public_id, attempt.delivery_id or 0) if is_own else attempt.event_id
+    if attempt.delivery_id is None or attempt.endpoint.format != MCP:
+        return attempt.event_id
+    return message_id(attempt.endpoint.public_id, attempt.delivery_id, attempt.event_type)
 
 
 # Longer bodies are no use on a command line.

@@ -6,13 +6,15 @@ Both belong to the transaction of the change they tell of.
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from json import dumps
+from json import dumps, loads
 from typing import Any
 
 from ..conf import current
-from ..core import envelope
+from ..core import envelope, stored
+from ..core.formats import MCP
+from ..core.formats.mcp import CURSOR, NO_GAP
 from ..core.ids import system_event_id
-from ..core.matching import OPERATIONAL
+from ..core.matching import GIVEN_UP, OPERATIONAL
 from ..core.states import CANCELLED
 from ..db.dialect import types_of
 from ..db.transactions import Tx
@@ -20,6 +22,7 @@ from ..destinations.policy import resolve
 from ..ids import new_id
 from ..models import AuditEntry, Event
 from ..tenancy import partners_of
+from . import requeue
 from .dead_letters import write_dead_letters
 from .work import Ended, HealthChange
 
@@ -48,11 +51,10 @@ _EVENT_OF = {
     "webhook.recovered": "webhook.recovered",
     "webhook.warned": "webhook.warning",
 }
-GIVEN_UP_EVENT = "webhook.attempt_exhausted"
 # More deliveries that end at an endpoint in one transaction, for the same reason, share an event.
 TOLD_ALONE = 10
 
-_SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, policy, policy_overrides
+_SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
 FROM webhooks_app_endpoint WHERE {}"""
 _TYPES = types_of(
     Event,
@@ -71,6 +73,7 @@ class _Subject:
     """The endpoint that an event or entry is about; `partner_id` is its own or its tenant's.
 
     `notify_tenant`, of its policy, lets the tenant's other endpoints have the events about it.
+    `hears_of_gaps`: it is the subscription of an MCP client, which is told of what it will not get.
     """
 
     key: int
@@ -80,6 +83,7 @@ class _Subject:
     environment: str
     partner_id: str | None
     notify_tenant: bool
+    hears_of_gaps: bool
 
 
 def write_changes(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
@@ -109,7 +113,7 @@ def write_audit(tx: Tx, change: Sequence[HealthChange], now: datetime) -> None:
 def write_given_up(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
     """Write `webhook.attempt_exhausted` about deliveries that ended without arriving, unless by hand.
 
-    Their events go to the webhooks for dead letters, whose keys are returned.
+    Returns the keys of the webhooks that have something due because of it: dead letters, or a gap.
 
     Never about an operational event: two dead receivers of those would tell each other for ever. Many that
     end together at an endpoint are told of in one: disabling it may end a million.
@@ -126,10 +130,29 @@ def write_given_up(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
     events = []
     for group in groups.values():
         told, count = (group, 1) if len(group) <= TOLD_ALONE else (group[:1], len(group))
-        events += [(GIVEN_UP_EVENT, _given_up(each, *names[each.event_id], count)) for each in told]
-    if events:
-        _insert_events(tx, events, _subjects(tx, {key for key, _, _ in groups}), now=now)
-    return write_dead_letters(tx, [each for group in groups.values() for each in group], now)
+        events += [(GIVEN_UP, _given_up(each, *names[each.event_id], count)) for each in told]
+    if not events:
+        return set()
+    subjects = _subjects(tx, {key for key, _, _ in groups})
+    _insert_events(tx, events, subjects, now=now)
+    gaps = _write_gaps(tx, [change for _, change in events], subjects, now)
+    return gaps | write_dead_letters(tx, [each for group in groups.values() for each in group], now)
+
+
+def _write_gaps(
+    tx: Tx, given_up: Sequence[HealthChange], subjects: Mapping[int, _Subject], now: datetime
+) -> set[int]:
+    """Queue one of the events about it at each MCP subscription, whose format makes a `gap` of it."""
+    gaps = {
+        each.endpoint_id: _id(GIVEN_UP, subjects[each.endpoint_id], each, now)
+        for each in given_up
+        if subjects[each.endpoint_id].hears_of_gaps and each.data["error"] not in NO_GAP
+    }
+    for key, event_id in sorted(gaps.items()):
+        tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
+        places = [requeue.Place(row[0], None, None, now, None) for row in tx.rows()]
+        requeue.queue(tx, key, places, priority=requeue.RETRY, now=now)
+    return set(gaps)
 
 
 def _given_up(each: Ended, event_id: str, event_type: str, count: int) -> HealthChange:
@@ -141,23 +164,35 @@ def _given_up(each: Ended, event_id: str, event_type: str, count: int) -> Health
         "error": each.error,
         "count": count,
     }
-    return HealthChange(
-        GIVEN_UP_EVENT, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}"
-    )
+    return HealthChange(GIVEN_UP, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}")
 
 
 def _subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
     condition, values = tx.dialect.among("id", sorted(keys))
     tx.execute(_SUBJECTS.format(condition), values)
     found = {
-        key: _Subject(key, public_id, tenant, partner, environment, partner, resolve(*policy).notify_tenant)
-        for key, public_id, tenant, partner, environment, *policy in tx.rows()
+        key: _Subject(
+            key,
+            public_id,
+            tenant,
+            partner,
+            environment,
+            partner,
+            resolve(*policy).notify_tenant,
+            _has_cursor(formats),
+        )
+        for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
     }
     partners = partners_of(tx, {each.tenant_id for each in found.values() if each.tenant_id is not None})
     return {
         key: replace(each, partner_id=partners.get(each.tenant_id)) if each.tenant_id is not None else each
         for key, each in found.items()
     }
+
+
+def _has_cursor(formats: str | None) -> bool:
+    present = stored.formats(loads(formats or "[]"))[:1]
+    return any(each["format"] == MCP and each["source"].startswith(CURSOR) for each in present)
 
 
 def _insert_events(
@@ -189,7 +224,7 @@ def _id(type: str, subject: _Subject, change: HealthChange, now: datetime) -> st
 
 
 def _body(event_id: str, type: str, subject: _Subject, change: HealthChange, *, at: datetime) -> bytes:
-    reason = {} if type == GIVEN_UP_EVENT else {"reason": change.reason}
+    reason = {} if type == GIVEN_UP else {"reason": change.reason}
     data = {"webhook_id": subject.public_id, **reason, **_plain(change.data)}
     return own_body(event_id, type, data, tenant_id=subject.tenant_id, at=at)
 

@@ -148,8 +148,9 @@ def _message(
         return Sent(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:
         content = marked(content, loads(delivery.dead_letter))
+    is_mcp = shape.format == MCP
     message = Message(
-        event_id=payload.event_id if shape.format != MCP else message_id(config.public_id, delivery.id),
+        event_id=message_id(config.public_id, delivery.id, payload.type) if is_mcp else payload.event_id,
         event_type=payload.type,
         content=content,
         attempt_id=format_id("att", lease.attempt_id(delivery)),

@@ -8,6 +8,7 @@ from typing import Any
 from django.db.models import Count, Max, Q, QuerySet
 
 from ... import conf
+from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Endpoint, Event, Job
@@ -22,12 +23,15 @@ from ..deliveries.missed import RECOVERED, Window, delivery_key, lacking
 from ..deliveries.replay_selection import check_window
 from ..endpoints.change import check_enabled
 from ..endpoints.fields import Faults
+from ..retention.erase_outbox import settle
 from . import job as jobs
 from .job import BATCH, Portion, Written, moment_of
 from .rows import lock_orderings, note, walk
 
 # A retry that comes so soon needs no help.
 SOON = timedelta(minutes=1)
+# How deliveries end that come due at a disabled endpoint.
+UNTRIED = (DEAD_LETTERED,)
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
@@ -79,6 +83,41 @@ def count_from_earliest(endpoint: Endpoint) -> int:
     alias = conf.current().DATABASE
     eligible = Eligible(alias, endpoint, transactions.db_now(alias))
     return _count(eligible, endpoint, Window.within(eligible, None, None), "from")
+
+
+def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
+    """Return how many events `catch_up` would queue by now, and whether it has to leave some out.
+
+    These occurred before `since`, have expired, or may be past their retention. Call it outside of a
+    transaction.
+
+    Raises InvalidRequest when they are too many for a job, and TooManyRequests.
+    """
+    alias = conf.current().DATABASE
+    eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
+
+    def count(rows: QuerySet[Event], since: datetime | None) -> int:
+        own, window = rows.filter(_since_creation(endpoint)), Window.within(eligible, since, None)
+        return jobs.count(lacking(own, endpoint, window, states=UNTRIED), "since")
+
+    with searching(actor, "since"):
+        missed, left = count(eligible.wanted(), None), count(eligible.rows().filter(has_payload()), since)
+    return left, left < missed or (endpoint.state.disabled_at or eligible.now) < eligible.since
+
+
+def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total: int) -> Job:
+    """Begin a job that queues what an endpoint has missed because it was disabled, and nothing else.
+
+    Call it in the transaction that enables it, with the `total` of `count_catch_up`. Errors are those of
+    `recover`.
+    """
+    require(actor, WEBHOOKS_REPLAY)
+    seen = _look(actor, endpoint, since=since, until=None, path="since", total=total)
+    return _begin(actor, seen, catches_up=True)
+
+
+def _since_creation(endpoint: Endpoint) -> Q:
+    return Q(fanned_out_at__gte=endpoint.created_at)
 
 
 def recoverable(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> int:
@@ -167,7 +206,7 @@ def _missing(eligible: Eligible, endpoint: Endpoint, window: Window) -> tuple[Qu
     return rows, later
 
 
-def _begin(actor: Actor, seen: _Seen) -> Job:
+def _begin(actor: Actor, seen: _Seen, **more: bool) -> Job:
     window = seen.window
     newest = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
     return jobs.begin(
@@ -180,6 +219,7 @@ def _begin(actor: Actor, seen: _Seen) -> Job:
             "until": window.until and window.until.isoformat(),
             "last": newest or 0,
             "partner_id": asking_partner(actor),
+            **more,
         },
         action="webhook.recovery_begun",
     )
@@ -190,7 +230,9 @@ class RecoverSteps:
 
     def look(self, alias: str, job: Job) -> Portion:
         """Find the next events that the endpoint lacks."""
-        last = int(job.params["last"])
+        catches_up = job.params.get("catches_up", False)
+        # A fan-out that was under way when the endpoint was enabled may still have left it out.
+        last = settle(alias) if catches_up else int(job.params["last"])
         endpoint = jobs.endpoint_of(alias, job)
         if endpoint is None:
             return Portion((), job.cursor, is_last=True)
@@ -198,11 +240,12 @@ class RecoverSteps:
         eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=partner_id)
         # Its beginning may have left the retention since.
         window = Window.within(eligible, moment_of(job.params, "since"), moment_of(job.params, "until"))
-        rows = eligible.rows().filter(has_payload())
+        rows = eligible.rows().filter(has_payload(), _since_creation(endpoint) if catches_up else Q())
+        states = UNTRIED if catches_up else RECOVERED
 
         def read(low: int, high: int, limit: int) -> list[Event]:
             found = lacking(
-                rows, endpoint, window, states=RECOVERED, between=(low, high), due_after=eligible.now + SOON
+                rows, endpoint, window, states=states, between=(low, high), due_after=eligible.now + SOON
             )
             return list(found.only(*COLUMNS).order_by("pk")[:limit])
 

@@ -7,12 +7,11 @@ from operator import itemgetter
 from typing import Any
 from zlib import crc32
 
-from ...core.matching import EventFacts, lane_of
+from ...core.matching import GIVEN_UP, EventFacts, lane_of
 from ...db.dialect import Dialect, types_of
 from ...db.locks import next_positions
 from ...db.transactions import Tx
 from ...models import Delivery, Event
-from ..operational_events import GIVEN_UP_EVENT
 from .match import Item, Planned, Subscribers
 
 # SQLite takes 32,766 parameters a statement.
@@ -120,7 +119,7 @@ def read_unfanned(tx: Tx, limit: int, *, given_up: bool) -> list[Item]:
     tx.execute(
         f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
         {carried("occurred_at")}, {carried("recorded_at")}, id, fan_out_cursor
-        FROM webhooks_app_event WHERE {UNFANNED} AND type {which} '{GIVEN_UP_EVENT}' ORDER BY id LIMIT %s""",
+        FROM webhooks_app_event WHERE {UNFANNED} AND type {which} '{GIVEN_UP}' ORDER BY id LIMIT %s""",
         [limit],
     )
     return [_own(row) for row in tx.rows()]

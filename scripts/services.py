@@ -10,7 +10,7 @@ Command line: `python -m scripts.services` names the servers that can run here.
 from collections.abc import Sequence
 
 from scripts import nats_server, packages, postgres_server, rabbitmq_server, redis_server
-from scripts.kafka_server import Kafka
+from scripts.kafka_server import Kafka, Tansu
 from scripts.nats_server import Nats
 from scripts.postgres_server import Postgres
 from scripts.processes import Server, ServerError
@@ -26,6 +26,7 @@ __all__ = [
     "Redis",
     "Server",
     "ServerError",
+    "Tansu",
     "absent",
     "missing",
 ]

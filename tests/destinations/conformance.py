@@ -70,8 +70,8 @@ def send(config: EndpointConfig, messages: Sequence[Message]) -> list[Sent]:
     return carry_out(batches.exchange(config, messages), lambda _: pytest.fail("that is no HTTP request"))
 
 
-def errors(sent: Sequence[Sent]) -> list[str]:
-    return [each.result.error for each in sent]
+def errors(sent: Sequence[Sent | None]) -> list[str]:
+    return [each.result.error if each else "not sent" for each in sent]
 
 
 class Conformance:
@@ -116,7 +116,7 @@ class Conformance:
 
     def config(self, url: str, **values: Any) -> EndpointConfig:
         """Return a webhook's configuration."""
-        policy = replace(STANDARD, connect_timeout=LIMIT, total_timeout=values.pop("seconds", 15.0))
+        policy = replace(STANDARD, connect_timeout=LIMIT, total_timeout=values.pop("seconds", 30.0))
         key = Key(SigningKey(("v1",), new_key(["v1"], b"k" * 64)), float("inf"))
         given = {"login": self.login(), **values}
         return EndpointConfig(f"whk_{next(_numbers)}", 1, url, "POST", policy, (key,), (), **given)
@@ -146,11 +146,11 @@ class Conformance:
         if self.too_large is None:
             pytest.skip("the server takes events of any size")
         config = self.config(self.make(server, "large"))
-        batch = [event(number, size=self.too_large if number == 4 else 0) for number in range(10)]
-        assert errors(send(config, batch)) == [""] * 4 + ["payload_too_large"] + [""] * 5
+        batch = [event(number, size=self.too_large if number == 4 else 0) for number in range(100)]
+        assert errors(send(config, batch)) == [""] * 4 + ["payload_too_large"] + [""] * 95
         bodies = {each.body for each in self.read(server, "large")}
         assert bodies == {each.content.body for each in batch if each is not batch[4]}
-        assert errors(send(config, [event(11)])) == [""], "and the next batch goes on"
+        assert errors(send(config, [event(100)])) == [""], "and the next batch goes on"
 
     def test_each_misfortune_has_its_code(self, server: Server):
         expected, found = {}, {}
@@ -164,11 +164,15 @@ class Conformance:
         url = self.make(server, "frozen")
         config = self.config(url, seconds=LIMIT)
         assert errors(send(config, [event(1)])) == [""]
+        # 20 MB: more than the buffers of a connection hold.
+        batch = [event(number, size=200_000) for number in range(100, 200)]
         server.freeze()
         try:
             for known in (config, replace(config, revision=2)):  # on a kept connection, and on a new one
                 started = time.monotonic()
-                assert set(errors(send(known, [event(2), event(3)]))) <= {"timeout", "connect"}
+                found = errors(send(known, batch))
+                assert set(found) - {"not sent"} in ({"timeout"}, {"connect"})
+                assert found[-1] == "not sent", "what has no time left uses no attempt"
                 assert time.monotonic() - started < LIMIT + GRACE
         finally:
             server.thaw()
@@ -183,13 +187,16 @@ class Conformance:
             assert time.monotonic() - started < LIMIT + GRACE
 
     def test_after_a_crash_the_next_batch_works(self, server: Server):
-        config = self.config(self.make(server, "killed"))
-        assert errors(send(config, [event(1)])) == [""]
+        """Also at a webhook that was idle meanwhile, and whose connection the server has closed."""
+        url = self.make(server, "killed")
+        busy, idle = self.config(url), self.config(url)
+        assert errors(send(busy, [event(0)]) + send(idle, [event(1)])) == ["", ""]
         server.kill()
-        assert set(errors(send(config, [event(2), event(3)]))) <= {"connect", "reset", "timeout"}
+        assert set(errors(send(busy, [event(2), event(3)]))) <= {"connect", "reset", "timeout"}
         server.start()
-        config = self.config(self.make(server, "killed"))
-        assert errors(send(config, [event(4)])) == [""]
+        url = self.make(server, "killed")
+        for config in (busy, idle):
+            assert errors(send(replace(config, url=url), [event(4)])) == [""]
 
     def test_threads_and_children_do_not_meet(self, server: Server):
         config = self.config(self.make(server, "threads"))

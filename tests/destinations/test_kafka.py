@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from scripts.services import Kafka, Server
+from scripts.services import Kafka, Server, Tansu
 from webhooks_app.core.faults import Fault
 from webhooks_app.core.ssrf import Refused
 from webhooks_app.destinations import kafka_cluster
@@ -165,6 +165,24 @@ class TestKafka(Conformance):
             config = self.config(f"kafka://localhost:{cluster.port}/spread")
             found = errors(send(config, [event(number) for number in range(40)]))
         assert set(found) == {"invalid_response"}
+
+
+class TestTansu(Conformance):
+    """A broker that shares no code with the mock."""
+
+    kind = "kafka"
+    read = TestKafka.read
+
+    @classmethod
+    def start(cls) -> Server:
+        return Tansu()
+
+    def make(self, server: Server, name: str) -> str:
+        server.make(name)
+        return f"kafka://localhost:{server.port}/{name}"
+
+    def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
+        return {"no such topic": (f"kafka://localhost:{server.port}/nope", Login(), "target_missing")}
 
 
 def _place(message: Any) -> dict[bytes, int]:

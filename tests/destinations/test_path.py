@@ -8,6 +8,7 @@ from django.db import transaction
 from tests.actions.builders import tenant
 from webhooks_app import emit
 from webhooks_app.actions.deliveries.attempt import resend, send_test
+from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.destinations import memory
@@ -68,8 +69,12 @@ def test_what_is_sent_again_by_hand_is_no_repetition():
     emit_many(1)
     inline.run()
     resend(tenant(), Delivery.objects.get())
-    first, again = memory.records_in("orders")
-    assert first.id == again.id == first.unique != again.unique
+    for _ in range(2):
+        replay(tenant(), endpoint, event_ids=[Delivery.objects.get().event.public_id])
+        inline.run()
+    records = memory.records_in("orders")
+    assert {each.id for each in records} == {records[0].unique}
+    assert len({each.unique for each in records}) == 4
     assert send_test(tenant(), endpoint).status == "succeeded"
 
 

@@ -70,6 +70,11 @@ class TestRabbitMQ(Conformance):
         found = errors(send(config, [event(number) for number in range(5)]))
         assert sorted(set(found)) == ["", "throttled"]
 
+    def test_a_large_batch_that_no_queue_wants(self, server: Server):
+        config = self.config(f"amqp://localhost:{server.port}/?queue=nope")
+        batch = [event(number, size=20_000) for number in range(200)]
+        assert set(errors(send(config, batch))) == {"target_missing"}
+
     def test_tls(self, server: Server):
         check_tls(
             self,

@@ -17,6 +17,7 @@ SHOP = Login("shop", "hunter2")
 
 class TestRedisStreams(Conformance):
     kind = "redis"
+    too_large = 1_100_000
 
     @classmethod
     def start(cls) -> Server:
@@ -29,6 +30,7 @@ class TestRedisStreams(Conformance):
         with self._client(server) as client:
             client.acl_setuser("shop", enabled=True, passwords=["+hunter2"], keys="*", commands=["+xadd"])
             client.acl_setuser("poor", enabled=True, passwords=["+hunter2"], keys="other", commands=["+xadd"])
+            client.config_set("proto-max-bulk-len", "1mb")
             if not client.exists(name):
                 client.xgroup_create(name, "readers", mkstream=True)
         return f"redis://localhost:{server.port}/{name}"

@@ -65,9 +65,12 @@ def exchange(
 ) -> Steps[list[Sent | None]]:
     """Hand events to an endpoint's broker, as many at once as it takes, and take in what it said of each.
 
+    No portion begins once half of the time is over, for it might fail for want of time alone. The result of
+    what is not sent is None.
+
     Args:
         begins_by: a `time.monotonic()` moment; OutOfResources is raised if no thread was free before.
-        in_order: what comes behind a failure is not sent; its result is None.
+        in_order: what comes behind a failure is not sent.
     """
     if config.fault:
         return [Sent(AttemptResult(error=config.fault)) for _ in messages]
@@ -85,13 +88,13 @@ def exchange(
         return [Sent(AttemptResult(error="invalid_url")) for _ in messages]
     results, seconds = list[AttemptResult](), config.policy.total_timeout
     for portion in _portions(broker, records):
-        if in_order and any(not result.ok for result in results):
+        if seconds < config.policy.total_timeout / 2 or (in_order and not all(each.ok for each in results)):
             break
         work = partial(_hand_over, broker, place, portion, seconds=seconds, begins_by=begins_by)
         found: list[AttemptResult] = yield Waiting(config.owner, work)
         results += found
         # All share the time of one request; waiting for a thread does not count.
-        seconds, begins_by = max(0.001, seconds - found[0].duration_ms / 1000), math.inf
+        seconds, begins_by = seconds - found[0].duration_ms / 1000, math.inf
     sent: list[Sent | None] = [_sent(record, each) for record, each in zip(records, results, strict=False)]
     return sent + [None] * (len(records) - len(sent))
 

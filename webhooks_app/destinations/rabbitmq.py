@@ -73,6 +73,9 @@ class _Stream(TCPTransport):
 class Client(amqp.Connection):
     """py-amqp's connection, on a stream of ours."""
 
+    # With it py-amqp reads before each message, and may wait for the answer to what `together` holds back.
+    negotiate_capabilities = {**amqp.Connection.negotiate_capabilities, "connection.blocked": False}
+
     def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0) -> None:
         self._stream = stream
         super().__init__(
@@ -185,16 +188,24 @@ class RabbitMQ(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Publish all records together; if one is too large, those that it took with it go singly."""
-        waiting = dict(enumerate(records))
-        try:
-            self._publish(place, waiting, results, budget)
-        except PreconditionFailed:
-            for position in [each for each in waiting if each not in results]:
-                try:
-                    self._publish(place, {position: records[position]}, results, budget)
-                except PreconditionFailed as error:
-                    results[position] = refused("payload_too_large", error.code)
+        """Publish all records together.
+
+        One that is too large takes the others with it, and the broker does not say which it is. Then the
+        largest go singly until one is taken, and the rest together again.
+        """
+        # What no queue wants comes back whole.
+        budget.bytes_left = MOST_SAID + sum(len(each.body) + LEAST_FRAME for each in records)
+        is_careful = False
+        while waiting := {position: each for position, each in enumerate(records) if position not in results}:
+            if is_careful:
+                waiting = dict([max(waiting.items(), key=lambda item: len(item[1].body))])
+            try:
+                self._publish(place, waiting, results, budget)
+                is_careful = False
+            except PreconditionFailed as error:
+                if len(waiting) == 1:
+                    results.update(dict.fromkeys(waiting, refused("payload_too_large", error.code)))
+                is_careful = True
 
     def _publish(
         self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult], budget: Budget
@@ -204,7 +215,6 @@ class RabbitMQ(Broker):
 
         connection = self._connections.take(place, open_one)
         connection.stream.budget, budget.peer = budget, connection.stream.peer
-        budget.bytes_left = min(budget.bytes_left, MOST_SAID)
         try:
             connection.publish(place, records, results)
         except BaseException:

@@ -6,6 +6,7 @@ Celery's sake already; its connections are made by us.
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from redis import Connection
@@ -82,7 +83,9 @@ class RedisConnection(Connection):
 
     def ask(self, commands: Sequence[tuple[object, ...]]) -> None:
         """Send commands together; `answer` has what the server says to each."""
-        self.send_packed_command(self.pack_commands(commands))
+        with suppress(BrokenPipeError, ConnectionResetError):  # it may have said why it hung up
+            for piece in self.pack_commands(commands):
+                self.stream.sendall(piece)
 
     def answer(self) -> object:
         """Return the next answer; one that tells of an error is returned as well."""
@@ -149,14 +152,16 @@ class RedisStreams(Broker):
         def open_one() -> RedisConnection:
             return RedisConnection(place, budget, is_encrypted=self.is_encrypted(place))
 
-        connection = self._connections.take(place, open_one)
-        connection.stream.budget, budget.peer = budget, connection.stream.peer
-        try:
-            _add(connection, place, records, results)
-        except BaseException:
-            connection.close()  # late answers would be taken for those of the next batch
-            raise
-        self._connections.give_back(place, connection)
+        while waiting := {position: each for position, each in enumerate(records) if position not in results}:
+            connection, is_open = self._connections.take(place, open_one), False
+            connection.stream.budget, budget.peer = budget, connection.stream.peer
+            try:
+                is_open = _add(connection, place, waiting, results)
+            finally:
+                if is_open:
+                    self._connections.give_back(place, connection)
+                else:
+                    connection.close()  # late answers would be taken for those of the next batch
 
     def failure(self, error: Exception) -> Failure | None:
         """Return what an error of redis-py means."""
@@ -166,17 +171,26 @@ class RedisStreams(Broker):
 
 
 def _add(
-    connection: RedisConnection, place: Place, records: Sequence[Record], results: dict[int, AttemptResult]
-) -> None:
+    connection: RedisConnection,
+    place: Place,
+    records: Mapping[int, Record],
+    results: dict[int, AttemptResult],
+) -> bool:
+    """Add records by their positions; return False when the server has hung up at one that is too large."""
     replicas = int(place.options.get("replicas", 0))
-    commands = [_entry(place, record) for record in records]
+    commands = [_entry(place, record) for record in records.values()]
     connection.ask([*commands, ("WAIT", replicas, REPLICATION)] if replicas else commands)
     found = dict[int, AttemptResult]() if replicas else results
-    for position in range(len(records)):
-        found[position] = _result_of(connection.answer())
+    for position in records:
+        answer = connection.answer()
+        if isinstance(answer, ResponseError) and "invalid bulk length" in str(answer):
+            results[position] = refused("payload_too_large", "proto-max-bulk-len")
+            return False
+        found[position] = _result_of(answer)
     if replicas:
         reached = connection.answer()
         if not isinstance(reached, int) or reached < replicas:
             few = refused("unavailable", "NOREPLICAS")
             found = {position: few if each.ok else each for position, each in found.items()}
         results.update(found)
+    return True

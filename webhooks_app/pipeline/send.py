@@ -160,6 +160,8 @@ def _message(
     )
     if delivery.trigger == "manual":  # a broker must not take it for the same event come again
         message.unique = f"{message.event_id}/{message.attempt_id}"
+    elif delivery.started > delivery.created:  # replayed: nor this one, but its retries
+        message.unique = f"{message.event_id}/{delivery.started:.3f}"
     return _Ready(config, message, payload.traceparent)
 
 

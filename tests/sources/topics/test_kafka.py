@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 from kafka.record.default_records import DefaultRecord, DefaultRecordBatch, DefaultRecordBatchBuilder
 
-from scripts.services import Kafka, Server
+from scripts.services import Kafka, Server, Tansu
 from webhooks_app.models import TopicSubscription
 from webhooks_app.sources.topics import kafka_batches
 from webhooks_app.sources.topics.kafka import KafkaTopics
@@ -67,6 +67,22 @@ class TestKafka(Topics):
         self.subscribe(url)
         with worker():
             until(lambda: len(written()) == 300)
+
+
+class TestTansu(Topics):
+    """A broker that shares no code with the mock."""
+
+    kind = "kafka"
+    persists = False
+    add = TestKafka.add
+
+    @classmethod
+    def start(cls) -> Server:
+        return Tansu()
+
+    def make(self, server: Server, name: str) -> str:
+        server.make(name)
+        return f"kafka://localhost:{server.port}/{name}"
 
 
 def batch_of(*records: tuple[bytes, str], codec: int = 0) -> DefaultRecordBatch:

@@ -67,6 +67,7 @@ WEBHOOKS = {
     "EXTRA_PORTS": [int(port) for port in os.environ["BENCH_PORTS"].split(",")],
     "CA_BUNDLE": os.environ["BENCH_CA"],
     "DESTINATIONS": ["kafka", "nats", "rabbitmq", "redis"],
+    "TOPIC_SOURCES": os.environ.get("BENCH_TOPICS", "").split(),
     "MAX_ENDPOINTS": 1_000_000,
     "ACTOR_RESOLVER": "bench.urls.actor_of",
     # Asked as often as by default, and never reached.

@@ -44,12 +44,14 @@ class Row:
     packages: tuple[str, ...] = ()
 
 
+BROKERS = ("nats-server", "rabbitmq-server")
 ROWS = {
     "throughput_1": Row("throughput", "one_endpoint"),
     "throughput_10": Row("throughput", "ten_endpoints"),
     "https": Row("throughput", "https"),
     "https_hosts": Row("throughput", "https_hosts", in_quick=False),
-    "brokers": Row("brokers", "beside_https", in_quick=False, packages=("nats-server", "rabbitmq-server")),
+    "brokers": Row("brokers", "beside_https", in_quick=False, packages=BROKERS),
+    "topics": Row("brokers", "topics", in_quick=False, packages=BROKERS),
     "slow_receivers": Row("throughput", "slow_receivers"),
     "many_endpoints": Row("throughput", "many_endpoints"),
     "signing": Row("signing", "beside_cryptography"),

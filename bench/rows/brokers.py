@@ -1,12 +1,17 @@
-"""Events per second into brokers, beside HTTPS in the same run."""
+"""Events per second into brokers, beside HTTPS in the same run, and out of them into the outbox."""
 
 import json
 import os
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from unittest.mock import patch
+from urllib.parse import urlsplit
 
 import amqp
 import redis
+from django.conf import settings
+from django.test import override_settings
 
 from bench import filling
 from bench.results import Result, at_least
@@ -14,23 +19,42 @@ from bench.rows import Run
 from bench.rows.throughput import TENANT
 from scripts.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
+from webhooks_app.actions.access.actor import operator
 from webhooks_app.destinations.sealing import seal_credential
-from webhooks_app.models import Endpoint, EndpointState
+from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
+from webhooks_app.sources.topics.subscriptions import create_subscription
 
 STREAM = "orders"
 GUEST = "guest"
+CLOUDEVENTS = [{"format": "cloudevents", "source": "/bench", "since": 0.0}]
 
 
 def beside_https(run: Run) -> Iterator[Result]:
-    """One webhook of each kind, which gets all events; two processes send."""
-    count = run.size(10_000, 3_000)
-    https = _rate(run, run.servers.receiver.endpoint("fast", tls=True), count)
-    yield Result("brokers_https", https)
+    """One webhook of each kind, which gets all events; two processes send. HTTPS is sent by both clients."""
+    count, url = run.size(10_000, 3_000), run.servers.receiver.endpoint("fast", tls=True)
+    https = {}
+    for client in ("requests", "curl"):
+        with patch.dict(os.environ, BENCH_TRANSPORT=client):
+            https[client] = _rate(run, url, count)
+        yield Result(f"brokers_https_{client}", https[client])
     for name, place in PLACES.items():
         with ExitStack() as stack:
             figures = _rate(run, place(stack), count)
-        figures["times_https"] = round(figures["deliveries_per_s"] / https["deliveries_per_s"], 2)
-        yield Result(f"brokers_{name}", figures, (at_least("times_https", 1.0),))
+        for client, other in https.items():
+            figures[f"times_{client}"] = round(figures["deliveries_per_s"] / other["deliveries_per_s"], 2)
+        yield Result(f"brokers_{name}", figures, tuple(at_least(f"times_{client}", 2.3) for client in https))
+
+
+def topics(run: Run) -> Iterator[Result]:
+    """A subscription reads what a webhook has put into a topic; the same worker fans the events out."""
+    count = run.size(10_000, 3_000)
+    for name, place in PLACES.items():
+        with ExitStack() as stack:
+            url = place(stack)
+            _rate(run, url, count)
+            with patch.dict(os.environ, BENCH_TOPICS=name):
+                figures = _reading_rate(run, name, url, count)
+        yield Result(f"topics_{name}", figures, (at_least("events_per_s", 2_000),))
 
 
 def _redis(stack: ExitStack) -> str:
@@ -59,7 +83,7 @@ def _nats(stack: ExitStack) -> str:
 def _kafka(stack: ExitStack) -> str:
     """Make a topic in a mock: its figures say what writing costs us, not what Kafka can take."""
     server = stack.enter_context(Kafka())
-    server.tell("topic", STREAM, 4)
+    server.tell("topic", STREAM, 8)  # it keeps 5 MB of each partition
     server.tell("advertise", 1, "kafka.bench", server.port)
     return _url(server, f"kafka://kafka.bench:{{}}/{STREAM}")
 
@@ -76,7 +100,7 @@ def _url(server: Server, pattern: str) -> str:
 def _rate(run: Run, url: str, count: int) -> dict[str, float]:
     """Have a worker send so many events to a webhook."""
     with run.stage() as stage:
-        (key,) = filling.add_endpoints([(TENANT, url)])
+        (key,) = filling.add_endpoints([(TENANT, url)], formats=CLOUDEVENTS)
         if url.startswith("amqp"):
             endpoint = Endpoint.objects.get(pk=key)
             sealed = seal_credential(endpoint.public_id, "password", GUEST)
@@ -89,3 +113,24 @@ def _rate(run: Run, url: str, count: int) -> dict[str, float]:
 
 def _delivered(key: int) -> int:
     return int(EndpointState.objects.values_list("delivered", flat=True).get(pk=key))
+
+
+def _reading_rate(run: Run, kind: str, url: str, count: int) -> dict[str, float]:
+    """Have a worker read so many records; the time runs from its claim of the subscription."""
+    allowed = {"TOPIC_SOURCES": [kind], "EXTRA_PORTS": [urlsplit(url).port]}
+    access = {"login": {"username": GUEST, "password": GUEST}} if kind == "rabbitmq" else None
+    with run.stage() as stage:
+        stage.start_worker()
+        with override_settings(WEBHOOKS={**settings.WEBHOOKS, **allowed}):
+            actor = operator("command", "bench")
+            create_subscription(actor, url=url, start="earliest", tenant_id=TENANT, authentication=access)
+        stage.wait(TopicSubscription.objects.exclude(claim=None).exists)
+        with stage.sampled():
+            started = time.monotonic()
+            stage.wait(lambda: _written() >= count, progress=_written)
+            seconds = time.monotonic() - started
+    return {"events": count, "seconds": round(seconds, 2), "events_per_s": round(count / seconds)}
+
+
+def _written() -> int:
+    return int(TopicSubscription.objects.values_list("events", flat=True).get())

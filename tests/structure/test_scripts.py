@@ -58,8 +58,10 @@ def test_measurements_install_their_servers_too(monkeypatch: pytest.MonkeyPatch)
     installed: list[str] = []
     monkeypatch.setattr(services, "missing", lambda: ["postgresql", "redis-server", "rabbitmq-server"])
     monkeypatch.setattr(packages, "install", installed.extend)
-    assert bench.main([]) == 1
+    assert bench.main(["--quick"]) == 1
     assert installed == ["postgresql", "redis-server"]
+    assert bench.main([]) == 1
+    assert installed[2:] == ["postgresql", "redis-server", "rabbitmq-server"]
 
 
 def test_without_root_the_command_is_printed(

@@ -16,6 +16,7 @@ TOGETHER = (
     "tests/structure/test_image.py",
     "tests/project/test_demo.py",
     "tests/destinations/",
+    "tests/sources/topics/",
 )
 EARLY = 0.7  # part of the run in which the last of the long tests is begun
 

@@ -6,6 +6,7 @@ where the crash fell between a request and its record.
 
 import os
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -37,8 +38,15 @@ def faults_at(steps):
 
 def run_with_faults(stage, faults, **fields):
     stage.endpoint(**fields)
-    stage.worker(concurrency=1, faults=faults)
+    # Celery gives up when a child dies while it starts: no fault strikes before it takes messages.
+    marks = [Path(f"{stage.flag(fault)}.0") for fault in faults]
+    for mark in marks:
+        mark.touch()
+    worker = stage.worker(concurrency=1, faults=faults)
     stage.tick()
+    stage.until(lambda: "] received" in worker.log.read_text(), "the worker takes messages")
+    for mark in marks:
+        mark.unlink()
     events = stage.emit(16)
     stage.settle()
     for fault in faults:

@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -171,6 +172,7 @@ def test_a_claim_that_cannot_be_sent_is_given_back(
     name: str, worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     """It neither keeps its deliveries until it lapses, nor counts against them."""
+    monkeypatch.setattr("webhooks_app.pipeline.record.write.AWAY", timedelta(seconds=0.2))
     waiting(EndpointFactory(), 2)
     failing = fail(monkeypatch, in_flight, name, OperationalError("away"))
     worker().wake()

@@ -25,6 +25,7 @@ PERSISTENT: Final = 2
 # Bytes; the least is that of the protocol.
 LEAST_FRAME, MOST_FRAME = 4_096, 131_072
 AT_ONCE: Final = 65_536
+READ_AHEAD: Final = 16_384
 # What a broker may say about one batch, in bytes; small pieces count for more than they have.
 MOST_SAID: Final = 1_000_000
 _MEANINGS: Final[dict[type[AMQPError], str]] = {
@@ -45,6 +46,13 @@ class _Stream(TCPTransport):
     def _setup_transport(self) -> None:
         super()._setup_transport()
         self._write = self._send
+        # py-amqp asks for each frame in three pieces, and keeps what it gets beyond that.
+        self._quick_recv = lambda size: self._stream.recv(max(size, READ_AHEAD))
+
+    @property
+    def has_more(self) -> bool:
+        """Whether something was read ahead."""
+        return bool(self._read_buffer)
 
     def _send(self, data: bytes | memoryview) -> None:
         if self._held is None:
@@ -122,7 +130,7 @@ class _Connection:
 
     def is_quiet(self) -> bool:
         """Whether the server has neither closed it nor said anything since it was used."""
-        return is_quiet(self.stream)
+        return not self._client.transport.has_more and is_quiet(self.stream)
 
     def close(self) -> None:
         """Close the socket; py-amqp's own way would wait for the server."""

@@ -17,6 +17,7 @@ from functools import lru_cache, partial
 from heapq import heappop, heappush
 from time import monotonic, thread_time
 from typing import Any, Final, TypeAlias
+from weakref import finalize
 
 import pycurl
 
@@ -75,8 +76,10 @@ class Loop:
         self._poll = select.epoll()
         self._wanted, self._watched = dict[int, int](), dict[int, int]()
         self._reader, self._writer = socket.socketpair()
-        self._reader.setblocking(False)
-        self._writer.setblocking(False)
+        for each in (self._reader, self._writer):
+            each.setblocking(False)
+            # Collected with the loop, it might come before `__del__`, and warn that it is open.
+            finalize(self, each.close).atexit = False
         self._poll.register(self._reader.fileno(), select.EPOLLIN)
         self._timer_at: float | None = None
         # The socket that libcurl is busy with, and since when.

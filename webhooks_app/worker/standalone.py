@@ -10,6 +10,7 @@ from .background import Background
 from .inbound import InboundThreads
 from .jobs import JobThread
 from .loop import Worker
+from .process import spare_loaded_code
 from .topics import TopicThreads
 
 DRAIN_SECONDS = 65.0
@@ -37,6 +38,7 @@ def run(stop: threading.Event, *, interval: float) -> bool:
 
     `interval`: seconds between two looks at the tables, for other processes tell nobody here.
     """
+    spare_loaded_code()
     settings, worker = current(), Worker(idle=interval)
     background: list[Background] = [JobThread(every=LOOK_EVERY)]
     if settings.INBOUND_SECRETS:

@@ -84,7 +84,7 @@ class _Reader:
         self._client.send_heartbeat()
         size = 0
         while len(self._arrived) < MOST_RECORDS and size < USUAL_READ:
-            if not wait_for(self._stream, 0 if self._arrived else WAIT):
+            if not (self._client.transport.has_more or wait_for(self._stream, 0 if self._arrived else WAIT)):
                 break
             before = len(self._arrived)
             self._client.blocking_read()  # a frame, of which a message has several

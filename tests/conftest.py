@@ -14,6 +14,8 @@ from tests import network
 
 pytest_plugins = ["tests.dead_rows", "tests.scheduling", "tests.servers", "tests.node_verifier"]
 network.install()
+# Failed assertions of shared test classes say what they found.
+pytest.register_assert_rewrite("tests.destinations.conformance", "tests.sources.topics.reading")
 
 
 # What a test has that reads or writes the test databases.

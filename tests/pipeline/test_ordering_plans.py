@@ -78,7 +78,9 @@ def test_a_blocked_strict_lane_is_asked_for_others_by_its_index(held: Endpoint):
     owned(held, "any", 3)
     assert len(claim(held).units) == 1
     owned(held, "any", 3)
+    Endpoint.objects.update(ordering="subject")  # in strict order it has no place, and nothing is read
     with explained(analyze=True) as plans:
         assert not claim(held).deliveries
     plans.check()
+    assert any("lane > ''" in each[0] for each in plans.statements)
     assert plans.most_read(TABLE) <= PARKED_AT_ONCE

@@ -262,6 +262,39 @@ def test_an_event_that_is_given_up_is_a_gap(consumer: Consumer, emit: Emit, cloc
     assert Webhook(SECRET).verify(first.body, first.headers) == {"type": "gap", "cursor": made["cursor"]}
 
 
+def test_a_gap_that_never_arrived_is_told_once_at_the_next_refresh(
+    consumer: Consumer, emit: Emit, clock: Clock
+):
+    consumer.answer(YES, reply("413 Too Large"), reply("503 Away"), YES)
+    cursor = subscribe(consumer)["cursor"]
+    emit({"n": 1})
+    later(clock, days=2)
+    assert [subscribe(consumer, cursor=cursor)["truncated"] for _ in range(2)] == [True, False]
+
+
+def test_what_was_skipped_does_not_come_with_the_next_lapse(consumer: Consumer, emit: Emit, clock: Clock):
+    consumer.always = YES
+    cursor = subscribe(consumer)["cursor"]
+    later(clock, days=2)
+    emit({"n": 1})
+    later(clock, hours=2)
+    assert subscribe(consumer, cursor=cursor, maxAgeMs=1_000)["truncated"]
+    later(clock, days=2)
+    assert not subscribe(consumer, cursor=cursor)["truncated"]
+    later(clock, seconds=1)
+    assert numbers(consumer) == []
+
+
+def test_what_expires_while_a_client_catches_up_is_a_gap(consumer: Consumer, emit: Emit, clock: Clock):
+    consumer.always = YES
+    cursor = subscribe(consumer)["cursor"]
+    later(clock, days=2)
+    emit({"n": 1}, expires_at=now() + timedelta(seconds=30))
+    assert not subscribe(consumer, cursor=cursor)["truncated"]
+    later(clock, minutes=1)
+    assert json.loads(consumer.requests[-1].body)["type"] == "gap"
+
+
 def test_events_that_expire_unsent_are_one_gap(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.answer(YES)
     subscribe(consumer)

@@ -20,7 +20,7 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.callers import caller_mark
 from ..actions.access.quotas import waiting
-from ..actions.access.visible import get_endpoint, require_reading
+from ..actions.access.visible import get_endpoint, require_reading, visible_deliveries
 from ..actions.endpoints import proof
 from ..actions.endpoints.fields import Faults, identity_ids
 from ..actions.endpoints.register import register_endpoint
@@ -31,8 +31,8 @@ from ..core.envelope import timestamp
 from ..core.formats import MCP, Content
 from ..core.formats.mcp import CURSOR
 from ..core.ids import format_id
-from ..core.matching import NONE
-from ..core.states import AttemptResult
+from ..core.matching import GIVEN_UP, NONE
+from ..core.states import DEAD, AttemptResult
 from ..db import transactions
 from ..destinations import https
 from ..destinations.base import Message
@@ -126,6 +126,7 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
         raise Refusal("there is no such event", NOT_FOUND, kind="event")
     secret = _secret(params["delivery"])
     require_reading(actor, [key.name])
+    has_gap = start.cursor is not None and _has_missed_a_gap(actor, key)
     endpoint = _webhook(actor, key, secret=secret, until=until, cursor=start.cursor)
     has_skipped = _keep(actor, endpoint, {"events": [key.name], "expires_at": until}, start)
     return {
@@ -133,8 +134,19 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
         "id": key.id(actor),
         "refreshBefore": timestamp(until),
         "cursor": endpoint.source or None,
-        "truncated": has_skipped or start.cursor not in (None, endpoint.source),
+        "truncated": has_gap or has_skipped or start.cursor not in (None, endpoint.source),
     }
+
+
+def _has_missed_a_gap(actor: Actor, key: "Key") -> bool:
+    """Whether a `gap` was given up in its turn since the subscription was last refreshed."""
+    found = webhooks_of(actor, _prefix(actor) + key.id(actor)).first()
+    if found is None or found.expires_at is None:
+        return False
+    # Changes that people make count as updates, too: so no later than a refresh can have been.
+    refreshed = min(found.updated_at, found.expires_at - SHORTEST)
+    dead = visible_deliveries(actor).filter(endpoint=found, state__in=sorted(each.value for each in DEAD))
+    return dead.filter(finished_at__gt=refreshed, event__type=GIVEN_UP).exists()
 
 
 def _webhook(actor: Actor, key: "Key", *, secret: str, until: datetime, cursor: str | None) -> Endpoint:

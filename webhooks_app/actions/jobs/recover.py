@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Count, Max, Q, QuerySet
+from django.db.models import Count, Exists, Max, OuterRef, Q, QuerySet
 
 from ... import conf
 from ...core.states import DEAD_LETTERED
 from ...db import transactions
 from ...db.transactions import Tx
-from ...models import Endpoint, Event, Job
+from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline import requeue
 from ...pipeline.requeue import Place, Waiting
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
@@ -32,6 +32,8 @@ from .rows import lock_orderings, note, walk
 SOON = timedelta(minutes=1)
 # How deliveries end that come due at a disabled endpoint.
 UNTRIED = (DEAD_LETTERED,)
+# Longer than a fan-out takes, which notes when it began.
+FAN_OUT = timedelta(minutes=1)
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
@@ -95,29 +97,35 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     """
     alias = conf.current().DATABASE
     eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
+    disabled_at = endpoint.state.disabled_at or endpoint.created_at
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
-        own, window = rows.filter(_since_creation(endpoint)), Window.within(eligible, since, None)
+        own, window = (
+            rows.filter(_since_disabled(endpoint, disabled_at)),
+            Window.within(eligible, since, None),
+        )
         return jobs.count(lacking(own, endpoint, window, states=UNTRIED), "since")
 
     with searching(actor, "since"):
         missed, left = count(eligible.wanted(), None), count(eligible.rows().filter(has_payload()), since)
-    return left, left < missed or (endpoint.state.disabled_at or eligible.now) < eligible.since
+    return left, left < missed or disabled_at < eligible.since
 
 
 def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total: int) -> Job:
     """Begin a job that queues what an endpoint has missed because it was disabled, and nothing else.
 
-    Call it in the transaction that enables it, with the `total` of `count_catch_up`. Errors are those of
-    `recover`.
+    Call it in the transaction that enables it, with the endpoint as it was before and the `total` of
+    `count_catch_up`. Errors are those of `recover`.
     """
     require(actor, WEBHOOKS_REPLAY)
     seen = _look(actor, endpoint, since=since, until=None, path="since", total=total)
-    return _begin(actor, seen, catches_up=True)
+    return _begin(actor, seen, disabled_at=(endpoint.state.disabled_at or endpoint.created_at).isoformat())
 
 
-def _since_creation(endpoint: Endpoint) -> Q:
-    return Q(fanned_out_at__gte=endpoint.created_at)
+def _since_disabled(endpoint: Endpoint, moment: datetime) -> Q:
+    """Return the condition that an event came, or its delivery ended, since the endpoint was disabled."""
+    ended = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=moment)
+    return Q(fanned_out_at__gte=max(endpoint.created_at, moment - FAN_OUT)) | Q(Exists(ended))
 
 
 def recoverable(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> int:
@@ -206,7 +214,7 @@ def _missing(eligible: Eligible, endpoint: Endpoint, window: Window) -> tuple[Qu
     return rows, later
 
 
-def _begin(actor: Actor, seen: _Seen, **more: bool) -> Job:
+def _begin(actor: Actor, seen: _Seen, **more: str) -> Job:
     window = seen.window
     newest = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
     return jobs.begin(
@@ -230,18 +238,22 @@ class RecoverSteps:
 
     def look(self, alias: str, job: Job) -> Portion:
         """Find the next events that the endpoint lacks."""
-        catches_up = job.params.get("catches_up", False)
+        disabled_at = moment_of(job.params, "disabled_at") if "disabled_at" in job.params else None
         # A fan-out that was under way when the endpoint was enabled may still have left it out.
-        last = settle(alias) if catches_up else int(job.params["last"])
+        last = settle(alias) if disabled_at else int(job.params["last"])
         endpoint = jobs.endpoint_of(alias, job)
         if endpoint is None:
             return Portion((), job.cursor, is_last=True)
         partner_id = job.params.get("partner_id")
-        eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=partner_id)
+        # Whoever catches up was promised what was alive then; what has expired since ends as a delivery.
+        now = job.created_at if disabled_at else transactions.db_now(alias)
+        eligible = Eligible(alias, endpoint, now, partner_id=partner_id)
         # Its beginning may have left the retention since.
         window = Window.within(eligible, moment_of(job.params, "since"), moment_of(job.params, "until"))
-        rows = eligible.rows().filter(has_payload(), _since_creation(endpoint) if catches_up else Q())
-        states = UNTRIED if catches_up else RECOVERED
+        rows = eligible.rows().filter(
+            has_payload(), _since_disabled(endpoint, disabled_at) if disabled_at else Q()
+        )
+        states = UNTRIED if disabled_at else RECOVERED
 
         def read(low: int, high: int, limit: int) -> list[Event]:
             found = lacking(

@@ -4,6 +4,8 @@ from typing import Any
 
 import pytest
 from django.db import transaction
+from django.test import Client
+from django.urls import reverse
 
 from tests.actions.builders import tenant
 from webhooks_app import emit
@@ -103,3 +105,11 @@ def test_a_login_is_sealed_and_does_not_move_to_another_server():
     assert moved.kind == "https"
     with pytest.raises(InvalidRequest, match="login"):
         update_endpoint(tenant(), moved, {"authentication": {"login": login}})
+
+
+def test_the_admin_shows_an_event_in_the_form_that_was_sent(admin_client: Client):
+    registered()
+    emit_many(1)
+    inline.run()
+    page = admin_client.get(reverse("admin:webhooks_app_delivery_change", args=[Delivery.objects.get().pk]))
+    assert "specversion" in page.text.partition("What we sent")[2]

@@ -90,6 +90,11 @@ class TestRedisStreams(Conformance):
             sent = send(self.config(f"redis://localhost:{port}/orders"), [event(1)])
         assert errors(sent) == ["invalid_response"]
 
+    def test_a_server_cannot_have_a_batch_sent_again_for_each_event(self):
+        with dripping(b"-ERR Protocol error: invalid bulk length\r\n") as port:
+            config = self.config(f"redis://localhost:{port}/orders", login=Login())
+            assert errors(send(config, [event(1), event(2)])) == ["unavailable"] * 2
+
     def test_tls(self, server: Server):
         check_tls(
             self,

@@ -7,6 +7,7 @@ import pytest
 
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import memory
+from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.gates import BATCH_IN_ALL
@@ -94,3 +95,26 @@ def test_lanes_go_beside_each_other_and_what_has_no_order(
         names = [row.event.public_id for row in lane]
         assert [each for each in ids if each in names] == (names[:1] if number == 7 else names)
     assert not EndpointState.objects.get(pk=endpoint.pk).claims
+
+
+def test_retries_keep_their_share_of_a_batch_that_is_cut_short():
+    endpoint = queue(rate_limit={"per_second": 20, "burst": 20})
+    Delivery.objects.filter(pk__in=[row.pk for row in waiting(endpoint, 60)[:30]]).update(priority=1)
+    assert {each.priority for each in claim(endpoint).deliveries} == {0, 1}
+
+
+def test_a_batch_whose_workers_died_twice_goes_in_parts_beside_others():
+    broker, https = queue(), EndpointFactory()
+    waiting(broker, 60)
+    Delivery.objects.update(lapses=2)
+    waiting(https)
+    assert claimed(claim(broker, https)) == {broker.pk: 25, https.pk: 1}
+
+
+def test_a_kind_that_takes_few_with_one_call_gets_many_with_one_claim(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(Memory, "most_events", 10)
+    batches_of.cache_clear()
+    endpoint = queue()
+    waiting(endpoint, 35)
+    attempt(endpoint)
+    assert len(memory.records_in("queue")) == 35

@@ -13,6 +13,7 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR
 from webhooks_app.actions.deliveries.replay import replay
+from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations import memory
 from webhooks_app.destinations.base import carry_out
 from webhooks_app.destinations.kinds import batches_of
@@ -23,7 +24,7 @@ from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.gates import Room
 from webhooks_app.pipeline.lanes import CHAIN
 from webhooks_app.pipeline.lease import objects
-from webhooks_app.pipeline.lease.claim import claim_due
+from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
 from webhooks_app.pipeline.send import Configs, post
 
 from .breakers import breaker_of, opened
@@ -274,10 +275,8 @@ def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
     for turn in range(25):
         rows += waiting(endpoint, chance.randint(0, 2), owner=("order", chance.choice("abc")))
         clock.advance(seconds=chance.choice([0, 10, SECONDS]))
-        held = claim(endpoint)
-        record = send(held)
-        # Who has killed a worker twice is sent in smaller parts.
-        if turn % 4 or any(each.lapses for each in held.deliveries):
+        record = send(claim(endpoint))
+        if turn % 4:  # else its worker dies
             record()
     for _ in answers:
         clock.advance(hours=13)
@@ -289,3 +288,51 @@ def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
     for lane in {row.lane for row in rows} - {None}:
         ids = [row.event.public_id for row in rows if row.lane == lane]
         assert [each for each in stored if each in ids] == ids
+
+
+@pytest.mark.parametrize("make", [EndpointFactory, opened])
+def test_an_object_stays_whole_however_often_its_workers_die(
+    clock: Clock, monkeypatch: pytest.MonkeyPatch, make: Callable[..., Endpoint]
+):
+    endpoint, written = make(url="heap://localhost/heap", kind="heap"), written_to(monkeypatch)
+    waiting(endpoint, MOST)
+    for _ in range(3):
+        send(claim(endpoint))
+        clock.advance(seconds=300)
+    assert [each.result.error for each in attempt(endpoint).attempts] == ["worker_lost"] * MOST
+    clock.advance(seconds=300)
+    run_path()
+    assert written == [written[0]] * 4
+
+
+def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch: pytest.MonkeyPatch):
+    endpoint, read = heap(ordering="fifo"), in_flight.read_payloads
+    rows = waiting(endpoint, MOST)
+    with monkeypatch.context() as patch:
+        patch.setattr(in_flight, "read_payloads", lambda alias, keys: read(alias, keys - {rows[1].event_id}))
+        run_path()
+    clock.advance(seconds=SECONDS)
+    run_path()
+    assert [each.id for each in memory.records_in("heap")] == [row.event.public_id for row in rows]
+
+
+def test_buckets_follow_each_other_without_a_rest_and_past_those_without_senders():
+    endpoints, room = [heap() for _ in range(4 * objects.AT_ONCE)], Room(40, 40)
+    for endpoint in endpoints:
+        waiting(endpoint, MOST)
+    for endpoint in endpoints[: 2 * objects.AT_ONCE]:
+        room.held[endpoint.tenant_id, None] = 200
+    leases = [claim_deliveries(ALIAS, room, db_now(ALIAS)) for _ in range(2)]
+    assert [(len(each.units), each.more) for each in leases] == [
+        (objects.AT_ONCE, True),
+        (objects.AT_ONCE, False),
+    ]
+
+
+def test_an_object_pays_for_its_bytes(configure: Callable[..., None]):
+    """Else a token would buy 16 MB of a worker's memory."""
+    configure(TENANT_RATE_LIMIT={"per_second": 0.1, "burst": 4})
+    endpoint = heap()
+    waiting(endpoint, 2 * MOST, data={"text": "x" * 60_000})
+    run_path()
+    assert len(memory.records_in("heap")) == MOST

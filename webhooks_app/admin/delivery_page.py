@@ -16,8 +16,7 @@ from ..db import transactions
 from ..models import Attempt, Delivery, Event
 from ..ops.health import whose
 from ..pages import texts
-from ..pages.tries import try_of
-from ..pipeline.send import read_payloads
+from ..pages.tries import request_of, try_of
 from ..tenancy import name_owners
 from .base import may_read_events, named_endpoint, staff_actor
 from .deliveries import RESEND
@@ -42,7 +41,7 @@ def at_delivery(context: RequestContext, delivery: Delivery) -> dict[str, Any]:
     begins = whose(endpoint) if endpoint else "The receiver's"
     tries = [try_of(row, begins, may_read=row.pk not in hidden) for row in found]
     row, *others = rows_of(request, [delivery, *_of_same_event(alias, delivery)])
-    payload = read_payloads(alias, [delivery.event_id]).get(delivery.event_id) if may_read else None
+    sent = request_of(alias, delivery, ()) if may_read else None
     known = AttemptResult(error=delivery.last_error)
     event = row.event
     return {
@@ -57,7 +56,7 @@ def at_delivery(context: RequestContext, delivery: Delivery) -> dict[str, Any]:
         "endpoint": endpoint,
         "tries": tries,
         "cause": next((each.cause for each in tries if each.cause), cause_of(known, whose=begins)),
-        "sent": texts.pretty(payload.body) if payload else None,
+        "sent": sent.body if sent else None,
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
         "here": request.get_full_path(),

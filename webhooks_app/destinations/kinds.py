@@ -75,7 +75,7 @@ def batches_of(url: str) -> tuple[int, int | None]:
     if broker is None:
         return 1, None
     if not broker.every:
-        return broker.most_events, None
+        return max(broker.most_events, Broker.most_events), None  # small calls follow each other
     given = dict(parse_qsl(url.partition("?")[2])).get("every", "")
     return broker.most_events, int(given) if given.isascii() and given.isdigit() else broker.every
 

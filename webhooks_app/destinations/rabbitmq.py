@@ -199,21 +199,21 @@ class RabbitMQ(Broker):
         """Publish all records together.
 
         One that is too large takes the others with it, and the broker does not say which it is. Then the
-        largest go singly until one is taken, and the rest together again.
+        largest go singly until one is taken, and the rest together once more.
         """
         # What no queue wants comes back whole.
         budget.bytes_left = MOST_SAID + sum(len(each.body) + LEAST_FRAME for each in records)
-        is_careful = False
+        is_careful, refusals = False, 0
         while waiting := {position: each for position, each in enumerate(records) if position not in results}:
             if is_careful:
                 waiting = dict([max(waiting.items(), key=lambda item: len(item[1].body))])
             try:
                 self._publish(place, waiting, results, budget)
-                is_careful = False
+                is_careful = refusals > 1
             except PreconditionFailed as error:
                 if len(waiting) == 1:
                     results.update(dict.fromkeys(waiting, refused("payload_too_large", error.code)))
-                is_careful = True
+                is_careful, refusals = True, refusals + (len(waiting) > 1)
 
     def _publish(
         self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult], budget: Budget

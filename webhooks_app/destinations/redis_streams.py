@@ -33,6 +33,8 @@ from .broker import Broker, Connections, Place, Record, refused, stored
 
 # Bytes of answers to one batch: honest ones are short, and redis-py is slow with long lines in small pieces.
 MOST_READ: Final = 262_144
+# Bytes that every Redis takes. One that says otherwise could have a batch sent again for each of its events.
+ALWAYS_FITS: Final = 1_048_576
 # Milliseconds that replicas get to store a batch.
 REPLICATION: Final = 1_000
 # redis-py has classes for some of the server's codes, and leaves the others at the beginning of the text.
@@ -181,9 +183,9 @@ def _add(
     commands = [_entry(place, record) for record in records.values()]
     connection.ask([*commands, ("WAIT", replicas, REPLICATION)] if replicas else commands)
     found = dict[int, AttemptResult]() if replicas else results
-    for position in records:
+    for position, record in records.items():
         answer = connection.answer()
-        if isinstance(answer, ResponseError) and "invalid bulk length" in str(answer):
+        if len(record.body) > ALWAYS_FITS and "invalid bulk length" in str(answer):
             results[position] = refused("payload_too_large", "proto-max-bulk-len")
             return False
         found[position] = _result_of(answer)

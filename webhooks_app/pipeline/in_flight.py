@@ -16,7 +16,7 @@ from ..destinations.config import EndpointConfig, load_configs
 from ..exceptions import OutOfResources
 from . import announce
 from .lease.probes import ping_payloads
-from .limits import TOKEN_BYTES, charge_bytes
+from .limits import charge_bytes, tokens_for_bytes
 from .record.write import Recorded, give_back, record
 from .send import Configs, lost, read_payloads, send_delivery, send_together
 from .work import BATCH_BYTES, LONGEST_UNIT, ClaimedDelivery, Done, Lease, Payload, Unit
@@ -284,9 +284,8 @@ def payloads_of(alias: str, lease: Lease) -> dict[int, Payload]:
     payloads = read_payloads(alias, {delivery.event_id for delivery in deliveries if not delivery.is_ping})
     _put_off(lease, payloads)
     sizes = {key: len(each.body or b"") for key, each in payloads.items()}
-    large = {key: size for key, size in sizes.items() if size >= TOKEN_BYTES}
-    if large:
-        run_transaction(alias, lambda tx: charge_bytes(tx, lease, large), durable=False)
+    if tokens := tokens_for_bytes(lease, sizes):
+        run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False)
     return {**payloads, **ping_payloads(deliveries, lease.gates, lease.claimed_at)}
 
 

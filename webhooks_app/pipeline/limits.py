@@ -212,19 +212,29 @@ def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str,
     return {key: _bucket(limits[key], *found.get(key, (None, None)), now) for key in keys}
 
 
-def charge_bytes(tx: Tx, lease: Lease, sizes: Mapping[int, int]) -> None:
-    """Take a token more from the shared buckets for each 64 KiB of a body; they may go into debt.
+def tokens_for_bytes(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
+    """Return by endpoint a token for each 64 KiB of a body, or of an object; `sizes` are bytes by event."""
+    tokens: Counter[int] = Counter()
+    for unit in lease.units:
+        key, bodies = unit[0].endpoint_id, [sizes.get(each.event_id, 0) for each in unit]
+        if (total := sum(bodies)) >= TOKEN_BYTES:
+            is_object = lease.gates[key].gathers is not None
+            tokens[key] += sum(size // TOKEN_BYTES for size in ([total] if is_object else bodies))
+    return +tokens
 
-    `sizes` are the bytes by event. Few requests of many bytes are a flood as well.
+
+def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
+    """Take so many more tokens from the shared buckets of each endpoint; they may go into debt.
+
+    Few requests of many bytes are a flood as well.
     """
     costs: dict[str, int] = {}
     limits: dict[str, Rate] = {}
-    for delivery in lease.deliveries:
-        if more := sizes.get(delivery.event_id, 0) // TOKEN_BYTES:
-            for key, rate in lease.gates[delivery.endpoint_id].shared.items():
-                if not key.startswith(UNPROVEN_HOST):  # its debt would keep others from being retried there
-                    limits[key] = rate
-                    costs[key] = costs.get(key, 0) + more
+    for endpoint_id, more in tokens.items():
+        for key, rate in lease.gates[endpoint_id].shared.items():
+            if not key.startswith(UNPROVEN_HOST):  # its debt would keep others from being retried there
+                limits[key] = rate
+                costs[key] = costs.get(key, 0) + more
     if costs:
         buckets = lock_buckets(tx, limits, lease.claimed_at)
         for key, bucket in buckets.items():

@@ -79,9 +79,12 @@ def send_together(
     With `in_order` nothing is sent behind a failure. Raises OutOfResources when no thread is free in time.
     """
     started, done, ready = time.monotonic(), list[Done](), list[tuple[ClaimedDelivery, _Ready]]()
+    held_up: set[str] = set()
     for delivery in deliveries:
         payload = payloads.get(delivery.event_id)
-        if stopping or not _may_leave(lease, delivery, payload, started):
+        if stopping or delivery.lane in held_up or not _may_leave(lease, delivery, payload, started):
+            if delivery.lane is not None:
+                held_up.add(delivery.lane)
             done.append(Done(delivery, payload, None, lease.now(started)))
             continue
         found = _message(lease, delivery, config, payload, started=started)

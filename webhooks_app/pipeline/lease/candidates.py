@@ -59,7 +59,7 @@ class Candidates:
 
     `moments` are those that free deliveries wait for, due or not; what else an endpoint may have is due no
     earlier than its `bounds`. `waiting` are endpoints whose lane is being sent by somebody; `moved` are those
-    where something was ended or parked, so that others may come to light.
+    to look at again at once, as where something was ended or parked, so that others may come to light.
     """
 
     by_endpoint: dict[int, list[list[Unit]]] = field(default_factory=dict)

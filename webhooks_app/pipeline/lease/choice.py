@@ -16,7 +16,7 @@ from .probes import ping
 
 BULK = int(Delivery.Priority.BULK)
 ALONE_FROM = 2
-# Of events that went together when their workers died, such a part goes next.
+# Of events that went to a broker together when their workers died, such a part goes next.
 FEWER = 8
 # Seconds between two lots of bulk work of an endpoint, beside live work.
 BULK_REST = 0.05
@@ -43,7 +43,7 @@ def depths(gates: Sequence[Gate], now: datetime, room: Room) -> dict[int, int]:
         elif gate.is_open(now) and gate.admission(now) == "probe":
             found[gate.endpoint_id] = PROBE_DEPTH if gate.gathers is None else gate.together
         elif gate.is_open(now) and gate.free and gate.gathers is not None:
-            if not is_gathering(gate, now):
+            if room.has_one_for(gate) and not is_gathering(gate, now):
                 found[gate.endpoint_id] = gate.together
         elif gate.is_open(now) and gate.free:
             found[gate.endpoint_id] = min(min(gate.free, size) * gate.series, most)
@@ -56,7 +56,7 @@ def choose(
     """Choose among the candidates; `turn` in [0, 1) says who gets the places that shares divide."""
     by_id = {gate.endpoint_id: gate for gate in gates}
     probing = {gate.endpoint_id for gate in gates if gate.is_open(now) and gate.admission(now) == "probe"}
-    choice, queues, heaps = Choice(), list[list[Unit]](), list[list[Unit]]()
+    choice, queues = Choice(), list[list[Unit]]()
     for key, by_priority in found.by_endpoint.items():
         gate = by_id[key]
         if gate.gathers is not None:
@@ -64,12 +64,11 @@ def choose(
             if wait > 0 and key not in probing:
                 choice.waits[key] = wait
             else:
-                heaps.append([together])
+                queues.append([together])
         elif key in probing:
             queues.append(_probes(gate, by_priority, turn))
         else:
             queues.append(_of_all_priorities(choice, gate, by_priority, room=room, turn=turn))
-    queues += heaps[:1]  # their bodies are in memory together: another lease takes the next
     queues += [[ping(by_id[key])] for key in probing - found.by_endpoint.keys() - found.waiting]
     if buckets:
         # Else the last tokens of a shared bucket would go to the same endpoints each time.
@@ -77,7 +76,7 @@ def choose(
         queues = queues[first:] + queues[:first]
     wanted = list(_cut(take_turns(queues, sum(map(len, queues))), by_id, probing))
     _fit(choice, wanted, by_id, buckets, room=room, turn=turn)
-    if alone := _suspects([unit for unit in choice.units if by_id[unit[0].endpoint_id].gathers is None]):
+    if alone := _suspects([unit for unit in choice.units if by_id[unit[0].endpoint_id].together == 1]):
         for unit in choice.units:
             if unit is not alone[0]:
                 buckets.put_back(unit[0].endpoint_id, _weight(unit, by_id[unit[0].endpoint_id]))
@@ -103,8 +102,7 @@ def _of_all_priorities(
 def _joined(gate: Gate, free: Sequence[Unit], ordered: Sequence[Unit], turn: float) -> Unit:
     """Join everything for a broker: one request takes many, but those of a lane go one after another."""
     lanes = [[(delivery,) for delivery in unit[: _in_time(gate)]] for unit in ordered]
-    by_priority = sorted(free, key=lambda unit: unit[0].priority)
-    both = _live(by_priority, take_turns(lanes, sum(map(len, lanes))), turn)
+    both = _live(free, take_turns(lanes, sum(map(len, lanes))), turn)
     return tuple(chain.from_iterable(both[: gate.together]))
 
 
@@ -141,24 +139,25 @@ def _most_probes(gate: Gate) -> int:
 
 
 def _cut(units: Sequence[Unit], gates: Mapping[int, Gate], probing: Collection[int]) -> Iterator[Unit]:
-    """Shorten chains: all lanes get a turn, a probe is one request, and who killed workers goes alone."""
+    """Shorten chains: all lanes get a turn, a probe is one request, and who killed workers goes alone.
+
+    An object stays whole, for its parts would be other objects.
+    """
     size = _level([_weight(unit, gates[unit[0].endpoint_id]) for unit in units], BATCH_IN_ALL)
     for unit in units:
-        if unit[0].endpoint_id in probing:
-            probe = unit[:1] if gates[unit[0].endpoint_id].gathers is None else unit
+        gate = gates[unit[0].endpoint_id]
+        if gate.endpoint_id in probing:
+            probe = unit[:1] if gate.gathers is None else unit
             for delivery in probe:
                 delivery.trigger = "probe"
             yield probe
-        elif len(unit) > 1:
-            gate = gates[unit[0].endpoint_id]
+        elif len(unit) > 1 and gate.gathers is None:
             most = min(size, _in_time(gate)) if gate.together == 1 else size
-            if gate.gathers is not None:
-                most = gate.together
             suspect = next(
                 (place for place, delivery in enumerate(unit) if delivery.lapses >= ALONE_FROM), most
             )
-            if not suspect and gate.gathers is not None and unit[0].lapses == ALONE_FROM:
-                suspect = len(unit) // FEWER  # one of very many: each alone would take very many leases
+            if gate.together > 1 and unit[0].lapses == ALONE_FROM:
+                suspect = gate.together // FEWER  # one of very many: each alone would take very many leases
             yield unit[: max(1, min(most, suspect))]
         else:
             yield unit

@@ -30,7 +30,7 @@ from ..states import EPOCH, States, lock_ringing, lock_states
 from ..work import ClaimedDelivery, HealthChange, Lease, Unit
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose, depths
-from .objects import fix_members, is_gathering
+from .objects import AT_ONCE, beyond, fix_members, is_gathering
 
 MARGIN = timedelta(seconds=15)
 LOST_AT = 3
@@ -107,14 +107,17 @@ def claim_deliveries(
             states = lock_states(tx, endpoint_ids)
             for state in states.rows.values():
                 state.due_at = state.next_at = EPOCH
-            return claim_due(states, room)
+            return claim_due(states, room, objects=len(endpoint_ids))
         return claim_due(lock_ringing(tx, since, now, most), room)
 
     return run_transaction(alias, work, durable=False)
 
 
-def claim_due(states: States, room: Room) -> Lease:
-    """Claim due deliveries of endpoints whose state rows are locked, and set their next alarms."""
+def claim_due(states: States, room: Room, *, objects: int = AT_ONCE) -> Lease:
+    """Claim due deliveries of endpoints whose state rows are locked, and set their next alarms.
+
+    Only so many of those that make `objects` are looked at; the others go on ringing.
+    """
     tx, now = states.tx, states.now
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
     lease = Lease(token=new_token(), claimed_at=now, until=now, mark=time.monotonic())
@@ -125,10 +128,15 @@ def claim_due(states: States, room: Room) -> Lease:
     for gate in gates:
         _note_hold(gate, now)
     lease.changes = _disable_left(tx, gates, now)
-    found = find_candidates(tx, sizes := depths(gates, now, room), lease.gates, now)
-    buckets = read_buckets(tx, *_wanted(gates, found, sizes), now)
     turn = lease.token.int % 1000 / 1000  # random in [0, 1)
-    choice = choose(found, gates, buckets, room=room, now=now, turn=turn)
+    sizes = depths(gates, now, room)
+    later = beyond(objects, [lease.gates[key] for key in sizes], turn)
+    for key in later:
+        del sizes[key]
+    found = find_candidates(tx, sizes, lease.gates, now)
+    found.moved.update(later)
+    buckets = read_buckets(tx, *_wanted(gates, found, sizes), now)
+    choice = choose(found, [lease.gates[key] for key in sizes], buckets, room=room, now=now, turn=turn)
     save_buckets(tx, buckets.shared)
     lease.limits = frozenset(buckets.shared)
     lease.ended = tuple(found.ended)
@@ -187,7 +195,7 @@ def _write_claims(tx: Tx, lease: Lease, units: Sequence[Unit], now: datetime) ->
         until=lease.until,
         now=now,
     )
-    lease.lost = tuple(unit[0] for unit in units if unit[0].lapses >= LOST_AT)
+    lease.lost = tuple(each for unit in units if unit[0].lapses >= LOST_AT for each in unit)
     for delivery in lease.lost:
         delivery.trigger = "schedule"  # nothing is sent, so it probes nobody; and it must not go on for ever
     lease.units = tuple(unit for unit in units if unit[0].lapses < LOST_AT)

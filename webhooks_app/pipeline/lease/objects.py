@@ -22,6 +22,15 @@ from ..work import BATCH_BYTES, ClaimedDelivery, Unit
 LOOK_EVERY: Final = 5.0
 # Seconds before its end at which a delivery leaves that is gathered with others.
 HURRY: Final = 5.0
+# Endpoints whose gathered events one lease reads: all requests of its worker wait meanwhile.
+AT_ONCE: Final = 2
+
+
+def beyond(most: int, gates: Sequence[Gate], turn: float) -> list[int]:
+    """Return all but `most` of these endpoints that make objects; `turn` in [0, 1) says which go first."""
+    keys = [gate.endpoint_id for gate in gates if gate.gathers is not None and gate.enabled]
+    first = int(turn * len(keys))
+    return [*keys[first:], *keys[:first]][most:]
 
 
 def is_gathering(gate: Gate, now: datetime) -> bool:

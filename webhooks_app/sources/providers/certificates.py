@@ -100,9 +100,9 @@ def _fetched_key(url: str) -> rsa.RSAPublicKey:
 
 
 def _remember(url: str, key: rsa.RSAPublicKey) -> rsa.RSAPublicKey:
-    while len(_keys) >= MOST:
-        _keys.pop(next(iter(_keys)), None)
     _keys[url] = key, time.monotonic() + KEPT
+    for oldest in list(_keys)[:-MOST]:  # a copy, for other threads add theirs
+        _keys.pop(oldest, None)
     return key
 
 

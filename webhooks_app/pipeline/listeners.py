@@ -79,13 +79,13 @@ _waiting: queue.Queue[tuple[Listener, FannedOut]] = queue.Queue(MOST)
 
 def begin() -> None:
     """Start the thread that calls listeners; for workers, once in a process."""
-    threading.Thread(target=_run, name="webhooks-listeners", daemon=True).start()
+    threading.Thread(target=_run, args=[_waiting], name="webhooks-listeners", daemon=True).start()
 
 
-def _run() -> None:
+def _run(waiting: queue.Queue[tuple[Listener, FannedOut]]) -> None:
     while True:
-        _call(*_waiting.get())
-        if _waiting.empty():
+        _call(*waiting.get())
+        if waiting.empty():
             connections.close_all()
 
 

@@ -1,5 +1,6 @@
 """Celery tasks. Most only wake this process's worker; none retries, as the schedule is in the database."""
 
+import gc
 import logging
 import time
 from typing import Any
@@ -12,7 +13,6 @@ from . import conf
 from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, PRUNE, RUN_JOBS, TICK
 from .worker import inbound, jobs, topics
 from .worker.loop import shut_down, worker
-from .worker.process import spare_loaded_code
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -75,7 +75,7 @@ def read_topics() -> None:
 def begin(**_: Any) -> None:
     """Start the worker of a new process: while there is little to do, messages all go to the same one."""
     if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
-        spare_loaded_code()
+        gc.freeze()  # else requests wait while each full collection walks through all loaded code
         worker(getattr(current_process(), "index", None))
         read_topics()
 

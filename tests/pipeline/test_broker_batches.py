@@ -1,14 +1,16 @@
 """Brokers take many events with one request, which counts as one."""
 
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations import memory
+from webhooks_app.destinations import batches, memory
 from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
+from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.gates import BATCH_IN_ALL
 
@@ -118,3 +120,22 @@ def test_a_kind_that_takes_few_with_one_call_gets_many_with_one_claim(monkeypatc
     waiting(endpoint, 35)
     attempt(endpoint)
     assert len(memory.records_in("queue")) == 35
+
+
+@pytest.mark.parametrize("trouble", ["no file left", "no thread before the claim lapses"])
+def test_what_a_broker_has_stored_counts_when_the_rest_cannot_leave(
+    monkeypatch: pytest.MonkeyPatch, trouble: str
+):
+    def clock() -> float:
+        if not memory.records_in("queue"):
+            return time.monotonic()
+        if trouble == "no file left":
+            raise OutOfResources
+        return time.monotonic() + 60
+
+    monkeypatch.setattr(Memory, "most_events", 10)
+    monkeypatch.setattr(batches, "monotonic", clock)
+    endpoint = queue()
+    waiting(endpoint, 35)
+    recorded = attempt(endpoint)
+    assert (len(memory.records_in("queue")), len(recorded.attempts), recorded.released) == (10, 10, 25)

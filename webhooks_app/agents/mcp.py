@@ -143,7 +143,7 @@ def _has_missed_a_gap(actor: Actor, key: "Key") -> bool:
     found = webhooks_of(actor, _prefix(actor) + key.id(actor)).first()
     if found is None or found.expires_at is None:
         return False
-    # Changes that people make count as updates, too: so no later than a refresh can have been.
+    # Edits by people move `updated_at` too; a refresh is at least SHORTEST before the expiry.
     refreshed = min(found.updated_at, found.expires_at - SHORTEST)
     dead = visible_deliveries(actor).filter(endpoint=found, state__in=sorted(each.value for each in DEAD))
     return dead.filter(finished_at__gt=refreshed, event__type=GIVEN_UP).exists()
@@ -178,7 +178,7 @@ def _keep(actor: Actor, endpoint: Endpoint, changes: Json, start: "Start") -> bo
 
     def unless_stopped_since(_: Endpoint, state: EndpointState) -> None:
         if not state.enabled and state.generation != endpoint.state.generation:
-            raise Refusal("the subscription was stopped this moment; subscribe again", SERVER_ERROR)
+            raise Refusal("the subscription was disabled during this request; subscribe again", SERVER_ERROR)
 
     if endpoint.state.enabled:
         update_endpoint(actor, endpoint, changes, check=unless_stopped_since)

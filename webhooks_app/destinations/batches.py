@@ -91,10 +91,16 @@ def exchange(
         if seconds < config.policy.total_timeout / 2 or (in_order and not all(each.ok for each in results)):
             break
         work = partial(_hand_over, broker, place, portion, seconds=seconds, begins_by=begins_by)
-        found: list[AttemptResult] = yield Waiting(config.owner, work)
+        try:
+            found: list[AttemptResult] = yield Waiting(config.owner, work)
+        except OutOfResources:
+            if not results:
+                raise
+            break  # what is stored must be recorded, or it is sent again
         results += found
-        # All share the time of one request; waiting for a thread does not count.
-        seconds, begins_by = seconds - found[0].duration_ms / 1000, math.inf
+        # All share the time of one request, and end before the claim lapses.
+        took = found[0].duration_ms / 1000
+        seconds, begins_by = seconds - took, begins_by + took
     sent: list[Sent | None] = [_sent(record, each) for record, each in zip(records, results, strict=False)]
     return sent + [None] * (len(records) - len(sent))
 

@@ -163,7 +163,7 @@ def _message(
     )
     if delivery.trigger == "manual":  # a broker must not take it for the same event come again
         message.unique = f"{message.event_id}/{message.attempt_id}"
-    elif delivery.started > delivery.created:  # replayed: nor this one, but its retries
+    elif delivery.started > delivery.created:  # a replay is new to the broker, its retries are not
         message.unique = f"{message.event_id}/{delivery.started:.3f}"
     return _Ready(config, message, payload.traceparent)
 

@@ -5,7 +5,6 @@ PostgreSQL a third less. Behind a transaction pooler a prepared statement may be
 session, so they are used only on a direct connection.
 """
 
-import gc
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
@@ -84,11 +83,3 @@ def allow_many_files() -> None:
         if soft != resource.RLIM_INFINITY and soft < wanted:
             with suppress(OSError, ValueError):  # some systems have a lower limit that they do not tell
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-
-
-def spare_loaded_code() -> None:
-    """Keep what the process has loaded out of garbage collections; call it at its start.
-
-    Else each full collection walks through all of Django, and every request waits a tenth of a second.
-    """
-    gc.freeze()

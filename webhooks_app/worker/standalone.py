@@ -1,5 +1,6 @@
 """The path in one process, without Celery and without a broker: what `webhooks_run` runs."""
 
+import gc
 import threading
 import time
 from collections.abc import Sequence
@@ -10,7 +11,6 @@ from .background import Background
 from .inbound import InboundThreads
 from .jobs import JobThread
 from .loop import Worker
-from .process import spare_loaded_code
 from .topics import TopicThreads
 
 DRAIN_SECONDS = 65.0
@@ -38,7 +38,7 @@ def run(stop: threading.Event, *, interval: float) -> bool:
 
     `interval`: seconds between two looks at the tables, for other processes tell nobody here.
     """
-    spare_loaded_code()
+    gc.freeze()  # else requests wait while each full collection walks through all loaded code
     settings, worker = current(), Worker(idle=interval)
     background: list[Background] = [JobThread(every=LOOK_EVERY)]
     if settings.INBOUND_SECRETS:

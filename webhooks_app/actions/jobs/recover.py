@@ -100,10 +100,8 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     disabled_at = endpoint.state.disabled_at or endpoint.created_at
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
-        own, window = (
-            rows.filter(_since_disabled(endpoint, disabled_at)),
-            Window.within(eligible, since, None),
-        )
+        own = rows.filter(_since_disabled(endpoint, disabled_at))
+        window = Window.within(eligible, since, None)
         return jobs.count(lacking(own, endpoint, window, states=UNTRIED), "since")
 
     with searching(actor, "since"):

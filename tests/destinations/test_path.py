@@ -15,7 +15,7 @@ from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.destinations import memory
 from webhooks_app.exceptions import InvalidRequest
-from webhooks_app.models import Attempt, Delivery, Endpoint
+from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
 from webhooks_app.pipeline import inline
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -113,3 +113,5 @@ def test_the_admin_shows_an_event_in_the_form_that_was_sent(admin_client: Client
     inline.run()
     page = admin_client.get(reverse("admin:webhooks_app_delivery_change", args=[Delivery.objects.get().pk]))
     assert "specversion" in page.text.partition("What we sent")[2]
+    OutboxEntry.objects.all().delete()
+    assert "webhook-signature" in admin_client.get(page.wsgi_request.path).text.partition("What we sent")[2]

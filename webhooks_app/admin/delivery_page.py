@@ -56,7 +56,8 @@ def at_delivery(context: RequestContext, delivery: Delivery) -> dict[str, Any]:
         "endpoint": endpoint,
         "tries": tries,
         "cause": next((each.cause for each in tries if each.cause), cause_of(known, whose=begins)),
-        "sent": sent.body if sent else None,
+        # The signature is shown even when the body is gone.
+        "sent": sent.body if sent else may_read and texts.pretty(None),
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
         "here": request.get_full_path(),

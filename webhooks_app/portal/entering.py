@@ -9,9 +9,10 @@ from django.views.decorators.http import require_GET
 from ..actions.access.portal_links import LONGEST, enter
 from ..exceptions import PermissionDenied
 from .embedding import COOKIE, known_language
-from .page import finish, refusal
+from .page import finish, portal_view, refusal
 
 
+@portal_view
 @require_GET
 @never_cache
 def use_link(request: HttpRequest, token: str) -> HttpResponse:

@@ -15,7 +15,7 @@ from ..api.views.catalogue import groups_of
 from ..event_types import event_types, subscribed
 from ..pages import texts
 from .forms import MANY
-from .page import page, render
+from .page import page, portal_view, render
 
 # Webhooks that are looked through for who gets a type.
 MOST_WEBHOOKS: Final = 50
@@ -63,6 +63,7 @@ def security(request: HttpRequest, actor: Actor) -> HttpResponse:
     )
 
 
+@portal_view
 def addresses(request: HttpRequest) -> HttpResponse:
     """Return the addresses for programs, which have no login."""
     return JsonResponse({"addresses": conf.current().SOURCE_ADDRESSES})

@@ -6,6 +6,8 @@ from secrets import token_urlsafe
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from django.contrib.auth.decorators import login_not_required
+from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render as render_template
 from django.templatetags.static import static
@@ -69,6 +71,17 @@ _MENU: Final = {
 }
 
 
+def portal_view(view: View) -> View:
+    """Exempt a view from `LoginRequiredMiddleware` and `ATOMIC_REQUESTS`.
+
+    The portal authenticates visitors itself, because a portal link has no Django user. Actions
+    manage their own transactions, so that no row stays locked during an outgoing request.
+    """
+    for alias in connections:
+        view = transaction.non_atomic_requests(using=alias)(view)
+    return login_not_required(view)
+
+
 def page(view: View) -> View:
     """Turn a function of (request, actor, …) into a view for visitors whom the host knows."""
 
@@ -100,7 +113,7 @@ def page(view: View) -> View:
             return finish(ended(request)) if embedding.is_framed(request) else log_in(request)
         return finish(csrf_protect(answer)(request, actor, *args, **kwargs))
 
-    return visited
+    return portal_view(visited)
 
 
 def finish(response: HttpResponse) -> HttpResponse:
@@ -127,8 +140,8 @@ def _count(request: HttpRequest, actor: Actor) -> None:
 
 
 def _static_host() -> str:
-    """Return where style sheets come from, if that is another host."""
-    parts = urlsplit(static(""))
+    """Return the CSP source for static files, or "" if they are served from the same origin."""
+    parts = urlsplit(static("webhooks_app/portal.css"))
     return f" {parts.scheme or 'https'}://{parts.netloc}" if parts.netloc else ""
 
 

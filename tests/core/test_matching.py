@@ -243,7 +243,7 @@ def test_good_patterns(events: Any) -> None:
         (["a.*.b"], "events/0"),
         (["a.**"], "events/0"),
         (["a*"], "events/0"),
-        (["a-b"], "events/0"),
+        (["-a"], "events/0"),
         (["\u00e4"], "events/0"),
         (["\u0661"], "events/0"),
         (["a.*.*"], "events/0"),

@@ -12,8 +12,15 @@ from typing import Final, Literal
 from .faults import Fault
 from .texts import say
 
-# Standard Webhooks, "Event types".
-EVENT_TYPE = re.compile(r"[A-Za-z0-9_]+(?:\.[A-Za-z0-9_]+)*")
+# Standard Webhooks recommends letters, digits and "_" between dots. CloudEvents producers and
+# providers also use "-", "/" and ":", as in com.my-shop.order.paid and orders/create.
+EVENT_TYPE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_/:-]*(?:\.[A-Za-z0-9_/:-]+)*")
+EVENT_TYPE_RULE: Final = (
+    "must be words of A-Z a-z 0-9 _ separated by . - / or :, such as order.paid, at most 128 characters"
+)
+EVENT_PATTERN = re.compile(rf"(?:\*|{EVENT_TYPE.pattern}(?:[./:]\*)?)")
+# The endings of a prefix pattern, such as order.* or orders/*.
+WILDCARDS: Final = (".*", "/*", ":*")
 EVERYTHING = "*"
 MAX_PATTERNS = 100
 MAX_PATTERN_LENGTH = 128
@@ -22,8 +29,8 @@ MAX_PATTERN_LENGTH = 128
 def check_patterns(events: Sequence[str]) -> None:
     """Check an endpoint's list of event patterns, as parsed from JSON.
 
-    Allowed: ``[]``, ``["*"]``, or up to 100 different event types (``[A-Za-z0-9_]`` joined by full stops,
-    at most 128 characters) and such names followed by ``.*``. ``*`` beside others would hide them.
+    The list is empty, ``["*"]``, or up to 100 distinct event types and prefix patterns such as
+    ``order.*``. ``*`` cannot be combined with other entries, because it would hide them.
 
     Raises ``Fault`` with the place of the first mistake.
     """
@@ -46,7 +53,7 @@ def _problem(name: object, *, alone: bool, seen: set[str]) -> str | None:
         return None if alone else say('"*" means every event and must stand alone')
     if len(name) > MAX_PATTERN_LENGTH:
         return say("must have at most {most} characters", most=MAX_PATTERN_LENGTH)
-    if not EVENT_TYPE.fullmatch(name.removesuffix(".*")):
+    if not EVENT_PATTERN.fullmatch(name):
         return say('must be "*", an event type such as order.created, or a prefix such as order.*')
     return say("must not be repeated") if name in seen else None
 
@@ -58,7 +65,9 @@ def matches(pattern: str, event_type: str) -> bool:
 
 def wider(before: Sequence[str], after: Sequence[str]) -> list[str]:
     """Return those of an endpoint's new event patterns that admit events which the ones before did not."""
-    prefixes = ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(".*"))
+    prefixes = (
+        ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))
+    )
     return [name for name in after if name not in before and not name.startswith(prefixes)]
 
 
@@ -113,7 +122,7 @@ class Subscription:
 
     def __post_init__(self) -> None:
         """Compile the filters. An empty prefix is the prefix of everything."""
-        patterns = [name for name in self.events if name.endswith(".*")]
+        patterns = [name for name in self.events if name.endswith(WILDCARDS)]
         prefixes = ("",) if EVERYTHING in self.events else tuple(name[:-1] for name in patterns)
         identities = None if self.identity_ids is None else frozenset(self.identity_ids)
         object.__setattr__(self, "_names", frozenset(self.events).difference(patterns))

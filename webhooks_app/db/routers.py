@@ -1,0 +1,89 @@
+"""Database routers for the app's models.
+
+`AppRouter` is always active. A project adds `DedicatedDatabaseRouter` to DATABASE_ROUTERS when it
+gives the app a database of its own.
+"""
+
+from typing import Any
+
+from django.core.signals import setting_changed
+from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db.models import Model
+from django.db.models.signals import pre_migrate
+
+from .. import conf
+
+APP_LABEL = "webhooks_app"
+SUPPORTED_VENDORS = ("postgresql", "sqlite")
+
+
+class AppRouter:
+    """Route the app's models to WEBHOOKS["DATABASE"], whatever the project's routers return.
+
+    `QuerySet.using()` is not enough: Django asks the routers again for related objects, prefetches,
+    deferred fields and validation, and a replica may not have those rows yet.
+    """
+
+    def db_for_read(self, model: type[Model], **hints: Any) -> str | None:
+        """Return the alias for one of the app's models, or None to let the project's routers decide."""
+        if not _belongs_to_app(model):
+            return None
+        instance = hints.get("instance")
+        if instance is not None and _belongs_to_app(instance) and instance._state.db:
+            # An instance that was loaded from another alias, with using(), follows the project's rules.
+            return instance._state.db if instance._state.db in _app_aliases() else None
+        alias = conf.load()[0].DATABASE
+        # A system check reports an unknown alias, and Django's own checks must be able to run before it.
+        return alias if alias in connections.settings else None
+
+    db_for_write = db_for_read
+
+    def allow_relation(self, first: Model, second: Model, **hints: Any) -> bool | None:
+        """Let a project's object that was read from a replica refer to one of the app's objects."""
+        if _belongs_to_app(first) == _belongs_to_app(second) or first._state.db == second._state.db:
+            return None
+        own, other = (first, second) if _belongs_to_app(first) else (second, first)
+        return True if router.db_for_write(other.__class__, instance=other) == own._state.db else None
+
+    def allow_migrate(self, db: str, app_label: str, **hints: Any) -> bool | None:
+        """Keep the app's tables out of databases that cannot hold them, such as MySQL."""
+        if app_label == APP_LABEL and connections[db].vendor not in SUPPORTED_VENDORS:
+            return False
+        return None
+
+
+class DedicatedDatabaseRouter:
+    """Reserve WEBHOOKS["DATABASE"] for the app, and create the app's tables only where it uses them."""
+
+    def allow_migrate(self, db: str, app_label: str, **hints: Any) -> bool | None:
+        """Decide for the app and for its database. Other routers decide the rest."""
+        if app_label == APP_LABEL:
+            return db in _app_aliases()
+        if db == conf.load()[0].DATABASE and db != DEFAULT_DB_ALIAS:
+            return False
+        return None
+
+
+def install(**_: Any) -> None:
+    """Put `AppRouter` ahead of the project's routers. Calling this again has no effect."""
+    others = [each for each in router.routers if not isinstance(each, AppRouter)]
+    router.routers = [AppRouter(), *others]
+    # django.test resets the routers when a test overrides DATABASE_ROUTERS, and `_reinstall` must run after
+    # that. The test runner imports django.test after start-up but before it migrates, so reconnect then.
+    setting_changed.disconnect(_reinstall)
+    setting_changed.connect(_reinstall)
+    pre_migrate.connect(install)
+
+
+def _reinstall(*, setting: str, **_: Any) -> None:
+    if setting == "DATABASE_ROUTERS":
+        install()
+
+
+def _belongs_to_app(model: type[Model] | Model) -> bool:
+    return model._meta.app_label == APP_LABEL
+
+
+def _app_aliases() -> tuple[str, ...]:
+    settings = conf.load()[0]
+    return (settings.DATABASE, *settings.OUTBOX_DATABASES)

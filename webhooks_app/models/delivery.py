@@ -10,6 +10,10 @@ from .by_hand import ReadableJson
 from .endpoint import Endpoint
 from .event import Event
 
+# The SQL assignment for every update that reopens a delivery or marks it as delivered.
+KEEP_FAILURE_TIME = """previously_failed_at = COALESCE(previously_failed_at,
+CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at END)"""
+
 
 class Delivery(models.Model):
     """One event at one endpoint: `due_at` is the schedule, a lease is a claim that lapses."""
@@ -60,6 +64,9 @@ class Delivery(models.Model):
         null=True, help_text="Start of its schedule: the event's recording, or a replay. Null = created_at."
     )
     finished_at = models.DateTimeField(null=True)
+    previously_failed_at = models.DateTimeField(
+        null=True, help_text="When it failed permanently, set once it is replayed or resent successfully."
+    )
 
     class Meta:
         verbose_name_plural = "deliveries"
@@ -95,7 +102,12 @@ class Delivery(models.Model):
                 name="webhooks_delivery_dead",
                 condition=Q(state__in=sorted(state.value for state in DEAD)),
             ),
-            # The newest of them, whoever's.
+            models.Index(
+                fields=["first_delivered_at"],
+                name="webhooks_delivery_recovered",
+                condition=Q(previously_failed_at__isnull=False),
+            ),
+            # Failed deliveries of all endpoints, by time.
             models.Index(
                 fields=["finished_at"],
                 name="webhooks_delivery_lost",

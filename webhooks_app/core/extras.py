@@ -1,0 +1,32 @@
+"""Install commands for optional dependencies.
+
+The commands name the dependencies instead of an extra of this package. They therefore work in any
+directory, whether the package was installed from a checkout, a git URL or a wheel.
+"""
+
+from typing import Final
+
+REQUIREMENTS: Final = {
+    "aws": "botocore>=1.36,<2",
+    "curl": "pycurl>=7.49,<8",
+    "kafka": "kafka-python[crc32c]>=3.0.12,<3.1",
+    "otel": "opentelemetry-api>=1.20,<2",
+    "postgres": "psycopg[binary]>=3.2,<4",
+    "prometheus": "prometheus-client>=0.21,<1",
+    "rfc9421": "http-message-signatures>=3,<4",
+    "schemas": "jsonschema-rs>=0.30,<1",
+}
+# Destinations and topic sources that are not listed here need no extra.
+EXTRA_BY_KIND: Final = {
+    "eventbridge": "aws",
+    "kafka": "kafka",
+    "kinesis": "aws",
+    "s3": "aws",
+    "sns": "aws",
+    "sqs": "aws",
+}
+
+
+def install_command(extra: str) -> str:
+    """Return the shell command that installs the dependency of an extra."""
+    return f'pip install "{REQUIREMENTS[extra]}"'

@@ -1,42 +1,57 @@
-"""Send webhooks from Django: an outbox in your transaction, signed deliveries, retries for days."""
+"""Send signed webhooks from Django through a transactional outbox."""
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__version__ = "0.1.0"
+__version__ = "0.3.0"
 __all__ = [
     "Actor",
+    "EventRef",
+    "FannedOut",
     "__version__",
     "beat_schedule",
     "connect_model",
+    "create_endpoint",
+    "create_portal_link",
     "emit",
     "emit_many",
+    "endpoints",
     "event_type",
     "on_event",
+    "revoke_portal_link",
 ]
 
 if TYPE_CHECKING:
+    from . import endpoints
     from .actions.access.actor import Actor
     from .beat import beat_schedule
     from .connect import connect_model
+    from .endpoints import create_endpoint
     from .event_types import event_type
-    from .events import emit, emit_many
-    from .pipeline.listeners import on_event
+    from .events import EventRef, emit, emit_many
+    from .pipeline.listeners import FannedOut, on_event
+    from .portal_links import create_portal_link, revoke_portal_link
 
 _LAZY = {
     "Actor": "actions.access.actor",
+    "EventRef": "events",
+    "FannedOut": "pipeline.listeners",
     "beat_schedule": "beat",
     "connect_model": "connect",
+    "create_endpoint": "endpoints",
+    "create_portal_link": "portal_links",
     "emit": "events",
     "emit_many": "events",
     "event_type": "event_types",
     "on_event": "pipeline.listeners",
+    "revoke_portal_link": "portal_links",
 }
 
 
 def __getattr__(name: str) -> Any:
-    """Load public names on first use: the app's root is imported before Django's registry is ready."""
+    """Import a public name on first use, because Django imports this module before models can be loaded."""
+    if name == "endpoints":
+        return import_module(".endpoints", __name__)
     if name not in _LAZY:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module
-
     return getattr(import_module(f".{_LAZY[name]}", __name__), name)

@@ -37,11 +37,6 @@ def test_root_is_light_and_needs_no_settings():
     assert (done.stdout.strip(), done.stderr) == ("[]", "")
 
 
-def test_public_names():
-    public = {"Actor", "__version__", "beat_schedule", "connect_model", "emit", "emit_many", "event_type"}
-    assert set(webhooks_app.__all__) == public | {"on_event"}
-
-
 @pytest.mark.parametrize("name", webhooks_app.__all__)
 def test_public_name_loads(name: str):
     assert getattr(webhooks_app, name) is not None

@@ -1,0 +1,50 @@
+"""The actor and the argument handling that the functions of the Python API share."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, TypeAlias
+from uuid import UUID
+
+from django.db.models import Model
+
+from ..core.ids import id_text
+from ..exceptions import InvalidRequest
+from .access.actor import operator
+
+Reference: TypeAlias = str | int | UUID | Model
+
+# The project's own code has every permission. The audit log shows it as "system python".
+PYTHON: Final = operator("system", "python")
+
+
+def reference_id(argument: str, value: object) -> str | None:
+    """Return the ID of a tenant, partner or identity that is given as in `emit()`."""
+    if isinstance(value, Model):
+        if value.pk is None or value._state.adding:
+            raise InvalidRequest([(argument, "is an unsaved model instance; save it first")])
+        return str(value.pk)
+    text = id_text(value)
+    if text is None or isinstance(text, str):
+        return text
+    raise InvalidRequest([(argument, "must be a string, an integer, a UUID or a saved model instance")])
+
+
+_ARGUMENTS: Final = {
+    "events": "event_types",
+    "from": "earliest",
+    "partner_id": "partner",
+    "tenant_id": "tenant",
+}
+
+
+@contextmanager
+def argument_names() -> Iterator[None]:
+    """Make validation errors name Python arguments instead of REST API fields."""
+    try:
+        yield
+    except InvalidRequest as error:
+        errors = []
+        for path, message in error.errors:
+            field, slash, rest = path.partition("/")
+            errors.append((_ARGUMENTS.get(field, field) + slash + rest, message))
+        raise InvalidRequest(errors, code=error.code, fix=error.fix) from None

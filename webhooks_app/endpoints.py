@@ -1,0 +1,345 @@
+"""Create and manage endpoints from Python, with the validation and audit log of the REST API.
+
+The functions act with every permission, unless you pass an `actor`. They raise subclasses of
+`webhooks_app.exceptions.ActionError`, which leave the caller's transaction usable.
+"""
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from types import EllipsisType
+from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, Unpack
+
+from django.db.models import QuerySet
+from django.views.decorators.debug import sensitive_variables
+
+from .actions.access import visible
+from .actions.access.actor import WEBHOOKS_READ, Actor, require
+from .actions.deliveries.attempt import send_test
+from .actions.deliveries.replay import Replayed
+from .actions.deliveries.replay import replay as replay_events
+from .actions.endpoints import advice, fields, keys, lifecycle
+from .actions.endpoints.register import register_endpoint
+from .actions.endpoints.secrets import rotate_secret
+from .actions.endpoints.update import update_endpoint
+from .actions.jobs import recover as recovery
+from .actions.python_caller import PYTHON, Reference, argument_names, reference_id
+from .exceptions import InvalidRequest
+from .models import Attempt, Endpoint, Job
+
+__all__ = [
+    "CreateOptions",
+    "EndpointWithSecret",
+    "Replayed",
+    "UpdateOptions",
+    "create",
+    "create_endpoint",
+    "delete",
+    "get",
+    "list",
+    "pause",
+    "public_keys",
+    "recover",
+    "replay",
+    "resume",
+    "rotate",
+    "test",
+    "update",
+]
+
+logger = logging.getLogger("webhooks_app.endpoints")
+
+# An instance, a public ID ("whk_...") or a primary key.
+EndpointRef: TypeAlias = Endpoint | str | int
+
+
+class EndpointWithSecret(NamedTuple):
+    """An endpoint and its new signing secret, which cannot be retrieved again."""
+
+    endpoint: Endpoint
+    # Empty if the endpoint signs only with a private key. See `public_keys()`.
+    secret: str
+
+    def __repr__(self) -> str:
+        return f"EndpointWithSecret(endpoint={self.endpoint!r}, secret='********')"
+
+
+class _Options(TypedDict, total=False):
+    description: str | None
+    identity_ids: Sequence[Reference] | None
+    policy: str
+    policy_overrides: Mapping[str, Any] | None
+    method: Literal["POST", "PUT", "PATCH"]
+    headers: Mapping[str, str] | Sequence[Mapping[str, Any]]
+    authentication: Mapping[str, Any] | None
+    max_in_flight: int
+    ordering: Literal["none", "fifo", "subject"]
+    rate_limit: Mapping[str, float] | None
+    format: str
+    source: str | None
+    payload_mode: Literal["thin", "snapshot", "fat"]
+    fields: Sequence[str]
+    receipts: bool
+    expires_at: datetime | None
+    dead_letter_to: EndpointRef | None
+
+
+class CreateOptions(_Options, total=False):
+    """The optional keyword arguments of `create_endpoint()`."""
+
+    environment: Literal["live", "test"]
+    secret: str | None
+    signing: Sequence[str]
+    earliest: bool
+
+
+class UpdateOptions(_Options, total=False):
+    """The fields that `update()` can change."""
+
+    url: str
+    event_types: Sequence[str]
+    enabled: bool
+    acknowledged_fields: Sequence[str]
+    retarget_pending: bool
+
+
+@sensitive_variables()
+def create_endpoint(
+    url: str,
+    event_types: Sequence[str],
+    tenant: Reference | None = None,
+    *,
+    partner: Reference | None = None,
+    actor: Actor = PYTHON,
+    **options: Unpack[CreateOptions],
+) -> EndpointWithSecret:
+    """Create an endpoint and return it with its signing secret.
+
+    Inside `transaction.atomic()`, the endpoint is committed or rolled back with your other changes.
+
+    Args:
+        url: The URL that receives the events. Its host name is resolved and validated.
+        event_types: Event types or patterns, such as `["order.*"]`. `["*"]` subscribes to all types.
+        tenant: The tenant whose events the endpoint receives, given as in `emit()`. An endpoint with
+            neither a tenant nor a partner receives the events of **every** tenant.
+        partner: Instead of `tenant`, the partner whose tenants' events the endpoint receives.
+
+    Raises:
+        InvalidRequest: An argument is invalid. `errors` lists each problem.
+        LimitReached: The owner already has MAX_ENDPOINTS endpoints.
+    """
+    _check_keywords("create_endpoint", options, CreateOptions.__optional_keys__)
+    with argument_names():
+        created = register_endpoint(
+            actor,
+            url=url,
+            tenant_id=reference_id("tenant", tenant),
+            partner_id=reference_id("partner", partner),
+            **_action_fields(actor, {**options, "event_types": event_types}),
+        )
+    _log_warnings(created.endpoint, created.warnings)
+    return EndpointWithSecret(created.endpoint, created.secret)
+
+
+create = create_endpoint
+
+
+def get(endpoint: EndpointRef, *, tenant: Reference | EllipsisType = ..., actor: Actor = PYTHON) -> Endpoint:
+    """Read an endpoint and its `state` from the database.
+
+    Pass `tenant` when the ID comes from a user, so that another tenant's endpoint is not found.
+
+    Raises:
+        NotFound: The endpoint does not exist, is deleted or belongs to another tenant.
+    """
+    rows = list(tenant=tenant, actor=actor)
+    if isinstance(endpoint, Endpoint):
+        endpoint = endpoint.public_id
+    if isinstance(endpoint, bool) or not isinstance(endpoint, str | int):
+        raise TypeError(f"Expected an Endpoint or its ID, not {type(endpoint).__name__}.")
+    if isinstance(endpoint, int):
+        found = rows.filter(pk=endpoint).first()
+    else:
+        # PostgreSQL rejects NUL characters and lone surrogates with an error.
+        found = rows.filter(public_id=endpoint).first() if endpoint.isprintable() else None
+    if found is None:
+        raise visible.not_found("webhook_not_found")
+    return found
+
+
+def list(
+    *,
+    tenant: Reference | EllipsisType = ...,
+    partner: Reference | EllipsisType = ...,
+    environment: Literal["live", "test"] | None = None,
+    actor: Actor = PYTHON,
+) -> QuerySet[Endpoint]:
+    """Return the endpoints that are not deleted, oldest first.
+
+    `tenant=None` and `partner=None` raise InvalidRequest, so that a user without a tenant is never shown
+    the endpoints of all tenants. Omit the argument to list all endpoints.
+    """
+    require(actor, WEBHOOKS_READ)
+    faults, filters = fields.Faults(), {}
+    for name, owner in (("tenant", tenant), ("partner", partner)):
+        if owner is not ...:
+            filters[f"{name}_id"] = faults.check(_owner_filter, name, owner)
+    if environment is not None:
+        filters["environment"] = faults.check(fields.environment, environment)
+    faults.finish()
+    return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
+
+
+@sensitive_variables()
+def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[UpdateOptions]) -> Endpoint:
+    """Change the given fields and return the updated endpoint.
+
+    Raises:
+        InvalidRequest: A value is invalid, or no field is given.
+        Conflict: The URL changes while deliveries are pending, and `retarget_pending` is not set.
+    """
+    _check_keywords("update", changes, UpdateOptions.__optional_keys__)
+    with argument_names():
+        updated = update_endpoint(actor, get(endpoint, actor=actor), _action_fields(actor, changes))
+    if "event_types" in changes:
+        _log_warnings(updated, advice.about_events(updated.events))
+    return get(updated, actor=actor)
+
+
+def delete(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> None:
+    """Delete an endpoint, destroy its secrets and dead-letter its pending deliveries."""
+    lifecycle.delete_endpoint(actor, get(endpoint, actor=actor))
+
+
+def pause(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
+    """Hold the endpoint's deliveries until `resume()` is called. New events are still queued."""
+    return get(lifecycle.pause(actor, get(endpoint, actor=actor)), actor=actor)
+
+
+def resume(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> Endpoint:
+    """Release the endpoint's held deliveries and close its circuit breaker."""
+    return get(lifecycle.resume(actor, get(endpoint, actor=actor)), actor=actor)
+
+
+@sensitive_variables()
+def rotate(
+    endpoint: EndpointRef,
+    *,
+    overlap_hours: int = 24,
+    secret: str | None = None,
+    signing: Sequence[str] | None = None,
+    actor: Actor = PYTHON,
+) -> EndpointWithSecret:
+    """Replace the signing secret and return the endpoint with the new one.
+
+    Args:
+        overlap_hours: How long requests are also signed with the previous secret, from 0 to 168.
+        secret: Your own `whsec_...` or `whsk_...` value. By default, one is generated.
+        signing: The signature schemes to use from now on. By default, they do not change.
+    """
+    row = get(endpoint, actor=actor)
+    rotated = rotate_secret(actor, row, overlap_hours=overlap_hours, secret=secret, signing=signing)
+    _log_warnings(row, rotated.warnings)
+    return EndpointWithSecret(get(row, actor=actor), rotated.secret)
+
+
+def public_keys(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> tuple[str, ...]:
+    """Return the keys that verify the endpoint's asymmetric signatures, newest first."""
+    return tuple(key.public_key for key in keys.live_secrets(get(endpoint, actor=actor)) if key.public_key)
+
+
+def test(
+    endpoint: EndpointRef,
+    *,
+    event_type: str | None = None,  # noqa: PT028
+    forged: bool = False,  # noqa: PT028
+    actor: Actor = PYTHON,  # noqa: PT028
+) -> Attempt:
+    """Send one test event immediately and return the attempt, whether or not it succeeded.
+
+    The call waits up to 10 seconds for the receiver, so avoid it inside a transaction.
+
+    Args:
+        event_type: A registered event type whose example is sent instead of `webhook.test`.
+        forged: Sign with a wrong key, to confirm that the receiver rejects the request.
+    """
+    return send_test(actor, get(endpoint, actor=actor), event_type=event_type, forged=forged)
+
+
+# Without this, pytest collects the function from every test module that imports it.
+test.__test__ = False  # type: ignore[attr-defined]
+
+
+def replay(
+    endpoint: EndpointRef,
+    event_ids: Sequence[str] | None = None,
+    *,
+    since: datetime | None = None,
+    until: datetime | None = None,
+    status: Literal["dead", "failed", "succeeded"] | None = None,
+    to: EndpointRef | None = None,
+    webhook_id: Literal["same", "new"] | None = None,
+    actor: Actor = PYTHON,
+) -> Replayed:
+    """Queue past events again, including events that were already delivered.
+
+    Args:
+        event_ids: Up to 100 event IDs.
+        since: Instead of IDs, the start of a period that contains up to 1,000 events.
+        until: The exclusive end of the period.
+        status: Restricts the period to events whose delivery has this status.
+        to: Another endpoint that receives the events.
+        webhook_id: Whether the events keep their `webhook-id`. By default, the policy decides.
+    """
+    return replay_events(
+        actor,
+        get(endpoint, actor=actor),
+        event_ids=event_ids,
+        since=since,
+        until=until,
+        status=status,
+        to=None if to is None else get(to, actor=actor),
+        webhook_id=webhook_id,
+    )
+
+
+def recover(
+    endpoint: EndpointRef, since: datetime, *, until: datetime | None = None, actor: Actor = PYTHON
+) -> Job:
+    """Start a background job that queues the events of a period that the endpoint has not received."""
+    return recovery.recover(actor, get(endpoint, actor=actor), since=since, until=until)
+
+
+def _owner_filter(name: str, owner: object) -> str:
+    if owner is None:
+        raise InvalidRequest([(name, f"must not be None; omit the argument to include every {name}")])
+    return fields.text(name, reference_id(name, owner), at_most=fields.MAX_ID)
+
+
+def _check_keywords(function: str, given: Collection[str], allowed: frozenset[str]) -> None:
+    for name in given:
+        if name not in allowed:
+            raise TypeError(
+                f"{function}() got an unexpected keyword argument {name!r}. "
+                f"The options are: {', '.join(sorted(allowed))}."
+            )
+
+
+def _action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert keyword arguments to the JSON values that the actions validate."""
+    values = dict(options)
+    if "event_types" in values:
+        values["events"] = values.pop("event_types")
+    if isinstance(values.get("headers"), Mapping):
+        values["headers"] = [{"name": name, "value": value} for name, value in values["headers"].items()]
+    identities = values.get("identity_ids")
+    if isinstance(identities, Sequence) and not isinstance(identities, str | bytes):
+        values["identity_ids"] = [reference_id("identity_ids", identity) for identity in identities]
+    if values.get("dead_letter_to") is not None:
+        values["dead_letter_to"] = get(values["dead_letter_to"], actor=actor).public_id
+    return values
+
+
+def _log_warnings(endpoint: Endpoint, warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        logger.warning("Endpoint %s: %s", endpoint.public_id, warning)

@@ -1,0 +1,85 @@
+"""Create and revoke single-use links to the customer portal."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Literal, cast
+from urllib.parse import urljoin
+
+from django.http import HttpRequest
+from django.urls import NoReverseMatch
+from django.views.decorators.debug import sensitive_variables
+
+from . import conf
+from .actions.access.actor import WEBHOOKS_READ
+from .actions.access.portal_links import LONGEST, create_link, revoke_link
+from .actions.endpoints import fields
+from .actions.python_caller import PYTHON, Reference, argument_names, reference_id
+from .exceptions import ConfigurationError
+from .routing import reverse_url
+
+__all__ = ["PortalLink", "create_portal_link", "revoke_portal_link"]
+
+_VIEW = "webhooks_portal:enter"
+
+
+@dataclass(frozen=True, slots=True)
+class PortalLink:
+    """A link to the portal. The URL is a credential and cannot be retrieved again."""
+
+    id: str
+    url: str = field(repr=False)
+    expires_at: datetime
+
+
+@sensitive_variables()
+def create_portal_link(
+    tenant: Reference | None = None,
+    *,
+    partner: Reference | None = None,
+    permissions: Sequence[str] = (WEBHOOKS_READ,),
+    expires_in: int = LONGEST,
+    environment: Literal["live", "test"] = "live",
+    request: HttpRequest | None = None,
+) -> PortalLink:
+    """Create a link that opens the portal once, for one tenant or partner.
+
+    Args:
+        permissions: The default is read-only. Pass `["webhooks:manage"]` to allow changes.
+        expires_in: Seconds until the link and its session expire, from 60 to 3600.
+        request: Supplies the scheme and host if SITE_URL is not set. Without either, the URL is a path.
+
+    Raises:
+        ConfigurationError: The portal is not in the URLconf.
+        InvalidRequest: An argument is invalid, or neither a tenant nor a partner is given.
+    """
+    try:
+        reverse_url(_VIEW, ["token"], request=request)
+    except NoReverseMatch:
+        raise ConfigurationError(
+            "The portal is not in the URLconf. "
+            'Add path("webhooks/portal/", include("webhooks_app.portal.urls")).'
+        ) from None
+    faults = fields.Faults()
+    faults.check(fields.environment, environment)
+    faults.finish()
+    site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
+    with argument_names():
+        link = create_link(
+            replace(PYTHON, environment=environment),
+            tenant_id=reference_id("tenant", tenant),
+            partner_id=reference_id("partner", partner),
+            permissions=permissions,
+            expires_in=expires_in,
+        )
+    url = urljoin(site, reverse_url(_VIEW, [link.token], request=request))
+    return PortalLink(link.row.public_id, url, cast(datetime, link.row.expires_at))
+
+
+def revoke_portal_link(link: PortalLink | str) -> None:
+    """Revoke a link, given as an object or an ID, and end the session that it opened.
+
+    Raises:
+        NotFound: The link does not exist.
+    """
+    revoke_link(PYTHON, link.id if isinstance(link, PortalLink) else link)

@@ -7,12 +7,13 @@ page looks at so many rows at most, then ends, short or empty, with a cursor.
 
 import hashlib
 import json
+import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from itertools import accumulate
 from typing import Any, Final
 
-from django.core.signing import BadSignature, SignatureExpired, TimestampSigner
+from django.core.signing import BadSignature, SignatureExpired, Signer, TimestampSigner
 from django.db.models import Q, QuerySet
 from drf_spectacular.plumbing import append_meta
 from rest_framework.exceptions import ValidationError
@@ -74,7 +75,7 @@ class KeysetPagination(BasePagination):
         signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {mark.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
         try:
-            last = None if cursor is None else signer.unsign_object(cursor, max_age=GOOD_FOR)
+            last = None if cursor is None else _read_cursor(cursor, signer, request, view)
         except SignatureExpired:
             raise ApiError("cursor_expired") from None
         except BadSignature:
@@ -97,3 +98,34 @@ class KeysetPagination(BasePagination):
         members = {"data": schema, "next_cursor": cursor}
         about = "A page of results."
         return {"type": "object", "description": about, "properties": members, "required": list(members)}
+
+
+def _read_cursor(cursor: str, signer: TimestampSigner, request: Request, view: Any) -> Key:
+    """Return the key that a cursor contains. Raise BadSignature or SignatureExpired if it is not valid."""
+    try:
+        return list(signer.unsign_object(cursor, max_age=GOOD_FOR))
+    except SignatureExpired:
+        raise
+    except BadSignature:
+        return _read_legacy_cursor(cursor, request, view)
+
+
+def _read_legacy_cursor(cursor: str, request: Request, view: Any) -> Key:
+    """Read a cursor issued by version 0.1.0, so that a client can continue paging after an upgrade."""
+    key, fingerprint, issued_at = Signer(salt="webhooks_app.api.cursor.2", sep=".").unsign_object(cursor)
+    # That version identified filters by query parameter instead of by column, and normalized these three.
+    fields = view.operation.query().fields
+    filters = sorted(
+        (
+            name,
+            str(fields[name].run_validation(value)) if name in ("since", "until", "http_status") else value,
+        )
+        for name, value in request.query_params.items()
+        if name not in ("limit", "cursor")
+    )
+    listing = json.dumps([caller_mark(request.auth), request.path, filters])
+    if fingerprint != hashlib.sha256(listing.encode()).hexdigest()[:32]:
+        raise BadSignature("The cursor belongs to a different caller, list or set of filters.")
+    if time.time() - issued_at > GOOD_FOR.total_seconds():
+        raise SignatureExpired("The cursor has expired.")
+    return list(key)

@@ -1,10 +1,14 @@
-"""Paths of the REST API, version 1. The last one answers for all that are no paths; keep it last."""
+"""URL patterns of the REST API, version 1. The last pattern catches unknown paths and must stay last."""
 
+from django.contrib.auth.decorators import login_not_required
+from django.http import HttpRequest, HttpResponseRedirect
 from django.urls import path, re_path
 from django.views.decorators.csrf import csrf_exempt
-from django.views.generic import RedirectView
+from django.views.decorators.http import require_safe
 from rest_framework.routers import SimpleRouter
 
+from ..routing import reverse_url
+from .url_aliases import ROUTES_BY_ALIAS
 from .views.audit import AuditViewSet
 from .views.base import RouteNotFound
 from .views.catalogue import AsyncApi, Catalogue, SchemaOfData
@@ -32,10 +36,16 @@ router.register("v1/audit", AuditViewSet, "audit")
 router.register("v1/stats", StatsViewSet, "stats")
 router.register("v1/portal-links", PortalLinkViewSet, "portal-link")
 
-# Django's CSRF check would read the body of a POST, and write its files to disk, before it refuses it.
-to_docs = csrf_exempt(
-    RedirectView.as_view(pattern_name="webhooks_app:docs", http_method_names=["get", "head"])
-)
+
+@login_not_required
+@csrf_exempt  # The CSRF check would read a POST body, and write its files to disk, before rejecting it.
+@require_safe
+def to_docs(request: HttpRequest) -> HttpResponseRedirect:
+    """Redirect to the documentation URL, which ends with a slash."""
+    return HttpResponseRedirect(reverse_url("webhooks_app:docs", request=request))
+
+
+route_not_found = RouteNotFound.as_view()
 
 urlpatterns = [
     *router.urls,
@@ -49,5 +59,7 @@ urlpatterns = [
     path("v1/docs/events/", Catalogue.as_view(), name="catalogue"),
     path("v1/docs", to_docs),
     path("v1/docs/", Docs.as_view(), name="docs"),
-    re_path(r"^v1(?:/.*)?$", RouteNotFound.as_view(), name="route-not-found"),
+    # Only reverse() uses the aliases. Requests for these paths match the patterns above.
+    *(path(route, route_not_found, name=name) for name, route in ROUTES_BY_ALIAS.items()),
+    re_path(r"^v1(?:/.*)?$", route_not_found, name="route-not-found"),
 ]

@@ -6,21 +6,23 @@ import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
 
 from django.db import transaction
-from django.db.models import Q
+from django.db.models import OuterRef, Q, QuerySet, Subquery
 
 from ... import conf
 from ...core.faults import Fault
 from ...db import transactions
 from ...ids import new_id
-from ...models import ApiKey
+from ...models import ApiKey, AuditEntry
 from ..endpoints import fields
 from ..endpoints.fields import MAX_ID, Faults
 from . import audit
 from .actor import SCOPES, Actor, opened_by, require_django, require_operator
 from .visible import get_api_key
 
+LINK_PREFIX = "ptl"
 TOKEN_BYTES = 32
 MAX_PERMISSIONS = 50
 # Written at most this often: a busy key must not cost a write per request.
@@ -90,7 +92,7 @@ def create_api_key(
 
 
 def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
-    """Revoke a key for good; revoked already: nothing changes.
+    """Permanently revoke a key and the portal links that it created. Revoking it again has no effect.
 
     Raises:
         NotFound: `api_key_not_found`.
@@ -103,6 +105,11 @@ def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
         now = transactions.db_now(alias)
         if ApiKey.objects.using(alias).filter(pk=row.pk, revoked_at__isnull=True).update(revoked_at=now):
             audit.record(actor, "api_key.revoked", row, now=now)
+            links = active_links(now).filter(creator_id=row.public_id)
+            for link in links.select_for_update().order_by("pk"):
+                link.revoked_at = now
+                link.save(using=alias, update_fields=["revoked_at"])
+                audit.record(actor, "portal_link.revoked", link, now=now)
     row.refresh_from_db(using=alias)
     return row
 
@@ -116,12 +123,35 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
         return None
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    valid = Q(expires_at__isnull=True) | Q(expires_at__gt=now)
-    row = ApiKey.objects.using(alias).filter(valid, sha256=digest(key), revoked_at__isnull=True).first()
+    row = active_keys(now).filter(sha256=digest(key)).first()
     if row is None:
         return None
     if row.last_used_at is None or row.last_used_at < now - USE_NEWS:
         ApiKey.objects.using(alias).filter(pk=row.pk).update(last_used_at=now)
+    return key_actor(row, request_id=request_id)
+
+
+def active_keys(now: datetime) -> QuerySet[ApiKey]:
+    """Return the keys and portal links that are neither revoked nor expired."""
+    unexpired = Q(expires_at__isnull=True) | Q(expires_at__gt=now)
+    return ApiKey.objects.using(conf.current().DATABASE).filter(unexpired, revoked_at__isnull=True)
+
+
+def active_links(now: datetime) -> QuerySet[Any]:
+    """Return the active portal links, each annotated with the `creator_id` of the actor that created it.
+
+    The creator comes from the audit entry that is committed with the link, so it is also known for links
+    that an older version creates during an upgrade.
+    """
+    created = AuditEntry.objects.using(conf.current().DATABASE).filter(
+        target_type="api_key", target_id=OuterRef("public_id"), action="portal_link.created"
+    )
+    links = active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
+    return links.annotate(creator_id=Subquery(created.values("actor_id")[:1]))
+
+
+def key_actor(row: ApiKey, *, request_id: str = "") -> Actor:
+    """Return the actor that an API key represents."""
     return Actor(
         kind="key",
         id=row.public_id,

@@ -1,13 +1,14 @@
-"""Links that let somebody into the portal without a login of the host's: good once, and for an hour at most.
+"""Single-use links that open a portal session of at most one hour, without a login in the project.
 
-Each is an API key that opens nothing but the portal, so it is listed and revoked as these are.
+A link is stored as an API key that only opens the portal, so it is listed and revoked like other keys. If an
+API key created the link, the link and its session work only while that key has access to the link's owner.
 """
 
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Final
+from typing import Final, cast
 
 from django.db import transaction
 
@@ -22,9 +23,9 @@ from ..endpoints.fields import Faults
 from ..endpoints.owner import owner_for
 from . import audit
 from .actor import EVENTS_WRITE, WEBHOOKS_MANAGE, WEBHOOKS_READ, Actor, opened_by, require, require_django
-from .api_keys import TOKEN_BYTES, digest
+from .api_keys import LINK_PREFIX, TOKEN_BYTES, active_keys, active_links, digest, key_actor
 
-PREFIX: Final = "ptl"
+PREFIX: Final = LINK_PREFIX
 LONGEST: Final = 3600
 
 
@@ -48,7 +49,8 @@ def create_link(
 
     Args:
         permissions: some of those that the actor has, but `events:write`.
-        expires_in: seconds, an hour at most; what the link opened ends then, too.
+        expires_in: the lifetime of the link and its session in seconds, at most an hour. It is shortened if
+            the actor's API key expires sooner.
 
     Raises:
         InvalidRequest: naming every value that is refused.
@@ -69,6 +71,10 @@ def create_link(
     alias, token = conf.current().DATABASE, secrets.token_urlsafe(TOKEN_BYTES)
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
+        expires_at = now + timedelta(seconds=expires_in)
+        key = active_keys(now).filter(public_id=actor.id).first() if actor.kind == "key" else None
+        if key is not None and key.expires_at is not None:
+            expires_at = min(expires_at, key.expires_at)
         row = ApiKey.objects.using(alias).create(
             public_id=new_id(PREFIX),
             name="Portal",
@@ -78,7 +84,7 @@ def create_link(
             environment=actor.environment or "live",
             permissions=sorted(set(permissions)),
             created_at=now,
-            expires_at=now + timedelta(seconds=expires_in),
+            expires_at=expires_at,
         )
         details = {"scope": row.scope, "permissions": row.permissions}
         audit.record(actor, "portal_link.created", row, details=details, now=now)
@@ -123,30 +129,36 @@ def _may_see(actor: Actor, row: ApiKey) -> bool:
     return True
 
 
-def enter(token: str) -> str | None:
-    """Use a link up; return the secret of the session that it opens, None for one that is not good any more.
+def _find_valid_link(credential: str) -> ApiKey | None:
+    """Return the link for a token or session secret, unless the link or its creator has lost access."""
+    now = transactions.db_now(conf.current().DATABASE)
+    link = active_links(now).filter(sha256=digest(credential)).first()
+    if link is None or link.creator_id is None:
+        return None
+    # The key is checked on every use, because it can be deleted, or revoked while it is creating the link.
+    if parse_id("key", link.creator_id) is not None:
+        key = active_keys(now).filter(public_id=link.creator_id).first()
+        if key is None or not _may_see(key_actor(key), link):
+            return None
+    return cast(ApiKey, link)
 
-    Of two who use it at the same time one gets in.
+
+def enter(token: str) -> str | None:
+    """Redeem a link and return the secret of its session, or None if the link is no longer valid.
+
+    If two requests redeem the same link concurrently, only one succeeds.
     """
-    alias, secret = conf.current().DATABASE, secrets.token_urlsafe(TOKEN_BYTES)
-    valid = ApiKey.objects.using(alias).filter(
-        sha256=digest(f"link:{token}"), revoked_at__isnull=True, expires_at__gt=transactions.db_now(alias)
-    )
-    return secret if valid.update(sha256=digest(f"session:{secret}")) else None
+    link = _find_valid_link(f"link:{token}")
+    if link is None:
+        return None
+    secret = secrets.token_urlsafe(TOKEN_BYTES)
+    unused = ApiKey.objects.using(conf.current().DATABASE).filter(pk=link.pk, sha256=link.sha256)
+    return secret if unused.update(sha256=digest(f"session:{secret}")) else None
 
 
 def session_actor(secret: str) -> Actor | None:
-    """Return who a session of the portal stands for; None once it has ended."""
-    alias = conf.current().DATABASE
-    row = (
-        ApiKey.objects.using(alias)
-        .filter(
-            sha256=digest(f"session:{secret}"),
-            revoked_at__isnull=True,
-            expires_at__gt=transactions.db_now(alias),
-        )
-        .first()
-    )
+    """Return the actor for a portal session, or None if the session has ended."""
+    row = _find_valid_link(f"session:{secret}")
     if row is None:
         return None
     owner, may = (row.scope, row.scope_id), frozenset(row.permissions)

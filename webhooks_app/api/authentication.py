@@ -4,8 +4,6 @@ from copy import copy
 from dataclasses import replace
 from typing import Any, Final
 
-from django.apps import apps
-from django.contrib.admin import site
 from django.contrib.auth.models import AnonymousUser
 from django.http import HttpRequest, QueryDict
 from rest_framework.authentication import BaseAuthentication, CSRFCheck
@@ -15,6 +13,7 @@ from rest_framework.request import Request
 from ..actions.access.actor import Actor, staff_actor
 from ..actions.access.api_keys import authenticate
 from ..actions.access.callers import resolved_actor
+from .admin_sites import has_admin_access
 from .exceptions import ApiError
 
 REALM: Final = 'Bearer realm="webhooks"'
@@ -79,13 +78,12 @@ class KeyAuthentication(_Authentication):
 
 
 class StaffAuthentication(_Authentication):
-    """The session of somebody whom Django's admin lets in; CSRF as everywhere in Django."""
+    """Authenticate a session that the project's admin accepts. Django's CSRF rules apply."""
 
     def identify(self, request: HttpRequest) -> Identified | None:
         """Return the staff member as an operator."""
         user = getattr(request, "user", None)
-        # The site may ask for more than `is_staff`, such as a second factor.
-        if user is None or not (apps.is_installed("django.contrib.admin") and site.has_permission(request)):
+        if user is None or not has_admin_access(request):
             return None
         _enforce_csrf(request)
         return user, staff_actor(user)

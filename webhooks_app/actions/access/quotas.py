@@ -170,6 +170,10 @@ def waiting(actor: Actor, seconds: float) -> Iterator[None]:
 
     Raises TooManyRequests (`process`, `waiting`) when too many wait already.
     """
+    if actor.is_operator and actor.kind == "system":
+        # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
+        yield
+        return
     with _places.take(actor, conf.current().MAX_WAITING_REQUESTS), _budget(actor, seconds):
         yield
 

@@ -11,6 +11,7 @@ from ..core.ssrf import Target
 from ..core.states import AttemptResult
 from ..core.untrusted import parts_of
 from ..exceptions import OutOfResources
+from ..scrubbing import unrecorded
 from . import guard
 from .connections import GuardedAdapter
 from .replies import failure_of, kept_headers, read_body
@@ -41,7 +42,8 @@ class HttpTransport:
         budget = Budget(request, self._options)
         token = running.set(budget)
         try:
-            return self._attempt(request, budget)
+            with unrecorded():
+                return self._attempt(request, budget)
         except OutOfResources:
             # The idle connections may be what is in the way.
             self.close()

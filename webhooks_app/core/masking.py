@@ -1,0 +1,34 @@
+"""Mask secrets in free text, such as exception and log messages."""
+
+import re
+from typing import Final
+
+FILTERED: Final = "[Filtered]"
+
+# In each pattern, the first group is kept and the rest of the match is masked.
+_TOKENS: Final = (
+    re.compile(r"(key_[0-9A-Z]{26}_)[\w-]+"),
+    re.compile(r"(whsec_|whsk_)[\w+/=%-]{8,}"),
+    re.compile(r"(/enter/|%2Fenter%2F|webhooks_portal=)[\w-]{43}"),
+)
+_CREDENTIALS: Final = (
+    re.compile(r"(://)[^\s/]+(?=@)"),
+    re.compile(r"(://[^\s/?'\"]+[/?])[^\s'\"]+"),
+    re.compile(r"(with url: )\S+"),  # urllib3 reports the path separately from the host.
+    re.compile(r"\b(Bearer |Basic )[^\s'\"]{8,}"),
+    re.compile(r"(Failing row contains |PRIVATE KEY-----).+", re.DOTALL),
+)
+
+
+def mask_tokens(text: str) -> str:
+    """Mask API keys, signing secrets and portal tokens, which can be recognized by their format."""
+    for pattern in _TOKENS:
+        text = pattern.sub(rf"\1{FILTERED}", text)
+    return text
+
+
+def mask_credentials(text: str) -> str:
+    """Mask URL passwords and paths, authorization values, private keys and rows quoted by PostgreSQL."""
+    for pattern in _CREDENTIALS:
+        text = pattern.sub(rf"\1{FILTERED}", text)
+    return text

@@ -1,0 +1,92 @@
+"""Keep secrets out of the reports that the Sentry SDK sends.
+
+Sentry ignores Django's ``sensitive_variables``. Masking ``repr()`` is not enough either, because secrets pass
+through Django, DRF and HTTP libraries as plain strings. The app therefore filters the finished reports.
+
+Nothing here imports the SDK unless the project has already imported it.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+from django.core.signals import request_started
+
+
+def protect_error_reports() -> None:
+    """Register the filter if the project has imported the Sentry SDK. Repeated calls are cheap."""
+    if "sentry_sdk" in sys.modules:
+        _register()
+
+
+@contextmanager
+def unrecorded() -> Iterator[None]:
+    """Discard the breadcrumbs and spans of a block. Use it around requests whose URL can contain a token."""
+    if "sentry_sdk" not in sys.modules or not _register():
+        yield
+        return
+    scopes = sys.modules["sentry_sdk.scope"]
+    with scopes.use_isolation_scope(scopes.Scope()), scopes.use_scope(scopes.Scope()):
+        yield
+
+
+@dataclass(frozen=True, slots=True)
+class _Hook:
+    """A ``before_send`` callback that filters a report and then passes it to the project's callback."""
+
+    scrub: Callable[[Any], Any]
+    project_hook: Callable[[Any, Any], Any] | None
+
+    def __call__(self, report: Any, hint: Any) -> Any:
+        report = self.scrub(report)
+        return report if self.project_hook is None else self.project_hook(report, hint)
+
+
+@cache
+def _register() -> bool:
+    """Register the event processor. Return False for SDK versions before 2.0, which are not supported."""
+    import sentry_sdk.scope
+
+    if not hasattr(sentry_sdk, "get_client"):
+        return False
+    sentry_sdk.scope.add_global_event_processor(_process_event)
+    _install_hooks()
+    return True
+
+
+def _process_event(event: Any, hint: Any) -> Any:
+    # A global processor runs for every client, including those created later, but it runs before the SDK adds
+    # the request to the event. It only makes sure that the client has the hooks, which run last.
+    _install_hooks()
+    return event
+
+
+def _install_hooks() -> None:
+    import sentry_sdk
+
+    from .reports import scrub_event, scrub_telemetry
+
+    client = sentry_sdk.get_client()
+    if not client.is_active():
+        return
+    options = client.options
+    for name, scrub in (
+        ("before_send", scrub_event),
+        ("before_send_transaction", scrub_event),
+        ("before_send_log", scrub_telemetry),
+        ("before_send_span", scrub_telemetry),
+    ):
+        if name in options and not isinstance(options[name], _Hook):
+            options[name] = _Hook(scrub, options[name] or (options.get("_experiments") or {}).get(name))
+
+
+def _on_request_started(**kwargs: Any) -> None:
+    # Middleware can fail before any of the app's code runs, and logs and spans bypass event processors.
+    if "sentry_sdk" in sys.modules and _register():
+        _install_hooks()
+
+
+request_started.connect(_on_request_started)

@@ -1,0 +1,134 @@
+"""Remove secrets from serialized Sentry events, logs and spans."""
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from django.urls import get_script_prefix, resolve
+
+from ..core.masking import FILTERED, mask_credentials, mask_tokens
+
+Report = dict[str, Any]
+
+_APP: Final = "webhooks_app"
+_NAMESPACES: Final = frozenset({_APP, "webhooks_portal", "webhooks_in"})
+# If one of the project's views calls these modules, its request probably contains a secret.
+_MODULES_GIVEN_SECRETS: Final = tuple(
+    f"{_APP}.{name}"
+    for name in ("actions", "admin", "agents", "api", "endpoints", "portal", "receiving", "sources")
+)
+# Frames of these packages hold the arguments that they forward to the app.
+_FRAMEWORKS: Final = sys.stdlib_module_names | {"asgiref", "django", "rest_framework"}
+# Providers authenticate with headers of any name, so only headers that are known to be harmless are kept.
+_SAFE_HEADERS: Final = frozenset({"accept", "content-length", "content-type", "host", "user-agent"})
+_HEADER_ATTRIBUTE: Final = "http.request.header."
+_PORTAL_COOKIE: Final = "webhooks_portal"
+
+
+def scrub_event(event: Report) -> Report:
+    """Return an error or transaction event without the app's secrets.
+
+    An event that does not involve the app only loses recognizable tokens and the parameters of queries on
+    the app's tables.
+    """
+    event = _map_strings(event, mask_tokens)
+    exceptions = _values(event, "exception")
+    traces = (each.get("stacktrace") or {} for each in (event, *exceptions, *_values(event, "threads")))
+    stacks = [trace.get("frames") or [] for trace in traces]
+    modules = {frame.get("module") or "" for frames in stacks for frame in frames}
+    request = event.get("request") or {}
+    is_app_request = _is_app_url(request.get("url"))
+
+    if is_app_request or any(module.startswith(_MODULES_GIVEN_SECRETS) for module in modules):
+        _scrub_request(request)
+    if is_app_request or any(map(_is_app_module, (*modules, event.get("logger")))):
+        for frames in stacks:
+            _scrub_frames(frames, keep_callers=not is_app_request)
+        for exception in exceptions:
+            _mask_fields(exception, ("value",))
+        _mask_fields(event, ("message", "logentry", "extra"))
+    for entry in (*_values(event, "breadcrumbs"), *_values(event, "spans")):
+        if f"{_APP}_" in str(entry.get("message") or entry.get("description")):
+            _filter_fields(entry.get("data") or {}, ("db.params",))
+        if _is_app_module(entry.get("category")):
+            _mask_fields(entry, ("message", "data"))
+    return event
+
+
+def scrub_telemetry(item: Report) -> Report:
+    """Return a log record or a streamed span without the app's secrets."""
+    item = _map_strings(item, mask_tokens)
+    attributes = item.get("attributes") or {}
+    if _is_app_module(attributes.get("logger.name")):
+        _mask_fields(item, ("body", "attributes"))
+    elif item.get("is_segment") and _is_app_url(attributes.get("url.full") or attributes.get("url.path")):
+        headers = [name for name in attributes if name.startswith(_HEADER_ATTRIBUTE)]
+        unsafe = [name for name in headers if name.removeprefix(_HEADER_ATTRIBUTE) not in _SAFE_HEADERS]
+        _filter_fields(attributes, (*unsafe, "http.query", "url.query", "http.request.body.data"))
+        if "url.full" in attributes:
+            attributes["url.full"] = attributes["url.full"].partition("?")[0]
+    return item
+
+
+def _scrub_frames(frames: list[Report], *, keep_callers: bool) -> None:
+    """Filter the local variables of a stack, optionally except those of the code that called the app.
+
+    A stack without any of the app's frames belongs to a chained exception, and is filtered completely.
+    """
+    first = next((index for index, frame in enumerate(frames) if _is_app_module(frame.get("module"))), 0)
+    for index, frame in enumerate(frames):
+        is_caller = index < first and (frame.get("module") or "").partition(".")[0] not in _FRAMEWORKS
+        if frame.get("vars") and not (keep_callers and is_caller):
+            frame["vars"] = dict.fromkeys(frame["vars"], FILTERED)
+
+
+def _scrub_request(request: Report) -> None:
+    _filter_fields(request, ("data", "query_string"))
+    request.pop("cookies", None)
+    headers = request.get("headers") or {}
+    _filter_fields(headers, [name for name in headers if name.lower() not in _SAFE_HEADERS])
+
+
+def _is_app_module(name: object) -> bool:
+    # connect_model() wraps the project's own save() methods and handles no secrets.
+    return isinstance(name, str) and name.partition(".")[0] == _APP and not name.startswith(f"{_APP}.connect")
+
+
+def _is_app_url(url: str | None) -> bool:
+    """Return whether a URL leads to the API, the portal, the provider view or the app's admin pages."""
+    if not url:
+        return False
+    try:
+        match = resolve("/" + urlsplit(url).path.removeprefix(get_script_prefix()).lstrip("/"))
+    except Exception:  # The error being reported can be that the URLconf cannot be imported.
+        return False
+    return not _NAMESPACES.isdisjoint(match.app_names) or (match.url_name or "").startswith(f"{_APP}_")
+
+
+def _values(event: Report, name: str) -> list[Report]:
+    """Return the entries of an event interface, which is a list or an object that contains one."""
+    entries = event.get(name)
+    if isinstance(entries, dict):
+        entries = entries.get("values")
+    return [entry for entry in entries or () if isinstance(entry, dict)]
+
+
+def _filter_fields(container: Report, names: Iterable[str]) -> None:
+    container.update({name: FILTERED for name in names if container.get(name)})
+
+
+def _mask_fields(container: Report, names: Iterable[str]) -> None:
+    for name in container.keys() & names:
+        container[name] = _map_strings(container[name], mask_credentials)
+
+
+def _map_strings(value: Any, mask: Callable[[str], str]) -> Any:
+    """Return a copy of a JSON-like value with every string masked and the portal's cookie filtered."""
+    if isinstance(value, str):
+        return mask(value)
+    if isinstance(value, dict):
+        return {key: FILTERED if key == _PORTAL_COOKIE else _map_strings(value[key], mask) for key in value}
+    if isinstance(value, list):
+        return [_map_strings(each, mask) for each in value]
+    return value

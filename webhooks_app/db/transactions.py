@@ -13,6 +13,7 @@ from django.utils import timezone
 
 from ..conf import current
 from .dialect import Dialect, Row, dialect_of
+from .drivers import execute_directly, sqlstate
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -32,6 +33,10 @@ _UNDEFINED = frozenset({"42P01", "42703"})
 _UNDEFINED_WORDS = ("no such table", "no such column", "has no column named")
 UNMIGRATED = "tables or columns are missing in the database: run manage.py migrate"
 _PAUSES = (0.01, 0.05, 0.2, 0.5)
+# The settings that `Dialect.limits` and `Dialect.stop_after` change.
+_LIMITS = ("lock_timeout", "statement_timeout", "idle_in_transaction_session_timeout", "synchronous_commit")
+_READ_LIMITS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in _LIMITS)
+_RESTORE_LIMITS = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for name in _LIMITS)
 
 
 class TookTooLong(Exception):
@@ -100,7 +105,7 @@ def run_transaction(
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_passing(alias, error):
                 raise
-            skip = skip or (skip_locked and _state(error) == _NOT_AVAILABLE)
+            skip = skip or (skip_locked and sqlstate(error) == _NOT_AVAILABLE)
             logger.info("repeating a transaction after %s", type(error.__cause__ or error).__name__)
             time.sleep(pause)
     return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
@@ -112,10 +117,29 @@ def _once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, sk
     if limits and _is_ours(connection):
         with _begun(connection, limits), reading(alias, skip=skip) as tx:
             return work(tx)
-    with transaction.atomic(using=alias), reading(alias, skip=skip) as tx:
+    with _atomic_with_own_limits(connection), reading(alias, skip=skip) as tx:
         if limits:
             tx.cursor.execute(limits)
         return work(tx)
+
+
+@contextmanager
+def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
+    """Run an atomic block whose SET LOCAL statements do not affect the caller's transaction.
+
+    PostgreSQL undoes SET LOCAL when it rolls back to a savepoint, but not when it releases one.
+    """
+    is_nested = connection.vendor == "postgresql" and not connection.get_autocommit()
+    with transaction.atomic(using=connection.alias):
+        if not is_nested:
+            yield
+            return
+        with connection.cursor() as cursor:
+            cursor.execute(_READ_LIMITS)
+            previous = cursor.fetchone()
+            yield
+            if not connection.needs_rollback:
+                cursor.execute(_RESTORE_LIMITS, previous)
 
 
 def _is_ours(connection: Any) -> bool:
@@ -126,19 +150,14 @@ def _is_ours(connection: Any) -> bool:
 @contextmanager
 def _begun(connection: Any, limits: str) -> Iterator[None]:
     """A transaction without Django's book-keeping: begun, with its limits, in one message."""
-    _say(connection, f"BEGIN; {limits}")
+    execute_directly(connection, f"BEGIN; {limits}")
     try:
         yield
     except BaseException:
         with suppress(Exception):  # the session may be gone; then so is the transaction
-            _say(connection, "ROLLBACK")
+            execute_directly(connection, "ROLLBACK")
         raise
-    _say(connection, "COMMIT")
-
-
-def _say(connection: Any, statement: str) -> None:
-    with connection.wrap_database_errors:
-        connection.connection.execute(statement, prepare=False)
+    execute_directly(connection, "COMMIT")
 
 
 @contextmanager
@@ -146,20 +165,20 @@ def stopped_after(alias: str, seconds: float) -> Iterator[None]:
     """Run a transaction whose statements the database stops after so long. Raises TookTooLong."""
     connection = connections[alias]
     try:
-        with transaction.atomic(using=alias):
+        with _atomic_with_own_limits(connection):
             if limit := dialect_of(connection).stop_after(seconds):
                 with connection.cursor() as cursor:
                     cursor.execute(limit)
             yield
     except OperationalError as error:
-        if _state(error) != _STOPPED:
+        if sqlstate(error) != _STOPPED:
             raise
         raise TookTooLong from error
 
 
 def is_passing(alias: str, error: Exception) -> bool:
     """Whether the fault may pass by itself; closes a connection that is lost: the next use dials anew."""
-    state = _state(error)
+    state = sqlstate(error)
     if state in _REPEATABLE or "database is locked" in str(error):
         return True
     connection = connections[alias]
@@ -174,12 +193,7 @@ def is_passing(alias: str, error: Exception) -> bool:
 
 def lacks_tables(error: Exception) -> bool:
     """Whether a statement failed because migrations were not applied."""
-    return _state(error) in _UNDEFINED or any(words in str(error) for words in _UNDEFINED_WORDS)
-
-
-def _state(error: Exception) -> str | None:
-    """Return PostgreSQL's code of an error; None when the server said nothing, "" on SQLite."""
-    return getattr(error.__cause__, "sqlstate", "")
+    return sqlstate(error) in _UNDEFINED or any(words in str(error) for words in _UNDEFINED_WORDS)
 
 
 def _was_lost(error: Exception, state: str | None) -> bool:

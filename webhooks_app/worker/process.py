@@ -1,8 +1,8 @@
-"""The worker's own database connection: impatient, bound by the server, prepared where that is safe.
+"""Tunes the delivery worker's database connections and file limit.
 
-The path runs a few dozen statements of constant text, thousands of times. Prepared, one event at a time costs
-PostgreSQL a third less. Behind a transaction pooler a prepared statement may be unknown to the next server
-session, so they are used only on a direct connection.
+The pipeline runs a few dozen constant statements thousands of times. Preparing them saves PostgreSQL a third
+of the work for a single event. Statements are prepared only with psycopg 3 and on a direct connection: behind
+a transaction pooler, the next server session may not know them.
 """
 
 import logging
@@ -11,6 +11,8 @@ from contextlib import suppress
 from typing import Any
 
 from django.db import connections
+
+from ..db.drivers import bypass_pools, execute_directly, is_psycopg3
 
 try:
     import resource
@@ -23,7 +25,7 @@ PREPARE_AFTER = 3
 # More than a process ever needs: 100 hosts with 256 connections each.
 MOST_FILES = 65_536
 # A server that swallows packets must not hold the worker for minutes; what the host has set wins.
-_IMPATIENCE = {
+_TIMEOUTS = {
     "connect_timeout": 3,
     "keepalives_idle": 10,
     "keepalives_interval": 3,
@@ -34,6 +36,7 @@ _IMPATIENCE = {
 
 def dedicate_all(aliases: Iterable[str]) -> None:
     """Call `dedicate` for each database; one that does not answer is logged, and asked again on use."""
+    bypass_pools()
     for alias in dict.fromkeys(aliases):
         try:
             dedicate(alias)
@@ -42,20 +45,21 @@ def dedicate_all(aliases: Iterable[str]) -> None:
 
 
 def dedicate(alias: str) -> None:
-    """Give the calling thread a PostgreSQL connection of its own kind; other databases keep theirs.
+    """Give the calling thread a PostgreSQL connection with short timeouts and prepared statements.
 
     Raises:
-        DatabaseError: the server does not answer; the connection is of its own kind all the same.
+        DatabaseError: the server is unavailable. The timeouts still apply when the thread reconnects.
     """
     shared = connections[alias]
-    if shared.vendor != "postgresql" or shared.in_atomic_block or "pool" in shared.settings_dict["OPTIONS"]:
+    if shared.vendor != "postgresql" or shared.in_atomic_block:
         return
     shared.close()
-    own = shared.copy()
-    options = {**_IMPATIENCE, **own.settings_dict["OPTIONS"], "server_side_binding": True}
-    own.settings_dict["OPTIONS"] = {**options, "prepare_threshold": None}
-    connections[alias] = own
-    if _is_direct(own):
+    options = {**_TIMEOUTS, **shared.settings_dict["OPTIONS"]}
+    if is_psycopg3(shared):
+        options |= {"server_side_binding": True, "prepare_threshold": None}
+    own = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
+    own.ensure_connection()
+    if is_psycopg3(own) and _is_direct(own):
         own.settings_dict["OPTIONS"] = {**options, "prepare_threshold": PREPARE_AFTER}
         own.connection.prepare_threshold = PREPARE_AFTER
 
@@ -64,8 +68,7 @@ def forget_plans(alias: str) -> None:
     """Let the server plan prepared statements anew: plans made while a table was small outlive its growth."""
     raw: Any = connections[alias].connection
     if getattr(raw, "prepare_threshold", None) is not None:
-        with connections[alias].wrap_database_errors:
-            raw.execute("DISCARD PLANS", prepare=False)
+        execute_directly(connections[alias], "DISCARD PLANS")
 
 
 def _is_direct(connection: Any) -> bool:

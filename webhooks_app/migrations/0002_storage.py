@@ -2,6 +2,8 @@
 
 from django.db import migrations
 
+from ._concurrently import RunDDL, routed_tables
+
 SETTINGS = {
     "webhooks_app_endpointstate": "fillfactor = 40",
     "webhooks_app_ownersequence": "fillfactor = 50",
@@ -13,10 +15,11 @@ SETTINGS = {
 def tune(apps, schema_editor):
     if schema_editor.connection.vendor == "postgresql":
         for table, parameters in SETTINGS.items():
-            schema_editor.execute(f"ALTER TABLE {table} SET ({parameters})")
+            if table in routed_tables(apps, schema_editor):
+                schema_editor.execute(f"ALTER TABLE {table} SET ({parameters})")
 
 
 class Migration(migrations.Migration):
     dependencies = [("webhooks_app", "0001_initial")]
 
-    operations = [migrations.RunPython(tune, migrations.RunPython.noop, elidable=False)]
+    operations = [RunDDL(tune, migrations.RunPython.noop, elidable=False)]

@@ -9,7 +9,16 @@ from django.db import migrations, models
 
 from webhooks_app.models.event import TransactionId
 
-from ._concurrently import AddField, AddIndex, RemoveIndex, briefly, has_column
+from ._concurrently import (
+    AddField,
+    AddIndex,
+    AlterField,
+    RemoveIndex,
+    RunDDL,
+    briefly,
+    has_column,
+    routed_tables,
+)
 
 TESTS = models.Q(environment="test")
 OF_PARTNERS = models.Q(partner_id__isnull=False)
@@ -37,21 +46,9 @@ class AddTransactionId(migrations.AddField):
 
 def leave_room(apps, schema_editor):
     """Let a claim be written beside its delivery, for which half of a new page stays free."""
-    if schema_editor.connection.vendor == "postgresql":
-        table = "webhooks_app_delivery"
+    table = "webhooks_app_delivery"
+    if schema_editor.connection.vendor == "postgresql" and table in routed_tables(apps, schema_editor):
         briefly(schema_editor, lambda: schema_editor.execute(f"ALTER TABLE {table} SET (fillfactor = 50)"))
-
-
-class GiveDefault(migrations.AlterField):
-    """Gives a column its default; on the way back it may keep it."""
-
-    def database_forwards(self, app_label, schema_editor, from_state, to_state):
-        """Do it without keeping others waiting."""
-        forwards = super().database_forwards
-        briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
-
-    def database_backwards(self, app_label, schema_editor, from_state, to_state):
-        """Leave the table alone."""
 
 
 def replaced(old, new, owner, **options):
@@ -231,8 +228,8 @@ class Migration(migrations.Migration):
             ),
         ),
         RemoveIndex(model_name="delivery", name="webhooks_delivery_leased"),
-        migrations.RunPython(leave_room, migrations.RunPython.noop, elidable=False),
-        GiveDefault(
+        RunDDL(leave_room, migrations.RunPython.noop, elidable=False),
+        AlterField(
             model_name="endpointstate",
             name="starved",
             field=models.BooleanField(db_default=False, default=False),

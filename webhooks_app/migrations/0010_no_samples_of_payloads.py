@@ -4,6 +4,8 @@ import time
 
 from django.db import DatabaseError, migrations, transaction
 
+from ._concurrently import RunDDL, routed_tables
+
 COLUMNS = {
     "webhooks_app_attempt": ["reply_body", "reply_headers", "body_sha256", "signature", "url"],
     "webhooks_app_endpoint": ["url", "headers", "identity_ids"],
@@ -31,7 +33,9 @@ def take_no_samples(apps, schema_editor):
     connection = schema_editor.connection
     if connection.vendor != "postgresql":
         return
-    _set(schema_editor, 0)
+    _set(apps, schema_editor, 0)
+    if schema_editor.collect_sql:
+        return
     with connection.cursor() as cursor:
         cursor.execute(FORGET, [list(COLUMNS)])
         for (statement,) in cursor.fetchall():
@@ -48,11 +52,13 @@ def take_no_samples(apps, schema_editor):
 def take_samples(apps, schema_editor):
     """Go back to what PostgreSQL does by itself."""
     if schema_editor.connection.vendor == "postgresql":
-        _set(schema_editor, -1)
+        _set(apps, schema_editor, -1)
 
 
-def _set(schema_editor, target):
+def _set(apps, schema_editor, target):
     for table, columns in COLUMNS.items():
+        if table not in routed_tables(apps, schema_editor):
+            continue
         changes = ", ".join(f'ALTER COLUMN "{column}" SET STATISTICS {target}' for column in columns)
         schema_editor.execute(f"ALTER TABLE {table} {changes}")
 
@@ -62,4 +68,4 @@ class Migration(migrations.Migration):
 
     dependencies = [("webhooks_app", "0009_partners_and_digests")]
 
-    operations = [migrations.RunPython(take_no_samples, take_samples, elidable=False)]
+    operations = [RunDDL(take_no_samples, take_samples, elidable=False)]

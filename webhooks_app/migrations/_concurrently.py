@@ -1,38 +1,54 @@
-"""Index operations that stop nobody on PostgreSQL; elsewhere they are the ordinary ones.
+"""Migration operations that do not block other sessions on PostgreSQL, and that can be run again after a crash.
 
-PostgreSQL builds such an index outside of a transaction, so a migration that uses them is not atomic. Django's
-own (`django.contrib.postgres.operations`) cannot be imported where psycopg is not installed.
+PostgreSQL builds a concurrent index outside a transaction, so a migration that uses these is not atomic. Django's
+own operations (`django.contrib.postgres.operations`) cannot be imported without a PostgreSQL driver.
+
+Every operation asks the database routers before it looks at the database. Under `sqlmigrate` it does not look at
+the database at all, so that the output is the same before and after migrating.
 """
 
 import time
+from contextlib import nullcontext
 
-from django.db import OperationalError, migrations, transaction
+from django.db import OperationalError, migrations, router, transaction
+
+from webhooks_app.db.drivers import sqlstate
+
+LOCK_NOT_AVAILABLE = "55P03"
 
 
 def briefly(schema_editor, change):
-    """Make a change that needs a table to itself, without keeping others waiting behind it: try again and again."""
+    """Call `change`, which needs an exclusive lock, with a short lock timeout until it succeeds.
+
+    Each try is one transaction, so that the timeout also holds behind a transaction pooler.
+    """
     connection = schema_editor.connection
-    if connection.vendor != "postgresql" or connection.in_atomic_block:
+    if connection.vendor != "postgresql" or connection.in_atomic_block or schema_editor.collect_sql:
         change()
         return
-    with connection.cursor() as cursor:
-        while True:
-            cursor.execute("SET lock_timeout = '200ms'")
-            try:
+    while True:
+        try:
+            with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+                cursor.execute("SET LOCAL lock_timeout = '200ms'")
                 change()
-                return
-            except OperationalError as error:
-                if getattr(error.__cause__, "sqlstate", None) != "55P03":
-                    raise
-            finally:
-                cursor.execute("RESET lock_timeout")
-            time.sleep(1)
+            return
+        except OperationalError as error:
+            if sqlstate(error) != LOCK_NOT_AVAILABLE:
+                raise
+        time.sleep(1)
+
+
+def routed_tables(apps, schema_editor):
+    """Return the names of the app's tables that the routers allow in the database being migrated."""
+    models = apps.get_app_config("webhooks_app").get_models()
+    alias = schema_editor.connection.alias
+    return {model._meta.db_table for model in models if router.allow_migrate_model(alias, model)}
 
 
 def _build(schema_editor, model, index):
-    """Build an index unless an earlier run has; what an interrupted one left behind, unusable, is replaced."""
+    """Build an index unless it exists. An invalid index left by an interrupted run is replaced."""
     options, name = _options(schema_editor), schema_editor.quote_name(index.name)
-    if options:
+    if options and not schema_editor.collect_sql:
         with schema_editor.connection.cursor() as cursor:
             cursor.execute("SELECT 1 FROM pg_index WHERE indisvalid AND indexrelid = to_regclass(%s)", [name])
             if cursor.fetchone():
@@ -46,44 +62,66 @@ def _options(schema_editor):
 
 
 def has_column(schema_editor, model, name):
-    """Whether an interrupted run has added a column."""
+    """Return whether an interrupted run has already added a column."""
+    if schema_editor.collect_sql:
+        return False
     with schema_editor.connection.cursor() as cursor:
         table = schema_editor.connection.introspection.get_table_description(cursor, model._meta.db_table)
     return name in {each.name for each in table}
 
 
+class RunDDL(migrations.RunPython):
+    """Run a function whose changes all go through `schema_editor.execute()`, so that `sqlmigrate` prints them."""
+
+    reduces_to_sql = True
+
+    def describe(self):
+        return "Change table settings"
+
+
 class CreateModel(migrations.CreateModel):
-    """Makes a table, unless an interrupted run has done so. Its indexes come after it, by `AddIndex`."""
+    """Create a table unless an interrupted run has done so. Add its indexes afterwards with `AddIndex`."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
-        table = to_state.apps.get_model(app_label, self.name)._meta.db_table
-        if table in schema_editor.connection.introspection.table_names():
+        model, connection = to_state.apps.get_model(app_label, self.name), schema_editor.connection
+        if not self.allow_migrate_model(connection.alias, model):
             return
-        with transaction.atomic(using=schema_editor.connection.alias):
+        if not schema_editor.collect_sql and model._meta.db_table in connection.introspection.table_names():
+            return
+        with nullcontext() if schema_editor.collect_sql else transaction.atomic(using=connection.alias):
             super().database_forwards(app_label, schema_editor, from_state, to_state)
-            # Foreign keys and their indexes, which Django leaves for the migration's end.
+            # Django defers foreign keys and their indexes to the end of the migration.
             while schema_editor.deferred_sql:
                 schema_editor.execute(schema_editor.deferred_sql.pop(0))
 
 
 class AddField(migrations.AddField):
-    """Adds a column, unless an interrupted run has done so."""
+    """Add a column unless an interrupted run has done so."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
-        if not has_column(schema_editor, to_state.apps.get_model(app_label, self.model_name), self.name):
+        model = to_state.apps.get_model(app_label, self.model_name)
+        if not self.allow_migrate_model(schema_editor.connection.alias, model):
+            return
+        if not has_column(schema_editor, model, model._meta.get_field(self.name).column):
             forwards = super().database_forwards
             briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
 
 
-class UnlimitText(migrations.AlterField):
-    """Lets texts be longer, for which PostgreSQL rewrites no row. The way back would, and leaves them as they are."""
+class AlterField(migrations.AlterField):
+    """Alter a column in a way that rewrites no rows. Reversing the migration leaves the column as it is."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
-        forwards = super().database_forwards
-        briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
+        model = to_state.apps.get_model(app_label, self.model_name)
+        if self.allow_migrate_model(schema_editor.connection.alias, model):
+            forwards = super().database_forwards
+            briefly(schema_editor, lambda: forwards(app_label, schema_editor, from_state, to_state))
 
     def database_backwards(self, app_label, schema_editor, from_state, to_state):
         pass
+
+
+class UnlimitText(AlterField):
+    """Remove the length limit of a text column. Restoring the limit would rewrite the table."""
 
 
 class AddIndex(migrations.AddIndex):

@@ -5,37 +5,37 @@ import threading
 import time
 import uuid
 
-from ulid import PureRandomPolicy, ULIDGenerator
-
 from .core.ids import format_id
+
+# A ULID is a 48-bit timestamp in milliseconds followed by 80 random bits.
+_RANDOM_BITS = 80
+
+
+def _ulid(millis: int) -> int:
+    return millis << _RANDOM_BITS | int.from_bytes(os.urandom(_RANDOM_BITS // 8))
 
 
 class _Sequence:
-    """Ids that rise within this process, also within one millisecond and when the clock steps back.
-
-    The library reads the clock outside its lock, so two threads could be served in the wrong order.
-    """
+    """ULIDs that increase within this process, even within one millisecond or when the clock steps back."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._millis = 0
-        self._ulids = ULIDGenerator()
+        self._last = 0
 
     def next(self) -> int:
         with self._lock:
-            self._millis = max(self._millis, time.time_ns() // 1_000_000)
-            return int.from_bytes(self._ulids.generate(self._millis).bytes, "big")
+            millis = time.time_ns() // 1_000_000
+            self._last = _ulid(millis) if millis > self._last >> _RANDOM_BITS else self._last + 1
+            return self._last
 
 
 _sequence = _Sequence()
-_random = ULIDGenerator(policy=PureRandomPolicy())
 
 
 def _start_anew() -> None:
-    """Forget the parent's last id and locks: a child that counted on from it would repeat its ids."""
-    global _sequence, _random
+    """Reset the sequence in a forked child, which would otherwise repeat its parent's IDs."""
+    global _sequence
     _sequence = _Sequence()
-    _random = ULIDGenerator(policy=PureRandomPolicy())
 
 
 os.register_at_fork(after_in_child=_start_anew)
@@ -57,4 +57,4 @@ def new_token() -> uuid.UUID:
     Not monotonic on purpose: `attempt_id` adds delivery keys to the random part, so two tokens that
     follow each other by one would give two attempts the same id.
     """
-    return uuid.UUID(bytes=_random.generate().bytes)
+    return uuid.UUID(int=_ulid(time.time_ns() // 1_000_000))

@@ -17,6 +17,7 @@ from webhooks_app.net.transport import NO_EPOLL, NOT_INSTALLED
 
 KEY = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
 PAGE = Path("docs/reference/checks.md")
+SOURCE = "".join(path.read_text() for path in Path(checks.__file__).parent.glob("*.py"))
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "NAME": "/nowhere/db.sqlite3"}
 DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 GOOD_OPTIONS = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode=WAL;"}
@@ -56,6 +57,22 @@ def test_the_default_policy_may_be_one_of_your_own() -> None:
 
 
 CASES: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
+    ("W001", {"MASTER_KEYS": [None]}, {"DEBUG": True}),
+    ("W001", {"MASTER_KEYS": [""]}, {"DEBUG": True}),
+    ("W001", {"MASTER_KEYS": None}, {"DEBUG": True}),
+    ("E002", {"MASTER_KEYS": [None]}, {}),
+    ("W010", {"PIN_TO_CORE": False}, {}),
+    ("W010", {"SLOW_QUEUE_NAME": "webhooks.slow"}, {}),
+    ("E001", {"DENY_HOSTS": ["api-*.example.com"]}, {}),
+    ("E001", {"DENY_HOSTS": ["https://example.com/admin"]}, {}),
+    ("E001", {"DENY_HOSTS": ["10.0.0.0/8"]}, {}),
+    ("E001", {"DENY_HOSTS": ["*"]}, {}),
+    ("W011", {"DENY_HOSTS": ["*"]}, {"ALLOWED_HOSTS": ["*"]}),
+    ("W011", {"DENY_HOSTS": ["[::1]"]}, {}),
+    ("W011", {"NAT64_PREFIXES": ["64:ff9b:1::/48"]}, {}),
+    ("W013", {"QUEUE": "inline"}, {}),
+    ("E017", {}, {"TENANT_APPS": ["webhooks_app.apps.WebhooksAppConfig"]}),
+    ("E017", {}, {"HAS_MULTI_TYPE_TENANTS": True, "TENANT_TYPES": {"shop": {"APPS": ["webhooks_app"]}}}),
     ("E016", {"URL_PROOF": "handshake"}, {}),
     ("E001", {"MASTER_KEY": KEY}, {}),
     ("E001", {"MASTER_KEYS": ["short"]}, {}),
@@ -133,7 +150,7 @@ def test_what_is_allowed_is_silent(webhooks: dict[str, Any], settings: dict[str,
 def test_whoever_expects_libcurl_is_told_that_it_does_not_send(
     transport: str, lacking: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks, "curl_lacks", lambda: lacking)
+    monkeypatch.setattr(checks.network, "curl_lacks", lambda: lacking)
     assert ids({"TRANSPORT": transport}) == expected
 
 
@@ -183,13 +200,15 @@ def test_every_fault_is_reported_at_once() -> None:
 
 
 def test_an_unsupported_database_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(type(checks.connections["second"]), "vendor", "mysql")
+    monkeypatch.setattr(type(checks.databases.connections["second"]), "vendor", "mysql")
     assert ids({"OUTBOX_DATABASES": ["second"]}).count("E004") == 2
 
 
 def test_tracing_without_opentelemetry_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ids({"TRACING": True}) == []
-    monkeypatch.setattr(checks, "find_spec", lambda name: None if name == "opentelemetry" else name)
+    monkeypatch.setattr(
+        checks.integrations, "find_spec", lambda name: None if name == "opentelemetry" else name
+    )
     assert ids({"TRACING": True}) == ["W005"]
     assert ids({}) == []
 
@@ -208,7 +227,7 @@ def test_tracing_without_opentelemetry_is_told(monkeypatch: pytest.MonkeyPatch) 
     ],
 )
 def test_sqlite_needs_immediate_transactions_and_a_log(changes: dict[str, Any], expected: list[str]) -> None:
-    found = checks._sqlite("x", SQLITE | changes)
+    found = checks.databases._check_sqlite_options("x", SQLITE | changes)
     assert [str(each.id).removeprefix("webhooks_app.") for each in found] == expected
 
 
@@ -235,7 +254,7 @@ def test_every_hint_says_itself_what_to_do() -> None:
         [message] = run(webhooks, **settings)
         assert len(str(message.hint)) > 10
         assert ".md" not in str(message.hint)
-    package = Path(conf.__file__).parent
+    package = Path(conf.__file__).parents[1]
     for module in package.rglob("*.py"):
         tree = ast.parse(module.read_text())
         said = {str(each.value) for each in ast.walk(tree) if isinstance(each, ast.Constant)}
@@ -246,18 +265,18 @@ def test_every_hint_says_itself_what_to_do() -> None:
 
 
 def test_a_variable_that_is_not_set_is_told() -> None:
-    [message] = run({"MASTER_KEYS": [os.environ.get("NOWHERE_SET")]})
+    [message] = run({"MASTER_KEYS": [os.environ.get("NOWHERE_SET"), KEY]})
     assert "environment variable that it is read from is not set" in message.msg
 
 
 def test_the_reference_explains_exactly_the_ids_of_the_code() -> None:
-    in_code = set(re.findall(r'"([EW]\d{3})"', Path(checks.__file__).read_text()))
+    in_code = set(re.findall(r'"([EW]\d{3})"', SOURCE))
     in_page = re.findall(r"^## ([EW]\d{3})$", PAGE.read_text(), re.MULTILINE)
     assert sorted(in_code) == sorted(in_page)
 
 
 def test_every_check_id_has_a_case_here() -> None:
-    in_code = set(re.findall(r'"([EW]\d{3})"', Path(checks.__file__).read_text()))
+    in_code = set(re.findall(r'"([EW]\d{3})"', SOURCE))
     elsewhere = {"E004", "E015", "W002", "W003", "W004", "W005", "W006", "W007"}
     assert in_code == {case[0] for case in CASES} | elsewhere
 

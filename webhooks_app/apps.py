@@ -1,15 +1,22 @@
-"""Django's handle on the app."""
+"""The Django application configuration."""
 
 from django.apps import AppConfig
+from django.conf import settings
 
 
 class WebhooksAppConfig(AppConfig):
-    """Registers system checks and the Celery tasks; nothing else happens at start."""
+    """Registers the system checks and the Celery tasks."""
 
     name = "webhooks_app"
     verbose_name = "Webhooks"
     default_auto_field = "django.db.models.BigAutoField"
+    # Test runners set DEBUG to False after the apps are loaded.
+    debug_at_startup = False
 
     def ready(self) -> None:
-        """Import what registers itself."""
+        """Import the modules that register checks and tasks, and install the database router."""
         from . import checks, tasks  # noqa: F401
+        from .db import routers
+
+        routers.install()
+        self.debug_at_startup = bool(settings.DEBUG)

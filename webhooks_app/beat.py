@@ -11,34 +11,23 @@ ALERT_SECONDS = 60.0
 
 
 def beat_schedule(*, queue: str = "webhooks", bulk_queue: str | None = None) -> dict[str, dict[str, Any]]:
-    """Return entries for `beat_schedule`: tick and jobs every 5 seconds, alerts every minute, pruning hourly.
+    """Return the periodic tasks as entries for Celery's `beat_schedule`.
 
     Args:
-        queue: the queue of the webhook workers, as in the WEBHOOKS setting QUEUE_NAME.
-        bulk_queue: that of recovery, as in BULK_QUEUE_NAME; None = `queue`.
+        queue: The queue that the workers consume. It must match QUEUE_NAME.
+        bulk_queue: The queue for recovery jobs. It must match BULK_QUEUE_NAME, and defaults to `queue`.
 
-    All are plain intervals and harmless when missed, late or doubled. A tick that waits longer than its
-    interval is dropped: the next one sees the same.
+    A missed, late or duplicate run is harmless. Each message expires when the next one is due.
     """
     return {
-        "webhooks-tick": {
-            "task": TICK,
-            "schedule": TICK_SECONDS,
-            "options": {"queue": queue, "expires": TICK_SECONDS, "ignore_result": True},
-        },
-        "webhooks-jobs": {
-            "task": RUN_JOBS,
-            "schedule": JOBS_SECONDS,
-            "options": {"queue": bulk_queue or queue, "expires": JOBS_SECONDS, "ignore_result": True},
-        },
-        "webhooks-prune": {
-            "task": PRUNE,
-            "schedule": PRUNE_SECONDS,
-            "options": {"queue": queue, "expires": PRUNE_SECONDS, "ignore_result": True},
-        },
-        "webhooks-alert": {
-            "task": ALERT,
-            "schedule": ALERT_SECONDS,
-            "options": {"queue": queue, "expires": ALERT_SECONDS, "ignore_result": True},
-        },
+        "webhooks-tick": _build_entry(TICK, TICK_SECONDS, queue),
+        "webhooks-jobs": _build_entry(RUN_JOBS, JOBS_SECONDS, bulk_queue or queue),
+        "webhooks-prune": _build_entry(PRUNE, PRUNE_SECONDS, queue),
+        "webhooks-alert": _build_entry(ALERT, ALERT_SECONDS, queue),
     }
+
+
+def _build_entry(task: str, seconds: float, queue: str) -> dict[str, Any]:
+    # Celery's scheduler reads `expires`. django-celery-beat reads only `expire_seconds`.
+    options = {"queue": queue, "expires": seconds, "expire_seconds": int(seconds), "ignore_result": True}
+    return {"task": task, "schedule": seconds, "options": options}

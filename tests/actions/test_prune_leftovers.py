@@ -83,6 +83,8 @@ def test_the_audit_keeps_what_people_did_longer_than_what_the_sender_noted_of_he
         entry("webhook.disabled", 90),
         entry("retention.pruned", 399),
     }
+    assert prune() == Pruned()
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     assert prune(batch=2) == Pruned(audit=5)
     old = AuditEntry.objects.filter(created_at__lt=timezone.now() - DAY)
     assert set(old.values_list("public_id", flat=True)) == kept
@@ -111,11 +113,13 @@ def test_what_was_set_aside_goes_with_its_retention():
     assert prune(batch=1) == Pruned(outbox=2)
 
 
-def test_the_audit_does_not_grow_for_ever():
+def test_audit_entries_are_deleted_only_if_audit_days_is_set(settings):
     made = {"actor_kind": "api_key", "actor_id": "a", "target_type": "webhook", "target_id": "w"}
-    for days in (402, 401, 400.1, 399.9):
+    for days in (500, 401, 400.1, 399.9):
         at = timezone.now() - days * DAY
         AuditEntry.objects.create(public_id=new_id("aud"), action="webhook.updated", created_at=at, **made)
+    assert prune() == Pruned()
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     assert prune(batch=2) == Pruned(audit=3)
     assert AuditEntry.objects.filter(action="webhook.updated").count() == 1
 

@@ -3,9 +3,7 @@
 import logging
 from urllib.parse import urlsplit
 
-from django.conf import settings as django_settings
-
-from ..conf import Settings, current
+from ..conf import Settings, current, deny_patterns
 from ..core.faults import Fault
 from ..core.ssrf import Refused, Rules, Target
 from ..core.texts import say
@@ -122,11 +120,6 @@ def _rules(settings: Settings) -> Rules:
         allow_networks=(*settings.ALLOW_NETWORKS, *(_LOOPBACK if local else ())),
         allow_hosts=settings.ALLOW_HOSTS,
         deny_networks=settings.DENY_NETWORKS if settings.relaxed else (*settings.DENY_NETWORKS, *_LOOPBACK),
-        deny_hosts=_own_hosts() if settings.DENY_HOSTS is None else settings.DENY_HOSTS,
+        deny_hosts=deny_patterns(settings),
         nat64_prefixes=settings.NAT64_PREFIXES,
     )
-
-
-def _own_hosts() -> tuple[str, ...]:
-    """The host's own names: a webhook to oneself would reach what the network lets only oneself reach."""
-    return tuple(name for name in django_settings.ALLOWED_HOSTS if name != "*")

@@ -21,7 +21,7 @@ def keyring() -> Keyring:
 
     Raises SealingError `bad_key` when MASTER_KEYS is empty.
     """
-    return _keyring(current().MASTER_KEYS)
+    return _keyring(current().encryption_keys)
 
 
 @lru_cache(maxsize=4)
@@ -32,9 +32,9 @@ def _keyring(keys: tuple[bytes, ...]) -> Keyring:
 def fingerprints(purpose: str) -> Fingerprints:
     """Return what makes and recognises fingerprints of this purpose, by the same keys.
 
-    Without MASTER_KEYS, as in development, a process has a key of its own and recognises what it made itself.
+    If there is no key, each process uses a random one and recognizes only its own fingerprints.
     """
-    return _fingerprints(current().MASTER_KEYS, purpose)
+    return _fingerprints(current().encryption_keys, purpose)
 
 
 @lru_cache(maxsize=4)

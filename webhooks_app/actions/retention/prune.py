@@ -158,12 +158,14 @@ def prune_buckets(sweep: Sweep) -> None:
 
 
 def prune_audit(sweep: Sweep) -> None:
-    """Delete what the sender noted of webhooks' health after the retention, all else after AUDIT_DAYS."""
+    """Delete audit entries if AUDIT_DAYS is set. Automatic health entries expire after RETENTION_DAYS."""
+    days = conf.current().AUDIT_DAYS
+    if days is None:
+        return
     entries = AuditEntry.objects.using(sweep.alias)
     _delete(sweep, "audit", entries.filter(PASSING, created_at__lte=sweep.cutoff(None)), by="created_at")
-    days = conf.current().AUDIT_DAYS
     # The oldest come first, so no more of them are looked at than are deleted.
-    while days is not None and sweep.goes_on():
+    while sweep.goes_on():
         oldest = entries.order_by("pk").values_list("pk", "created_at")[: sweep.batch]
         old = [pk for pk, at in oldest if at <= sweep.now - timedelta(days=days)]
         sweep.counts["audit"] += entries.filter(pk__in=old).delete()[0]

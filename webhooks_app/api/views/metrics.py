@@ -5,6 +5,7 @@ from typing import Any
 from django.http import HttpResponse
 from rest_framework.request import Request
 
+from ...core.extras import install_command
 from ...exceptions import PermissionDenied
 from ..exceptions import ApiError
 from ..schema import Operation
@@ -29,7 +30,7 @@ class Metrics(ApiViewSet):
             raise ApiError(
                 "misconfigured",
                 "The package prometheus-client is not installed.",
-                fix='Install it with pip install "django-webhooks-app[prometheus]".',
+                fix=f"Install the [prometheus] extra: {install_command('prometheus')}",
             ) from error
         content, media_type = exposition(request.headers.get("Accept", ""))
         return HttpResponse(content, content_type=media_type)

@@ -1,0 +1,38 @@
+"""System checks for configuration mistakes that can be detected without a database connection.
+
+`docs/reference/checks.md` has a section for each ID. `webhooks_doctor` checks the running installation.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from django.apps import AppConfig
+from django.core.checks import CheckMessage, register
+
+from .. import conf
+from . import databases, integrations, network, values, workers
+from .messages import build_message
+
+TAG = "webhooks"
+_CHECKS = (*values.CHECKS, *databases.CHECKS, *network.CHECKS, *workers.CHECKS, *integrations.CHECKS)
+
+
+@register(TAG)
+def check_settings(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check the WEBHOOKS dict and the Django and Celery settings that the app depends on."""
+    settings, problems = conf.load()
+    messages = [
+        build_message("E001", f'WEBHOOKS["{each.key}"] {each.message}.', each.hint) for each in problems
+    ]
+    if not any(each.key == "MASTER_KEYS" for each in problems):
+        messages.extend(values.check_master_keys(settings))
+    for check in _CHECKS:
+        messages.extend(check(settings))
+    return messages
+
+
+@register(TAG, deploy=True)
+def check_deployment(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[CheckMessage]:
+    """Report settings that are meant for development and tests."""
+    settings = conf.load()[0]
+    return [*network.check_testing_mode(settings), *workers.check_inline_queue(settings)]

@@ -1,0 +1,105 @@
+"""Checks of dotted paths, optional dependencies and inbound providers."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from importlib.util import find_spec
+
+from django.core.checks import CheckMessage
+from django.utils.module_loading import import_string
+
+from .. import conf
+from ..core.extras import EXTRA_BY_KIND, install_command
+from .messages import build_message
+
+# The methods that the object named by each setting must have.
+_REQUIRED_METHODS = {
+    "TENANCY": ("partner_of", "is_suspended", "retention_days"),
+    "ACTOR_RESOLVER": ("__call__",),
+    "KEY_SERVICE": ("create_key", "sign"),
+    "INBOUND_SECRETS": ("__call__",),
+}
+
+
+def check_dotted_paths(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for key, methods in _REQUIRED_METHODS.items():
+        path = getattr(settings, key)
+        if isinstance(path, str) and (error := _find_import_error(path, methods)):
+            expected = "function" if "__call__" in methods else f"class with {', '.join(methods)}"
+            yield build_message(
+                "E012",
+                f'WEBHOOKS["{key}"] is "{path}", which {error}.',
+                f"Set it to the dotted path of a {expected}.",
+            )
+
+
+def check_destinations(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for name in settings.DESTINATIONS:
+        from ..destinations.kinds import KINDS
+
+        yield from _check_kind("DESTINATIONS", name, KINDS, ("send", "check"))
+
+
+def check_topic_sources(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for name in settings.TOPIC_SOURCES:
+        from ..sources.topics.kinds import KINDS
+
+        yield from _check_kind("TOPIC_SOURCES", name, KINDS, ("open", "check"))
+
+
+def _check_kind(
+    key: str, name: str, kinds: Mapping[str, str], methods: Sequence[str]
+) -> Iterator[CheckMessage]:
+    error = _find_import_error(kinds.get(name, name), methods)
+    if not error:
+        return
+    if name not in kinds:
+        hint = f"Use one of {', '.join(sorted(kinds))}, or the dotted path of a class."
+    elif extra := EXTRA_BY_KIND.get(name):
+        hint = f"It requires the [{extra}] extra. Run: {install_command(extra)}"
+    else:
+        hint = "A required dependency is missing or incompatible. Run: pip check"
+    yield build_message("E012", f'WEBHOOKS["{key}"] contains "{name}", which {error}.', hint)
+
+
+def _find_import_error(path: str, methods: Sequence[str]) -> str:
+    """Return why the object at `path` cannot be used, or an empty string."""
+    try:
+        target = import_string(path)
+    except Exception as error:  # Importing the project's module can raise any exception.
+        return f"cannot be imported ({type(error).__name__})"
+    missing = [name for name in methods if not callable(getattr(target, name, None))]
+    return f"has no {', '.join(missing)}" if missing else ""
+
+
+def check_tracing(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.TRACING and find_spec("opentelemetry") is None:
+        yield build_message(
+            "W005",
+            'WEBHOOKS["TRACING"] is True, but OpenTelemetry is not installed, so no spans are recorded.',
+            f"Run: {install_command('otel')}",
+        )
+
+
+def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if not settings.INBOUND_SECRETS or isinstance(settings.INBOUND_SECRETS, str):
+        return
+    from ..sources.handlers import handled_providers
+    from ..sources.verify import account_fault
+
+    errors = {name: account_fault(account) for name, account in settings.INBOUND_SECRETS.items()}
+    for name, error in errors.items():
+        if error:
+            yield build_message(
+                "W008",
+                f'WEBHOOKS["INBOUND_SECRETS"]: all webhooks from {name} are rejected because {error}.',
+                "Copy the secret from the provider's settings for this webhook.",
+            )
+    configured = {name.partition("/")[0] for name, error in errors.items() if not error}
+    for name in sorted(configured - handled_providers()):
+        yield build_message(
+            "W009",
+            f"Webhooks from {name} are accepted, but no handler is registered.",
+            f'Decorate a function with @webhook_handler("{name}"), and import it in your AppConfig.ready().',
+        )
+
+
+CHECKS = (check_dotted_paths, check_destinations, check_topic_sources, check_tracing, check_inbound_providers)

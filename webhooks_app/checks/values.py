@@ -1,0 +1,81 @@
+"""Checks of keys, policies, redaction rules and retired settings."""
+
+from collections.abc import Iterator, Mapping
+
+from django.conf import settings as django_settings
+from django.core.checks import CheckMessage
+
+from .. import conf
+from ..conf.development import is_development
+from ..core.matching import matches
+from ..core.policies import PRESETS
+from .messages import build_message
+
+
+def check_master_keys(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.MASTER_KEYS:
+        return
+    if is_development():
+        yield build_message(
+            "W001",
+            'WEBHOOKS["MASTER_KEYS"] is empty, so secrets are encrypted with a key derived from SECRET_KEY.',
+            "This works only with DEBUG. Before you deploy, generate a key: openssl rand -base64 32",
+        )
+    else:
+        yield build_message(
+            "E002",
+            'WEBHOOKS["MASTER_KEYS"] is empty, so endpoint secrets cannot be encrypted or decrypted.',
+            "If the key comes from an environment variable, check that the variable is set. "
+            "To generate the first key, run: openssl rand -base64 32",
+        )
+
+
+def check_retired_settings(settings: conf.Settings) -> Iterator[CheckMessage]:
+    raw = getattr(django_settings, "WEBHOOKS", {})
+    for key, hint in conf.RETIRED_SETTINGS.items():
+        if isinstance(raw, Mapping) and key in raw:
+            yield build_message("W010", f'WEBHOOKS["{key}"] is no longer used and has no effect.', hint)
+
+
+def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
+    known = [*PRESETS, *settings.POLICIES]
+    if settings.DEFAULT_POLICY not in known:
+        yield build_message(
+            "E009",
+            f'WEBHOOKS["DEFAULT_POLICY"] is "{settings.DEFAULT_POLICY}", which is not a known policy.',
+            f"Known policies: {', '.join(known)}.",
+        )
+
+
+def check_url_proof(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.URL_PROOF == "handshake" and settings.SITE_URL is None:
+        yield build_message(
+            "E016",
+            'WEBHOOKS["URL_PROOF"] is "handshake", which requires SITE_URL.',
+            'Set SITE_URL, such as "https://www.example.com". The handshake sends its host name.',
+        )
+
+
+def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if not settings.REDACT:
+        return
+    from ..event_types import event_types
+    from ..event_types.schemas import has_path
+
+    hint = "Check the spelling. A field that no rule matches is sent unredacted."
+    for pattern, paths in settings.REDACT.items():
+        known = [each for each in event_types() if matches(pattern, each.name)]
+        if event_types() and not known:
+            yield build_message(
+                "W006", f'WEBHOOKS["REDACT"]: no registered event type matches "{pattern}".', hint
+            )
+        schemas = [each.schema for each in known if each.schema]
+        if not known or len(schemas) < len(known):
+            continue
+        for path in paths:
+            if not any(has_path(schema, path) for schema in schemas):
+                text = f'WEBHOOKS["REDACT"]: no event type that matches "{pattern}" has the field {path}.'
+                yield build_message("W006", text, hint)
+
+
+CHECKS = (check_retired_settings, check_default_policy, check_url_proof, check_redaction)

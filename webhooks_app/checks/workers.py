@@ -1,0 +1,48 @@
+"""Checks of the queue, the workers and the periodic tasks."""
+
+from collections.abc import Iterator
+
+from django.core.checks import CheckMessage
+
+from .. import conf
+from ..pipeline.publisher import ALERT, TICK, scheduled_tasks
+from .messages import build_message
+
+
+def check_inline_queue(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.QUEUE == "inline":
+        yield build_message(
+            "W013",
+            'WEBHOOKS["QUEUE"] is "inline", so your requests wait for receivers and no worker runs retries.',
+            'Use "celery" with a Celery worker, or "poll" with the webhooks_run command.',
+        )
+
+
+def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.MAX_SENDER_THREADS < settings.SENDER_THREADS:
+        yield build_message(
+            "E010",
+            f'WEBHOOKS["MAX_SENDER_THREADS"] ({settings.MAX_SENDER_THREADS}) is less than '
+            f"SENDER_THREADS ({settings.SENDER_THREADS}).",
+            "A process starts with SENDER_THREADS threads and can grow to MAX_SENDER_THREADS.",
+        )
+
+
+def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if settings.QUEUE != "celery":
+        return
+    required = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
+    if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
+        required[ALERT] = "no alerts are sent"
+    scheduled = scheduled_tasks()
+    for task in [] if scheduled is None else sorted(required.keys() - scheduled):
+        yield build_message(
+            "W004",
+            f"Celery's beat schedule does not run {task}, so {required[task]}.",
+            "Call app.conf.beat_schedule.update(webhooks_app.beat_schedule()) in celery.py, and import "
+            "the Celery app in the project's __init__.py. The schedule also deletes expired data. "
+            'If you do not use Celery, set QUEUE to "poll".',
+        )
+
+
+CHECKS = (check_threads, check_beat_schedule)

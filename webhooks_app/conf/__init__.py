@@ -1,0 +1,163 @@
+"""Access to the WEBHOOKS setting: `conf.current()` returns it as one frozen object.
+
+The dict is parsed once, and again when a test overrides it. System checks report every problem.
+`current()` raises only for an unknown key or a value that cannot be parsed.
+"""
+
+import difflib
+import os
+import platform
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, fields, replace
+from functools import lru_cache
+from types import MappingProxyType
+from typing import Any
+
+from django.conf import settings as django_settings
+from django.core.signals import setting_changed
+
+from ..core.faults import Fault
+from ..core.host_patterns import parse_deny_pattern, split_entries
+from ..core.overrides import Bounds, custom_policy
+from ..core.policies import PRESETS, QUICK, Policy
+from ..exceptions import ConfigurationError
+from .definition import (
+    HOST_RATE_LIMIT,
+    POLICIES_HINT,
+    QUEUES,
+    TENANT_RATE_LIMIT,
+    UNPROVEN_RATE_LIMIT,
+    URL_CHANGES,
+    URL_PROOFS,
+    Settings,
+)
+from .parsers import API_RATE_LIMITS, KEY_BYTES, MAX_NODE_NAME
+
+__all__ = [
+    "API_RATE_LIMITS",
+    "HOST_RATE_LIMIT",
+    "KEY_BYTES",
+    "MAX_NODE_NAME",
+    "QUEUES",
+    "RETIRED_SETTINGS",
+    "TENANT_RATE_LIMIT",
+    "UNPROVEN_RATE_LIMIT",
+    "URL_CHANGES",
+    "URL_PROOFS",
+    "Problem",
+    "Settings",
+    "current",
+    "deny_patterns",
+    "load",
+    "node_name",
+    "policies",
+]
+
+_FIELDS = {each.name: each.metadata for each in fields(Settings)}
+# Settings of earlier releases, with the hint of their warning. They are accepted and ignored.
+RETIRED_SETTINGS = {
+    "PIN_TO_CORE": "Remove it. Worker processes no longer need a dedicated core.",
+    "SLOW_QUEUE_NAME": "Remove it, and let the workers of that queue consume QUEUE_NAME.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """An unknown key or invalid value in the WEBHOOKS dict."""
+
+    key: str
+    message: str
+    hint: str
+
+
+def current() -> Settings:
+    """Return the settings.
+
+    Raises:
+        ConfigurationError: A key is unknown or a value is invalid. The message names the first one.
+    """
+    settings, problems = load()
+    if problems:
+        raise ConfigurationError(f'WEBHOOKS["{problems[0].key}"]: {problems[0].message}. {problems[0].hint}')
+    return settings
+
+
+@lru_cache(maxsize=1)
+def policies() -> Mapping[str, Policy]:
+    """Return the presets and the project's custom policies by name."""
+    return MappingProxyType({**PRESETS, **current().POLICIES})
+
+
+def node_name() -> str:
+    """Return the name of this process: NODE_NAME, or the host name and process ID."""
+    pid = f":{os.getpid()}"
+    return current().NODE_NAME or platform.node()[: MAX_NODE_NAME - len(pid)] + pid
+
+
+def deny_patterns(settings: Settings) -> tuple[str, ...]:
+    """Return the host patterns that endpoints must not match.
+
+    The default is the project's own hosts, because a request from inside the network can reach views that
+    are closed to the outside.
+    """
+    entries = django_settings.ALLOWED_HOSTS if settings.DENY_HOSTS is None else settings.DENY_HOSTS
+    return tuple(_parse_deny_entries(entries))
+
+
+def _parse_deny_entries(entries: Iterable[str]) -> Iterator[str]:
+    for entry in split_entries(",".join(filter(None, entries))):
+        try:
+            yield parse_deny_pattern(entry)
+        except ValueError:
+            continue  # A system check reports the entry. It must not make emit() raise.
+
+
+@lru_cache(maxsize=1)
+def load() -> tuple[Settings, tuple[Problem, ...]]:
+    """Parse the WEBHOOKS dict. Return the settings, with defaults for invalid values, and the problems."""
+    raw = getattr(django_settings, "WEBHOOKS", {})
+    if not isinstance(raw, Mapping):
+        return Settings(), (Problem("WEBHOOKS", "is not a dict", 'Write WEBHOOKS = {"MASTER_KEYS": […]}.'),)
+    values: dict[str, Any] = {}
+    problems = []
+    for key, value in raw.items():
+        if key in _FIELDS:
+            try:
+                values[key] = _FIELDS[key]["parser"](value)
+            except (TypeError, ValueError) as error:
+                problems.append(Problem(key, str(error), _FIELDS[key]["hint"]))
+        elif key not in RETIRED_SETTINGS:
+            problems.append(_describe_unknown_key(str(key)))
+    bounds = values.get("POLICY_BOUNDS", Bounds())
+    values["POLICIES"], policy_problems = _build_policies(values.get("POLICIES", {}), bounds)
+    return Settings(**values), (*problems, *policy_problems)
+
+
+def _build_policies(
+    definitions: Mapping[str, Any], bounds: Bounds
+) -> tuple[dict[str, Policy], list[Problem]]:
+    """Build the custom policies. The bounds apply, but a retry delay may be as short as in the presets."""
+    bounds = replace(bounds, min_wait=min(bounds.min_wait, *QUICK.waits))
+    built: dict[str, Policy] = {}
+    problems = []
+    for name, definition in definitions.items():
+        try:
+            built[name] = custom_policy(name, definition, PRESETS, bounds)
+        except Fault as error:
+            problems.append(Problem("POLICIES", f'has an error in "{name}": {error}', POLICIES_HINT))
+    return built, problems
+
+
+def _describe_unknown_key(key: str) -> Problem:
+    similar = difflib.get_close_matches(key.upper(), _FIELDS, n=1)
+    hint = f"Did you mean {similar[0]}?" if similar else f"Known settings: {', '.join(_FIELDS)}."
+    return Problem(key, "is not a setting", hint)
+
+
+def _reload(*, setting: str, **_: object) -> None:
+    if setting in {"WEBHOOKS", "DEBUG", "ALLOWED_HOSTS"}:
+        load.cache_clear()
+        policies.cache_clear()
+
+
+setting_changed.connect(_reload, dispatch_uid="webhooks_app.conf")

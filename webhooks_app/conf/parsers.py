@@ -1,0 +1,189 @@
+"""Parsers for setting values.
+
+Each parser returns the normalized value, or raises TypeError or ValueError with a message that completes
+the sentence "WEBHOOKS[key] ...".
+"""
+
+import base64
+import ipaddress
+import re
+from collections.abc import Callable, Mapping
+from pathlib import PurePath
+from typing import Any
+from urllib.parse import urlsplit
+
+from django.core.exceptions import ValidationError
+from django.core.validators import validate_email
+
+from ..core.faults import Fault
+from ..core.formats.cloudevents import SOURCE
+from ..core.headers import check_header
+from ..core.matching import check_patterns
+from ..core.payload import DROP, HASH
+from ..core.ssrf import Refused, Rules, parse_url
+from ..core.trimming import trim
+
+KEY_BYTES = 32
+MAX_NODE_NAME = 64
+# Requests per minute for one caller, one tenant, one partner, and one caller at an expensive operation.
+API_RATE_LIMITS = {"key": 600, "tenant": 1_800, "partner": 1_800, "operation": 30}
+
+
+def string(value: Any) -> str:
+    if not isinstance(value, str) or not trim(value):
+        raise TypeError("must be a non-empty string")
+    return trim(value)
+
+
+def file_path(value: Any) -> str:
+    return string(str(value) if isinstance(value, PurePath) else value)
+
+
+def _is_blank(value: Any) -> bool:
+    return isinstance(value, str) and not trim(value)
+
+
+def boolean(value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise TypeError("must be True or False")
+    return value
+
+
+def integer(low: int, high: int) -> Callable[[Any], int]:
+    def read(value: Any) -> int:
+        if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
+            raise ValueError(f"must be a whole number from {low} to {high}")
+        return value
+
+    return read
+
+
+def choice(*names: str) -> Callable[[Any], str]:
+    def read(value: Any) -> str:
+        if not isinstance(value, str) or trim(value) not in names:
+            raise ValueError(f"must be one of {', '.join(names)}")
+        return string(value)
+
+    return read
+
+
+def optional(parser: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    return lambda value: None if value is None else parser(value)
+
+
+def list_of(parser: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a parser for a list. It skips blank entries, which `"a,".split(",")` produces."""
+
+    def read(value: Any) -> tuple[Any, ...]:
+        if isinstance(value, str | bytes) or not isinstance(value, list | tuple | set | frozenset):
+            raise TypeError("must be a list")
+        return tuple(parser(item) for item in value if not _is_blank(item))
+
+    return read
+
+
+def network(value: Any) -> str:
+    return str(ipaddress.ip_network(string(value)))
+
+
+def host_name(value: Any) -> str:
+    if not re.fullmatch(r"\.?[a-z0-9-]+(\.[a-z0-9-]+)*", string(value).lower()):
+        raise ValueError("must contain host names")
+    return string(value).lower()
+
+
+def header_name(value: Any) -> str:
+    try:
+        check_header(string(value), "-", path="")
+    except Fault as error:
+        raise ValueError(error.message) from None
+    return string(value)
+
+
+def event_source(value: Any) -> str:
+    if not SOURCE.fullmatch(string(value)):
+        raise ValueError("must be a URI, or a path such as /orders, with other characters percent-encoded")
+    return string(value)
+
+
+def master_keys(value: Any) -> tuple[bytes, ...]:
+    """Parse the keys. Empty entries come from unset environment variables and are skipped."""
+    keys = list_of(lambda key: _master_key(key) if key else None)(() if value is None else value)
+    if any(keys) and (not (first := next(iter(value))) or _is_blank(first)):
+        # Skipping this entry would encrypt new secrets with a key that is being retired.
+        raise ValueError("starts with an empty key: the environment variable that it is read from is not set")
+    return tuple(filter(None, keys))
+
+
+def _master_key(value: Any) -> bytes:
+    try:
+        key = value if isinstance(value, bytes) else base64.b64decode(string(value), validate=True)
+    except (ValueError, TypeError) as error:
+        raise ValueError("contains a key that is not base64") from error
+    if len(key) != KEY_BYTES:
+        raise ValueError(f"contains a key of {len(key)} bytes; {KEY_BYTES} are needed")
+    return key
+
+
+def dictionary(value: Any) -> dict[str, Any]:
+    if not isinstance(value, Mapping):
+        raise TypeError("must be a dict")
+    return dict(value)
+
+
+def redactions(value: Any) -> dict[str, dict[str, str]]:
+    found: dict[str, dict[str, str]] = {}
+    for pattern, paths in dictionary(value).items():
+        check_patterns([string(pattern)])
+        actions = {string(path): choice(DROP, HASH)(action) for path, action in dictionary(paths).items()}
+        found.setdefault(string(pattern), {}).update(actions)
+    return found
+
+
+def api_rate_limits(value: Any) -> dict[str, int]:
+    if value is None:
+        return {}
+    given = dictionary(value)
+    if given.keys() - API_RATE_LIMITS.keys():
+        raise ValueError(f"contains an unknown bucket; the buckets are {', '.join(API_RATE_LIMITS)}")
+    read, limits = integer(1, 1_000_000), {**API_RATE_LIMITS, **given}
+    return {name: read(limit) for name, limit in limits.items() if limit is not None}
+
+
+def node_name(value: Any) -> str:
+    if len(string(value)) > MAX_NODE_NAME:
+        raise ValueError(f"must have at most {MAX_NODE_NAME} characters")
+    return string(value)
+
+
+def email(value: Any) -> str:
+    try:
+        validate_email(string(value))
+    except ValidationError:
+        raise ValueError("must contain e-mail addresses") from None
+    return string(value)
+
+
+def url(*schemes: str) -> Callable[[Any], str]:
+    def read(value: Any) -> str:
+        try:
+            parse_url(string(value), Rules(schemes=schemes, ports=range(1, 65_536)))
+        except Refused as error:  # The message omits the URL, which may be a secret.
+            raise ValueError(f"cannot be used: {error.message}") from None
+        return string(value)
+
+    return read
+
+
+def proxy_url(value: Any) -> str:
+    parts = urlsplit(string(value))
+    if parts.scheme != "http" or not parts.hostname or not parts.port or parts.path.strip("/") or parts.query:
+        raise ValueError("must be an http URL with a port")
+    return f"http://{parts.netloc}"
+
+
+def static_hosts(value: Any) -> dict[str, tuple[str, ...]]:
+    if not isinstance(value, Mapping):
+        raise TypeError("must be a dict of host name to list of addresses")
+    addresses = list_of(lambda item: str(ipaddress.ip_address(string(item))))
+    return {string(name).lower(): addresses(hosts) for name, hosts in value.items()}

@@ -4,9 +4,11 @@ from time import time as now
 from urllib.parse import urlsplit
 
 from django.core.exceptions import RequestDataTooBig
+from django.db import connections
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.http.request import UnreadablePostError
 from django.views.decorators.csrf import csrf_exempt
+from django.views.decorators.debug import sensitive_post_parameters, sensitive_variables
 from django.views.decorators.http import require_POST
 
 from ..conf import current
@@ -17,6 +19,8 @@ from .verify import find_account, is_genuine, provider_of
 
 @csrf_exempt
 @require_POST
+@sensitive_post_parameters()
+@sensitive_variables()
 def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> HttpResponse:
     """Take the webhook of a provider; every answer but 2xx lets it try again."""
     account = find_account(provider, tenant)
@@ -38,6 +42,12 @@ def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> H
         return _refused(503, "certificate_unavailable", "the provider's certificate cannot be fetched now")
     store(provider, tenant, events_of(plug_in, incoming), kept_headers(plug_in, incoming))
     return HttpResponse(answer_of(plug_in, incoming), content_type="text/plain")
+
+
+# The signature authenticates the request. `login_not_required()` sets the same attribute.
+receive.login_required = False  # type: ignore[attr-defined]
+# Verification can download a certificate, which must not happen inside a transaction.
+receive._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
 
 
 def _refused(status: int, code: str, detail: str) -> HttpResponse:

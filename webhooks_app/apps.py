@@ -17,6 +17,8 @@ class WebhooksAppConfig(AppConfig):
         """Import the modules that register checks and tasks, and install the database router."""
         from . import checks, tasks  # noqa: F401
         from .db import routers
+        from .scrubbing import protect_error_reports
 
+        protect_error_reports()
         routers.install()
         self.debug_at_startup = bool(settings.DEBUG)

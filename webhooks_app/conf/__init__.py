@@ -21,6 +21,7 @@ from ..core.host_patterns import parse_deny_pattern, split_entries
 from ..core.overrides import Bounds, custom_policy
 from ..core.policies import PRESETS, QUICK, Policy
 from ..exceptions import ConfigurationError
+from ..scrubbing import protect_error_reports
 from .definition import (
     HOST_RATE_LIMIT,
     POLICIES_HINT,
@@ -76,6 +77,8 @@ def current() -> Settings:
     Raises:
         ConfigurationError: A key is unknown or a value is invalid. The message names the first one.
     """
+    # Every entry point reads the settings, so this covers projects that import Sentry after Django starts.
+    protect_error_reports()
     settings, problems = load()
     if problems:
         raise ConfigurationError(f'WEBHOOKS["{problems[0].key}"]: {problems[0].message}. {problems[0].hint}')

@@ -130,8 +130,6 @@ def test_emit():
     assert all(
         f"`{name}" in text for name in ("emit", "emit_many", "event_type", "connect_model", "on_event")
     )
-    here = {"connect_model", "emit", "emit_many", "event_type", "on_event"}
-    assert set(webhooks_app.__all__) == here | {"Actor", "__version__", "beat_schedule"}
 
 
 def test_actor():

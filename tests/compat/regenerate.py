@@ -1,0 +1,27 @@
+"""Record a release in `tests/compat/data`: `python -m tests.compat.regenerate [VERSION ...]`.
+
+The script runs the release's own code, so it needs the git history. For a new release, add its commit to
+`releases.RELEASES` first. Never edit the recorded files.
+"""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from .releases import DATA, RELEASES, ROOT, run_module
+
+
+def record(version: str, source: Path) -> None:
+    command = ["git", "archive", RELEASES[version], "webhooks_app", "docs/reference"]
+    subprocess.run(["tar", "-x"], cwd=source, input=subprocess.check_output(command, cwd=ROOT), check=True)
+    target = DATA / version
+    target.mkdir(parents=True, exist_ok=True)
+    interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")
+    (target / "interface.json").write_text(interface)
+
+
+if __name__ == "__main__":
+    for release in sys.argv[1:] or RELEASES:
+        with tempfile.TemporaryDirectory() as directory:
+            record(release, Path(directory))

@@ -1,0 +1,25 @@
+"""The released versions, and a way to run the test project on one of them."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+DATA = Path(__file__).with_name("data")
+# Only `regenerate` needs the commits. The tests read the files in DATA.
+RELEASES = {"0.1.0": "41460cc", "0.2.0": "e010ad8"}
+
+
+def environment(**variables: object) -> dict[str, str]:
+    """Return the environment of the test project. Each keyword becomes a COMPAT_ variable."""
+    own = {f"COMPAT_{name.upper()}": str(value) for name, value in variables.items()}
+    return {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.compat.settings", "PYTHONPATH": str(ROOT), **own}
+
+
+def run_module(*arguments: str, source: Path = ROOT, **variables: object) -> str:
+    """Run `python -m` with the `webhooks_app` package in the directory `source`, and return the output."""
+    command = [sys.executable, "-m", *arguments]
+    done = subprocess.run(command, cwd=source, env=environment(**variables), capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout

@@ -1,4 +1,4 @@
-"""The front door: `emit` and `emit_many` record events in the caller's transaction."""
+"""Public functions that record events in the outbox."""
 
 from collections.abc import Iterable, Mapping
 from contextlib import nullcontext
@@ -8,7 +8,8 @@ from inspect import signature
 from typing import Any
 from uuid import UUID
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from asgiref.sync import sync_to_async
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
 from django.utils import timezone
 
@@ -19,7 +20,7 @@ from .pipeline import publisher, tracing
 from .pipeline.emit import Draft, EventRef, append, draft
 from .tenancy import Days, read_days
 
-__all__ = ["EventRef", "emit", "emit_many"]
+__all__ = ["EventRef", "aemit", "aemit_many", "emit", "emit_many"]
 
 Reference = str | int | UUID | Model
 Owner = tuple[str, str | int | UUID] | Model
@@ -41,30 +42,30 @@ def emit(
     environment: str = "live",
     using: str | None = None,
 ) -> EventRef:
-    """Record one event; it leaves if, and only if, the surrounding transaction commits.
+    """Record an event. It is sent only if the surrounding transaction commits.
 
     Args:
-        type: words joined by full stops, such as `order.paid`.
-        data: anything JSON can say; Decimals, UUIDs, dates and lazy strings as Django's encoder writes them.
-        tenant: whose event it is, as a string, number, UUID or saved instance; only endpoints that may see
-            this tenant get it. None: platform endpoints only, and refused with REQUIRE_TENANT.
-        identity: a finer label that endpoints may filter on.
-        owner: whose sequence numbers the event, as (kind, id) or a saved instance. The owner's row stays
-            locked until the caller commits, so emit late, and give hot streams no owner.
-        subject: what the event is about, at most 256 characters.
-        event_id: your own id, 1 to 64 of A-Z a-z 0-9 _ -; a second emit with it changes nothing.
-        occurred_at: aware; at most 1 hour ahead and within the tenant's retention. Default: now.
-        expires_at: aware; no attempt starts after it.
+        type: The event type, such as `order.paid`.
+        data: JSON-compatible data. Dataclass instances, pydantic models, enum members and the types that
+            Django's JSON encoder supports are converted.
+        tenant: The tenant as a string, integer, UUID or saved model instance. Without a tenant, only platform
+            endpoints receive the event.
+        identity: A user or account within the tenant. Endpoints can filter by it.
+        owner: The object whose sequence numbers the event, as `(kind, id)` or a saved model instance. Its
+            counter stays locked until the transaction ends.
+        subject: What the event is about, in at most 256 characters. Events without an owner are numbered and
+            ordered by their subject.
+        event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. Using it again in the same tenant
+            and environment returns the existing event.
+        occurred_at: An aware datetime within the retention period and at most 1 hour ahead. Defaults to now.
+        expires_at: An aware datetime after which no delivery attempt starts.
         environment: `live` or `test`.
-        using: alias of the outbox database; default: the WEBHOOKS setting DATABASE.
-
-    Returns:
-        EventRef(id, sequence, created).
+        using: The alias of the outbox database. Defaults to `WEBHOOKS["DATABASE"]`.
 
     Raises:
-        OutboxError: outside `transaction.atomic()`, unless REQUIRE_ATOMIC is off.
-        InvalidEvent: a value is refused; nothing was written and the transaction stays usable.
-        EventTooLarge: the envelope exceeds MAX_BODY_BYTES.
+        OutboxError: The call is outside `transaction.atomic()` and `REQUIRE_ATOMIC` is enabled.
+        InvalidEvent: An argument is invalid. Nothing was written, and the transaction stays usable.
+        EventTooLarge: The event exceeds `MAX_BODY_BYTES`.
     """
     values = {
         "type": type,
@@ -78,7 +79,7 @@ def emit(
         "expires_at": expires_at,
         "environment": environment,
     }
-    return _record([draft(values, _days(using), timezone.now())], using)[0]
+    return _record([prepare(values, using)], using)[0]
 
 
 _KEYS = signature(emit).parameters.keys() - {"using"}
@@ -99,12 +100,58 @@ def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) 
     return _record(drafts, using) if drafts else []
 
 
+async def aemit(
+    type: str,
+    data: Any,
+    *,
+    tenant: Reference | None = None,
+    identity: Reference | None = None,
+    owner: Owner | None = None,
+    subject: Reference | None = None,
+    event_id: str | int | UUID | None = None,
+    occurred_at: datetime | None = None,
+    expires_at: datetime | None = None,
+    environment: str = "live",
+    using: str | None = None,
+) -> EventRef:
+    """Record an event from async code, in a transaction of its own. The arguments are those of `emit()`.
+
+    To commit the event together with other changes, call `emit()` in a synchronous function that uses
+    `transaction.atomic()`, and await that function with `sync_to_async()`.
+    """
+    atomic = transaction.atomic(using=_outbox_alias(using))
+    return await sync_to_async(atomic(emit))(
+        type,
+        data,
+        tenant=tenant,
+        identity=identity,
+        owner=owner,
+        subject=subject,
+        event_id=event_id,
+        occurred_at=occurred_at,
+        expires_at=expires_at,
+        environment=environment,
+        using=using,
+    )
+
+
+async def aemit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) -> list[EventRef]:
+    """Record several events from async code, in one transaction of their own. See `emit_many()`."""
+    atomic = transaction.atomic(using=_outbox_alias(using))
+    return await sync_to_async(atomic(emit_many))(events, using=using)
+
+
+def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
+    """Validate the arguments of `emit()`, except for `data`, and return them as a draft."""
+    return _checked(draft(values, _days(using), timezone.now()))
+
+
 def _draft_item(place: int, item: Mapping[str, Any], days: Days, now: datetime) -> Draft:
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
         raise InvalidEvent(f"/{place}", 'must be a dict with at least "type" and "data"')
     for key in item.keys() - _KEYS:
         raise InvalidEvent(f"/{place}/{key}", f"is not an argument; known are {', '.join(sorted(_KEYS))}")
-    return draft(item, days, now, path=f"/{place}")
+    return _checked(draft(item, days, now, path=f"/{place}"))
 
 
 def _days(using: str | None) -> Days:
@@ -126,32 +173,33 @@ def _days(using: str | None) -> Days:
     return ask
 
 
-def _check_tenants(drafts: list[Draft]) -> None:
-    for each in drafts:
-        if each.tenant_id is None:
-            told = "is missing: no customer would get this event (REQUIRE_TENANT is on)"
-            raise InvalidEvent(f"{each.path}/tenant" if each.path else "tenant", told)
+def _checked(event: Draft) -> Draft:
+    prefix = f"{event.path}/" if event.path else ""
+    if event.expires_at and event.expires_at > _LAST:
+        raise InvalidEvent(f"{prefix}expires_at", "is beyond 9999 in UTC")
+    if event.tenant_id is None and current().REQUIRE_TENANT:
+        message = "is missing: no customer would get this event (REQUIRE_TENANT is on)"
+        raise InvalidEvent(f"{prefix}tenant", message)
+    return event
 
 
-def _check_expiry(drafts: list[Draft]) -> None:
-    for each in drafts:
-        if each.expires_at and each.expires_at > _LAST:
-            raise InvalidEvent(
-                f"{each.path}/expires_at" if each.path else "expires_at", "is beyond 9999 in UTC"
-            )
-
-
-def _record(drafts: list[Draft], using: str | None) -> list[EventRef]:
+def _outbox_alias(using: str | None) -> str:
     settings = current()
     alias = using or settings.DATABASE
     if alias not in settings.OUTBOX_DATABASES:
         raise OutboxError(f'database "{alias}" is not in WEBHOOKS["OUTBOX_DATABASES"]')
-    _check_expiry(drafts)
-    if settings.REQUIRE_TENANT:
-        _check_tenants(drafts)
+    return alias
+
+
+def _record(drafts: list[Draft], using: str | None) -> list[EventRef]:
+    settings, alias = current(), _outbox_alias(using)
     is_atomic = connections[alias].in_atomic_block
     if settings.REQUIRE_ATOMIC and not is_atomic:
-        raise OutboxError("call emit() inside transaction.atomic(), with the change it tells of")
+        argument = "" if alias == DEFAULT_DB_ALIAS else f'using="{alias}"'
+        raise OutboxError(
+            f"emit() must be called inside transaction.atomic({argument}), so that the event is committed "
+            "with your changes. In async code, use aemit() or run the atomic block with sync_to_async()."
+        )
     traced = tracing.emitting(drafts) if settings.TRACING else nullcontext(drafts)
     try:
         with nullcontext() if is_atomic else transaction.atomic(using=alias), traced as given:

@@ -234,7 +234,7 @@ def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
         ({"tenantid": ""}, "tenantid"),
         ({"expirytime": "2001-01-01T00:00:00Z"}, "expirytime"),
         ({"time": "2999-01-01T00:00:00Z"}, "time"),
-        ({"type": "order-paid"}, "type"),
+        ({"type": "order paid"}, "type"),
     ],
 )
 def test_what_an_event_must_not_say(mine: Api, change: Any, path: str) -> None:

@@ -1,4 +1,4 @@
-"""Plain digests that 0.1.0 left are removed: of payloads that are gone, and of whole requests."""
+"""Upgrading from 0.1.0 removes the digests of deleted payloads and keeps request fingerprints."""
 
 from typing import Any
 
@@ -41,7 +41,7 @@ def test_what_is_left_of_them(database: Database):
     rows = database.run(
         "SELECT key, fingerprint, body, headers FROM webhooks_app_idempotencyrecord ORDER BY id"
     )
-    assert {row[1] for row in rows} == {""}
+    assert {row[1] for row in rows} == {"ab" * 32}
     kept = {row[0]: None if row[2] is None else bytes(row[2]) for row in rows}
     assert kept == {"created": None, "paused": None, "event": b'{"id":"evt_1"}', "stuck": None}
     assert all('"Content-Location": "/v1/webhooks/whk_1"' in str(row[3]) for row in rows[:2])

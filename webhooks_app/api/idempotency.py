@@ -5,6 +5,7 @@ their short transactions. A process that dies in between leaves the key in progr
 that a request may take the next one with it acts, because then nobody can tell whether the first one did.
 """
 
+import hashlib
 import json
 import logging
 import re
@@ -26,6 +27,7 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.callers import caller_mark
 from ..actions.access.quotas import charge
+from ..core.json_numbers import HashingEncoder
 from ..db import transactions
 from ..destinations.sealing import fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
@@ -142,15 +144,12 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     # All that makes a request the same as another, its secrets included; and whose it is, or the guesses of
     # somebody else would get the same fingerprint.
     mark = caller_mark(actor)
-    whole = [mark, key, request.method, path, request.META.get("QUERY_STRING", ""), payload]
-    try:
-        told = json.dumps(whole, sort_keys=True, separators=(",", ":")).encode()
-    except RecursionError:
-        raise ParseError("Nested too deeply.") from None
+    content = [request.method, path, request.META.get("QUERY_STRING", ""), payload]
+    serialized = _serialize([mark, key, *content], HashingEncoder)
     asked = {
         "method": request.method,
         "path": path[:_MAX_PATH],
-        "fingerprint": fingerprints(_PURPOSE).of(told),
+        "fingerprint": fingerprints(_PURPOSE).of(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.KEPT,
@@ -160,10 +159,10 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         new = IdempotencyRecord(caller=mark, key=key, **asked)
         return Claim(_insert(actor, new), operation, actor)
     if found.expires_at > now:
-        same = fingerprints(_PURPOSE).matches(found.fingerprint, told)
+        same = _matches(found, serialized, content)
         if same is None:
-            # It was forgotten after a day, or no present master key made it. Whoever repeats a request must
-            # not have it carried out twice, so method and path decide.
+            # Version 0.2.0 cleared the fingerprint, or its master key has been removed. A repeated request
+            # must not run twice, so the method and path decide.
             same = (found.method, found.path) == (asked["method"], asked["path"])
         if not same:
             raise Conflict("The key was used for a different request", code="idempotency_conflict")
@@ -172,6 +171,25 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         if now - found.started_at < TAKEN_FOR_DEAD:
             raise _in_progress()
     return Claim(_take_over(found, asked), operation, actor)
+
+
+def _serialize(value: Any, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:
+    try:
+        return json.dumps(value, cls=encoder, sort_keys=True, separators=(",", ":")).encode()
+    except RecursionError:
+        raise ParseError("Nested too deeply.") from None
+
+
+def _matches(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -> bool | None:
+    """Return whether `record` was created for this request, or None if its fingerprint cannot be checked."""
+    if record.fingerprint and "." not in record.fingerprint:
+        # Version 0.1.0 stored an unkeyed digest.
+        return record.fingerprint == hashlib.sha256(_serialize(content)).hexdigest()
+    keyed = fingerprints(_PURPOSE)
+    if keyed.matches(record.fingerprint, serialized):
+        return True
+    # Version 0.2.0 rounded numbers to doubles first.
+    return keyed.matches(record.fingerprint, _serialize([record.caller, record.key, *content]))
 
 
 def _insert(actor: Actor, row: IdempotencyRecord) -> IdempotencyRecord:

@@ -19,10 +19,11 @@ from ..core.matching import EventFacts
 from ..db.transactions import reading
 from ..events import EventRef, emit_many
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
-from ..models import Event, OutboxEntry
+from ..models import OutboxEntry
 from ..pipeline.fan_out.match import read_subscribers
 from ..pipeline.storage import ROW
 from ..tenancy import partner_of, partners_of
+from .legacy_event_ids import find_legacy_ids
 
 # In so many rows and indexes the labels of an event stand, besides its body.
 PLACES: Final = 5
@@ -129,27 +130,20 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: NameAt) -> 
     for place, values in enumerate(events):
         with told_as(partial(name, str(place))):
             items.append(_item(actor, values, tenant))
+    given_ids = [values.get("event_id") for values in events]
+    for place, event_id in find_legacy_ids(items, given_ids, is_partner=actor.scope == "partner").items():
+        items[place]["event_id"] = event_id
     # Before anything is locked: the caller's webhooks may be many.
     deliveries = [] if actor.scope == "platform" else _deliveries(actor, items)
     with transaction.atomic(using=conf.current().DATABASE):
         with told_as(lambda path: name(*path.partition("/")[::2])):
-            refs = _known_apart(emit_many(items, using=conf.current().DATABASE), items)
+            refs = emit_many(items, using=conf.current().DATABASE)
         quota = None if actor.scope == "platform" else charge(actor, _size(refs, items, deliveries))
         if actor.kind == "staff":
             tenants, ids = {item["tenant"] for item in items}, [ref.id for ref in refs if ref.created]
             about = tenants.pop() if len(tenants) == 1 else None
             audit.record(actor, "events.created", about, details={"event_ids": ids})
     return Recorded(refs, quota)
-
-
-def _known_apart(refs: list[EventRef], items: Sequence[Mapping[str, Any]]) -> list[EventRef]:
-    """Say of repeated events that they were not created, also where their payload is removed by now."""
-    named = [ref.id for ref, item in zip(refs, items, strict=True) if ref.created and item["event_id"]]
-    if not named:
-        return refs
-    events = Event.objects.using(conf.current().DATABASE).filter(public_id__in=named)
-    known = set(events.values_list("public_id", flat=True))
-    return [replace(ref, created=ref.created and ref.id not in known) for ref in refs]
 
 
 def _size(refs: Sequence[EventRef], items: Sequence[Mapping[str, Any]], deliveries: Sequence[int]) -> int:

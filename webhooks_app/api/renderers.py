@@ -8,11 +8,19 @@ from django.utils.http import parse_etags
 from rest_framework.negotiation import BaseContentNegotiation
 from rest_framework.renderers import BaseRenderer, JSONRenderer
 from rest_framework.request import Request
+from rest_framework.utils.encoders import JSONEncoder
+
+from ..core.json_numbers import ExactEncoder
+
+
+class _Encoder(ExactEncoder, JSONEncoder):
+    """DRF's encoder, extended to keep the digits of numbers in event data."""
 
 
 class ApiRenderer(JSONRenderer):
     """Compact UTF-8 JSON, whatever the host's settings of DRF say."""
 
+    encoder_class = _Encoder
     charset = None
     ensure_ascii = False
     compact = True

@@ -11,8 +11,10 @@ __all__ = [
     "PayloadError",
     "build_parts",
     "encode",
+    "max_input_bytes",
     "replayed",
     "timestamp",
+    "with_id",
 ]
 
 # Every body is measured as if its sequence had the digits of the largest bigint and a sign.
@@ -71,6 +73,19 @@ def build_parts(
         message = f"the event has {size} bytes, more than the limit of {max_bytes}"
         raise PayloadError("/data", message, code="payload_too_large")
     return before, after
+
+
+def max_input_bytes(max_body_bytes: int) -> int:
+    """Return the size limit for incoming JSON that describes one event of at most `max_body_bytes`.
+
+    A Unicode escape takes up to six bytes for each stored byte. Another 64 KiB cover the event's attributes.
+    """
+    return 6 * max_body_bytes + 64 * 1024
+
+
+def with_id(body: bytes, old_id: str, new_id: str) -> bytes:
+    """Return the envelope with its ID replaced and all other bytes unchanged."""
+    return body.replace(b'{"id":"%b"' % old_id.encode(), b'{"id":"%b"' % new_id.encode(), 1)
 
 
 def replayed(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes | None:

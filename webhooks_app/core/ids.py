@@ -80,6 +80,16 @@ def tenant_event_id(
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
 
+def alternate_event_id(given: str, tenant: str | None, environment: str) -> str:
+    """Return the public ID of an event whose `given` ID is in use by another tenant or environment.
+
+    The result never equals a `tenant_event_id()`, so API callers cannot suppress the project's own events.
+    """
+    owner = b"-" if tenant is None else _netstring(tenant)
+    digest = hashlib.sha256(b"alternate" + owner + _netstring(environment) + _netstring(given)).digest()
+    return format_id("evt", int.from_bytes(digest[:16], "big"))
+
+
 def topic_event_id(subscription: str, source: str, given: str) -> str:
     """Return the event id for a record of a topic: the same whenever a subscription reads it.
 

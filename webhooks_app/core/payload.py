@@ -6,9 +6,9 @@ A name that has a full stop itself is covered by the path that it looks like: mo
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from json import loads
 from typing import Any, Final
 
+from .json_numbers import ExactEncoder, HashingEncoder, NumberParser
 from .strict_json import rewritten
 
 # In place of a value of which nothing is left.
@@ -34,18 +34,23 @@ def applied(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
     """Return the JSON of data as the rules leave it; `hashed` makes a text of what is to be hashed."""
     if not _may_change(data, rules):
         return data
-    value = loads(data)
+    parser = NumberParser()
+    value = parser.parse(data)
+
+    def hash_of(found: Any) -> str:
+        return hashed(rewritten(found, HashingEncoder) if parser.found_exact else rewritten(found))
+
     if rules.without:
         value = _changed(value, rules.without, lambda _: _NOTHING)
     if rules.only is not None:
         found = _only(value, rules.only)
         value = {} if found is _NOTHING else found
     for path, how in rules.redact:
-        change = (lambda found: hashed(rewritten(found))) if how == HASH else (lambda _: _NOTHING)
+        change = hash_of if how == HASH else (lambda _: _NOTHING)
         value = _changed(value, frozenset([path]), change)
     if rules.max_text is not None:
         value = _cut(value, rules.max_text)
-    return rewritten(value)
+    return rewritten(value, ExactEncoder) if parser.found_exact else rewritten(value)
 
 
 def _may_change(data: bytes, rules: Rules) -> bool:

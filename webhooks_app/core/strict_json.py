@@ -8,11 +8,14 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from math import isfinite
 from typing import Any, Final
 
 from .faults import Fault
+from .json_numbers import ExactEncoder, ExactNumber, NumberParser
+from .structures import is_structure, to_builtins
 from .untrusted import shown
 
 MAX_DEPTH: Final = 100
@@ -26,8 +29,10 @@ _UNWRITABLE: Final = "cannot be written as JSON"
 _HAS_NUL: Final = "contains the character NUL (U+0000)"
 _TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
 _ODD_KEYS: Final = "has keys that are no text"
+_EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 
 _CONTAINERS: Final = (dict, list, tuple)
+_INSPECTED: Final = (*_CONTAINERS, ExactNumber)
 _SCALARS: Final = (str, int, float, type(None))
 _CONSTANT_KEYS: Final = {True: "true", False: "false", None: "null"}
 
@@ -41,14 +46,17 @@ class PayloadError(Fault):
 
 
 def loads(text: str | bytes) -> Any:
-    """Return the value of a JSON text (RFC 8259); integers stay exact.
+    """Parse a JSON document (RFC 8259), ignoring a leading byte order mark.
 
-    Raises PayloadError, whose message is a sentence, for whatever is no JSON, and for what `json` lets pass:
-    NaN, Infinity, numbers beyond a double, and two members of one name, of which one would be lost unseen.
+    `encode()` writes the numbers in the result with their original digits.
+
+    Raises:
+        PayloadError: The document is not valid JSON, or it contains NaN, Infinity, a number outside the range
+            of a double, or a duplicate key. The message is a complete sentence.
     """
     try:
-        text = text if isinstance(text, str) else text.decode()
-        return json.loads(text, parse_constant=_no_constant, parse_float=_finite, object_pairs_hook=_members)
+        text = (text if isinstance(text, str) else text.decode()).removeprefix("\ufeff")
+        return _FiniteParser().parse(text, parse_constant=_no_constant, object_pairs_hook=_members)
     except PayloadError:
         raise
     except UnicodeDecodeError:
@@ -66,11 +74,12 @@ def _no_constant(name: str) -> Any:
     raise PayloadError("", f"{name} is not a JSON number.")
 
 
-def _finite(text: str) -> float:
-    value = float(text)
-    if not isfinite(value):
-        raise PayloadError("", "A number is too large.")
-    return value
+class _FiniteParser(NumberParser):
+    def parse_float(self, text: str) -> float:
+        value = super().parse_float(text)
+        if not isfinite(value):
+            raise PayloadError("", "A number is too large.")
+        return value
 
 
 def _members(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
@@ -85,31 +94,53 @@ class Unfit(ValueError):
     """Why a value of a known type has no JSON form: what a `default` raises with it is told."""
 
 
+class _StructureFound(Exception):
+    """The value must be converted with `to_builtins()` before it is encoded."""
+
+
 def encode(value: object, *, default: Default | None = None, outer: int = 0) -> bytes:
     """Return `value` as compact UTF-8 JSON.
 
     `default` gives the str, number, bool or None to write for a value of a type that JSON does not know, or
     raises TypeError or Unfit. Keys are strings, integers, booleans or None, written as `json` does.
+    Dataclass instances and pydantic models are written as objects, and enum members as their values.
 
     Raises PayloadError for: NaN and Infinity, lone surrogates, NUL characters, integers above the
     interpreter's limit (4300 digits), other keys, keys that are equal once written, other types, cycles, and
     more than MAX_DEPTH levels of lists and objects; the `outer` first levels do not count.
     """
+    try:
+        return _encode(value, default, outer)
+    except _StructureFound:
+        return _encode(_converted(value), default, outer)
+
+
+def _converted(value: object) -> Any:
+    try:
+        return to_builtins(value)
+    except RecursionError:
+        raise PayloadError("", f"contains itself or {_TOO_DEEP}") from None
+    except ValueError:  # The message from pydantic can include the data.
+        raise PayloadError("", "contains a pydantic model that cannot be serialized as JSON") from None
+
+
+def _encode(value: object, default: Default | None, outer: int) -> bytes:
     body = _dump(value, default)
     doubt = _UNWRITABLE if body is None else None
     if body and rb"\u0000" in body and _NUL.search(body):  # a pattern alone takes as long as all the rest
         doubt = _HAS_NUL
     doubt = doubt or _doubt(value, MAX_DEPTH + outer)
-    if doubt:
+    if doubt and doubt != _EXACT_NUMBERS:
         _Search(default, MAX_DEPTH + outer, doubt).visit(value)
-    if body is None or doubt not in (None, _ODD_KEYS):
+    if body is None or doubt not in (None, _ODD_KEYS, _EXACT_NUMBERS):
         raise PayloadError("", str(doubt))
-    return body
+    # The inspection stops at the first non-string key, so such a value can also contain exact numbers.
+    return _encoder(default, ExactEncoder).encode(value).encode() if doubt else body
 
 
-def rewritten(value: object) -> bytes:
-    """Return as JSON what `loads` has made of something that `encode` wrote."""
-    return _encoder(None).encode(value).encode()
+def rewritten(value: object, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:
+    """Return compact JSON for a value parsed from the output of `encode()`, without validating it again."""
+    return _encoder(None, encoder).encode(value).encode()
 
 
 def _dump(value: object, default: Default | None) -> bytes | None:
@@ -120,8 +151,8 @@ def _dump(value: object, default: Default | None) -> bytes | None:
 
 
 @lru_cache(maxsize=8)
-def _encoder(default: Default | None) -> json.JSONEncoder:
-    return json.JSONEncoder(
+def _encoder(default: Default | None, cls: type[json.JSONEncoder] = json.JSONEncoder) -> json.JSONEncoder:
+    return cls(
         separators=(",", ":"),
         ensure_ascii=False,
         allow_nan=False,
@@ -130,7 +161,8 @@ def _encoder(default: Default | None) -> json.JSONEncoder:
 
 
 def _doubt(value: object, max_depth: int) -> str | None:
-    """Tell of keys that are no strings, or of a branch deeper than `max_depth`, level by level."""
+    """Report non-string keys, nesting deeper than `max_depth` or exact numbers. Return None otherwise."""
+    found = _EXACT_NUMBERS if isinstance(value, ExactNumber) else None
     level: list[Any] = [value] if isinstance(value, _CONTAINERS) else []
     while level and max_depth:
         max_depth -= 1
@@ -143,17 +175,20 @@ def _doubt(value: object, max_depth: int) -> str | None:
                     return _ODD_KEYS
                 node = node.values()
             for child in node:  # a comprehension per node costs a third more
-                if isinstance(child, _CONTAINERS):
-                    below.append(child)
+                if isinstance(child, _INSPECTED):
+                    if isinstance(child, _CONTAINERS):
+                        below.append(child)
+                    else:
+                        found = _EXACT_NUMBERS
         level = below
-    return _TOO_DEEP if level else None
+    return _TOO_DEEP if level else found
 
 
 def _replace(value: object, default: Default | None) -> str | int | float | None:
-    replacement = None if default is None else default(value)
-    if default is None or not isinstance(replacement, _SCALARS):
-        raise TypeError
-    return replacement
+    with suppress(TypeError):
+        if default is not None and isinstance(replacement := default(value), _SCALARS):
+            return replacement
+    raise _StructureFound if is_structure(value) else TypeError
 
 
 class _Search:

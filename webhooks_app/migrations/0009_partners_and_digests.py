@@ -1,7 +1,7 @@
 """What the rows of 0.1.0 lack, and what they say too much.
 
-The audit tells which partner chose where a tenant's events go, of the webhooks that are there. Plain digests of what
-is gone, or sealed, are removed. All rows are gone through in short statements, while others read and write.
+The audit tells which partner chose where a tenant's events go, of the webhooks that are there. Digests of deleted
+payloads are removed. All rows are gone through in short statements, while others read and write.
 """
 
 from django.db import migrations
@@ -58,15 +58,11 @@ def forget_digests(apps, schema_editor):
             attempts.filter(pk__in=keys).update(body_sha256=None, signature="")
 
 
-def forget_fingerprints(apps, schema_editor):
-    """Clear plain SHA-256 of whole requests, and stored answers that may show what is sealed by now.
-
-    A request that is repeated later is recognised by its key, method and path; a webhook is read again.
-    """
+def forget_endpoint_responses(apps, schema_editor):
+    """Clear stored responses that can contain secret headers. A repeated request reads the endpoint again."""
     (records,) = _tables(apps, schema_editor.connection.alias, "IdempotencyRecord")
     for chunk in _chunks(records.order_by("pk").values_list("pk", flat=True)):
         mine = records.filter(pk__in=chunk)
-        mine.update(fingerprint="")
         for row in mine.filter(state="completed", body__isnull=False):
             if bytes(row.body).startswith(b'{"id":"whk_'):
                 place = row.headers.get("Location") or row.path.rpartition("/")[0]
@@ -91,7 +87,14 @@ class Migration(migrations.Migration):
     dependencies = [("webhooks_app", "0008_alarms_and_indexes")]
 
     operations = [
-        migrations.RunPython(ask_the_audit, migrations.RunPython.noop),
-        migrations.RunPython(forget_digests, migrations.RunPython.noop, elidable=True),
-        migrations.RunPython(forget_fingerprints, migrations.RunPython.noop, elidable=True),
+        migrations.RunPython(ask_the_audit, migrations.RunPython.noop, hints={"model_name": "endpoint"}),
+        migrations.RunPython(
+            forget_digests, migrations.RunPython.noop, hints={"model_name": "attempt"}, elidable=True
+        ),
+        migrations.RunPython(
+            forget_endpoint_responses,
+            migrations.RunPython.noop,
+            hints={"model_name": "idempotencyrecord"},
+            elidable=True,
+        ),
     ]

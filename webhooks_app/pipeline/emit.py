@@ -6,9 +6,8 @@ caller's own transaction.
 
 import json
 import logging
-from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
@@ -20,8 +19,10 @@ from django.db.models import Model
 from ..conf import Settings
 from ..core import envelope
 from ..core.ids import IdError, check_event_id, id_text
-from ..core.matching import EVENT_TYPE, OWN
+from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, OWN
+from ..core.ordering import subject_owner
 from ..core.strict_json import Unfit
+from ..core.trimming import trim
 from ..core.untrusted import shown
 from ..db.dialect import Dialect, types_of
 from ..db.transactions import Tx, reading
@@ -30,11 +31,10 @@ from ..exceptions import EventTooLarge, InvalidEvent
 from ..ids import new_id
 from ..models import OutboxEntry
 from ..tenancy import LEAST, Days
+from .deduplication import EventKey, StoredEvent, resolve_ids
+from .sequences import CounterKey, SequenceOwner, allocate, equivalent_kinds
 
 logger = logging.getLogger("webhooks_app.pipeline")
-
-# Tenant ('' for none), kind and id.
-Owner = tuple[str, str, str]
 
 _TYPES = types_of(
     OutboxEntry,
@@ -68,11 +68,20 @@ class Draft:
     expires_at: datetime | None
     environment: str
     traceparent: str | None = None
+    # The names of all model classes that can represent the owner. They share one sequence.
+    owner_kinds: tuple[str, ...] = ()
 
     @property
-    def owner_key(self) -> Owner | None:
-        """Whose sequence numbers it; None: it has no number."""
-        return None if self.owner is None else (self.tenant_id or "", *self.owner)
+    def key(self) -> EventKey | None:
+        """The deduplication key, or None if the caller gave no event ID."""
+        return None if self.event_id is None else EventKey(self.event_id, self.tenant_id, self.environment)
+
+    def sequence_owner(self, settings: Settings) -> SequenceOwner | None:
+        """Return the counter that numbers this event, or None if the event is not numbered."""
+        owner = self.owner
+        if owner is None and self.subject is not None:
+            owner = subject_owner(self.subject, self.environment)
+        return None if owner is None else SequenceOwner((self.tenant_id or "", *owner), self.owner_kinds)
 
 
 def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "") -> Draft:
@@ -92,13 +101,15 @@ def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "
 
 
 def _draft(values: Mapping[str, Any], days: Days, now: datetime, path: str) -> Draft:
+    owner = values.get("owner")
     return Draft(
         path=path,
         type=_type(values["type"]),
         data=values["data"],
         tenant_id=(tenant_id := _reference("tenant", values.get("tenant"))),
         identity_id=_reference("identity", values.get("identity")),
-        owner=_owner(values.get("owner")),
+        owner=_owner(owner),
+        owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
         subject=_reference("subject", values.get("subject")),
         event_id=_event_id(values.get("event_id")),
         occurred_at=_occurred_at(values.get("occurred_at"), tenant_id, days, now),
@@ -109,9 +120,7 @@ def _draft(values: Mapping[str, Any], days: Days, now: datetime, path: str) -> D
 
 def _type(value: object) -> str:
     if not isinstance(value, str) or len(value) > 128 or not EVENT_TYPE.fullmatch(value):
-        raise InvalidEvent(
-            "type", "must be words of A-Z a-z 0-9 _ joined by full stops, at most 128 characters"
-        )
+        raise InvalidEvent("type", EVENT_TYPE_RULE)
     if value.startswith(OWN):
         raise InvalidEvent("type", "types under webhook. are the sender's own; choose another first word")
     return value
@@ -128,6 +137,13 @@ def _reference(name: str, value: object) -> str | None:
         raise InvalidEvent(name, told)
     if "\x00" in value or not _is_encodable(value):
         raise InvalidEvent(name, "must not hold NUL or half of a surrogate pair")
+    # IDs are not trimmed, because existing endpoints can be registered under the untrimmed value.
+    if name in ("tenant", "identity") and trim(value) != value and _is_first_warning(f"{name}={value}"):
+        logger.warning(
+            "The %s ID %a starts or ends with whitespace or an invisible character. "
+            "Endpoints registered for %a will not receive its events.",
+            *(name, value, trim(value)),
+        )
     return value
 
 
@@ -149,7 +165,7 @@ def _owner(value: object) -> tuple[str, str] | None:
     if value is None:
         return None
     if isinstance(value, Model):
-        return str(value._meta.model_name), _key_of("owner", value)
+        return str((value._meta.concrete_model or value)._meta.model_name), _key_of("owner", value)
     if not isinstance(value, tuple | list) or len(value) != 2:
         raise InvalidEvent("owner", "must be a pair (kind, id) or a saved model instance")
     kind, owner_id = _reference("owner kind", value[0]), _reference("owner id", value[1])
@@ -186,7 +202,7 @@ def _expires_at(value: object, now: datetime) -> datetime | None:
         return None
     moment = _aware("expires_at", value)
     if moment <= now:
-        raise InvalidEvent("expires_at", "is over already; leave it out or give a later moment")
+        raise InvalidEvent("expires_at", "must be in the future")
     return moment
 
 
@@ -222,24 +238,35 @@ def append(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[Even
         InvalidEvent: for a value of `data` that is refused; the caller's transaction stays usable.
         EventTooLarge: for an envelope above MAX_BODY_BYTES.
     """
-    named = [draft.event_id for draft in drafts if draft.event_id is not None]
-    if not named:
-        return _fresh(alias, drafts, settings)
+    if all(draft.event_id is None for draft in drafts):
+        with reading(alias) as tx:
+            owner = drafts[0].sequence_owner(settings)
+            if len(drafts) == 1 and owner is not None and not owner.kinds and tx.dialect.at_once:
+                return [_append_one(tx, drafts[0], owner.key, settings)]
+            return _append(tx, drafts, settings)
     while True:
         try:
-            with transaction.atomic(using=alias):
-                return _append(alias, drafts, settings, known=_known(alias, named))
+            with transaction.atomic(using=alias), reading(alias) as tx:
+                return _append(tx, drafts, settings)
         except _LostRaceError:
             continue
 
 
-def _fresh(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
-    owner = drafts[0].owner_key
-    if len(drafts) == 1 and owner is not None:
-        with reading(alias) as tx:
-            if tx.dialect.at_once:
-                return [_append_one(tx, drafts[0], owner, settings)]
-    return _append(alias, drafts, settings, known={})
+def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) -> bool:
+    """Replace the data of an event that the current transaction wrote with the data of `draft`.
+
+    Return False without changing anything if the draft has a different audience, owner or subject.
+    """
+    kind, owner_id = draft.owner or (None, None)
+    entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)
+    labels = ("tenant_id", "identity_id", "subject", "environment")
+    entry = entries.defer("body").first()
+    if entry is None or (entry.owner_kind, entry.owner_id) != (kind, owner_id):
+        return False
+    if any(getattr(entry, name) != getattr(draft, name) for name in labels):
+        return False
+    parts = serialize(event_id, replace(draft, occurred_at=entry.occurred_at), settings)
+    return bool(entries.update(body=_body(parts, entry.sequence)))
 
 
 # The commonest emit in one trip to the database: draw the number, put it into the body, insert.
@@ -251,48 +278,49 @@ SELECT %s, %s, %s, %s, last, %s, %s, %s, %s, %s || convert_to(last::text, 'UTF8'
 FROM drawn RETURNING sequence"""
 
 
-def _append_one(tx: Tx, draft: Draft, owner: Owner, settings: Settings) -> EventRef:
+def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -> EventRef:
     event_id = new_id("evt")
-    before, after = _parts(event_id, draft, settings)
+    before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
     rest = (draft.occurred_at, draft.expires_at, draft.traceparent)
-    tx.execute(_ONE, [*owner, event_id, draft.type, *owner[1:], *labels, before, after, *rest])
+    owner = draft.owner or (None, None)
+    tx.execute(_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
     return EventRef(event_id, tx.row()[0], True)
 
 
-def _known(alias: str, ids: Sequence[str]) -> dict[str, int | None]:
-    with reading(alias) as tx:
-        condition, values = tx.dialect.among("event_id", ids)
-        tx.execute(f"SELECT event_id, sequence FROM webhooks_app_outboxentry WHERE {condition}", values)
-        return dict(tx.rows())
-
-
-def _append(
-    alias: str, drafts: Sequence[Draft], settings: Settings, *, known: dict[str, int | None]
-) -> list[EventRef]:
-    ids = [draft.event_id or new_id("evt") for draft in drafts]
-    fresh: dict[str, int] = {}
-    for place, event_id in enumerate(ids):
-        if event_id not in known:
-            fresh.setdefault(event_id, place)
-    bodies = {event_id: _parts(event_id, drafts[place], settings) for event_id, place in fresh.items()}
-    with reading(alias) as tx:
-        numbers = _sequences(tx, [drafts[place].owner_key for place in fresh.values()])
-        rows, sequences = [], dict(known)
-        for event_id, place in fresh.items():
-            owner = drafts[place].owner_key
-            sequences[event_id] = number = None if owner is None else numbers[owner].pop()
-            rows.append(
-                _row(tx.dialect, event_id, drafts[place], _body(bodies[event_id], number), number=number)
+def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+    keys = [draft.key for draft in drafts]
+    resolved = resolve_ids(tx, filter(None, keys))
+    ids = [resolved[key][0] if key else new_id("evt") for key in keys]
+    stored = {event_id: event for event_id, event in resolved.values() if event is not None}
+    # The index of the first draft with each new ID.
+    new: dict[str, int] = {}
+    for index, event_id in enumerate(ids):
+        if event_id not in stored:
+            new.setdefault(event_id, index)
+    # Serializing comes first, so that invalid data does not use up a sequence number.
+    parts = {event_id: serialize(event_id, drafts[index], settings) for event_id, index in new.items()}
+    numbers = allocate(tx, [drafts[index].sequence_owner(settings) for index in new.values()])
+    rows = []
+    for (event_id, index), number in zip(new.items(), numbers, strict=True):
+        stored[event_id] = StoredEvent(drafts[index].type, number)
+        rows.append(_row(tx.dialect, event_id, drafts[index], _body(parts[event_id], number), number=number))
+    _insert(tx, rows)
+    for event_id, each in zip(ids, drafts, strict=True):
+        if stored[event_id].type != each.type and _is_first_warning(f"duplicate={each.type}"):
+            logger.warning(
+                "An event of type %s was ignored as a duplicate of event %s, which has the type %s. "
+                "Use a different event_id for each event of a tenant.",
+                *(each.type, event_id, stored[event_id].type),
             )
-        _insert(tx, rows)
     return [
-        EventRef(event_id, sequences[event_id], fresh.get(event_id) == place)
-        for place, event_id in enumerate(ids)
+        EventRef(event_id, stored[event_id].sequence, new.get(event_id) == index)
+        for index, event_id in enumerate(ids)
     ]
 
 
-def _parts(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, bytes]:
+def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, bytes]:
+    """Validate the data and return the bytes of the envelope before and after its sequence number."""
     try:
         parts = envelope.build_parts(
             id=event_id,
@@ -327,8 +355,7 @@ def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
             f"{draft.path}/data{fault.path}", f"breaks the rule {fault.rule} in the schema of {draft.type}"
         )
     # Names in the data may be a stranger's.
-    if (mark := f"{draft.type} {fault.rule}") not in _warned and len(_warned) < 1000:
-        _warned.add(mark)
+    if _is_first_warning(f"{draft.type} {fault.rule}"):
         where = shown(fault.path)
         logger.warning(
             "an event of type %s breaks the rule %s of its schema at %s", draft.type, fault.rule, where
@@ -344,29 +371,19 @@ def json_form(value: object) -> Any:
     return _django_form(value)
 
 
+def _is_first_warning(topic: str) -> bool:
+    """Return whether to log a warning. Each process warns once per topic, for at most 1,000 topics."""
+    if topic in _warned or len(_warned) >= 1000:
+        return False
+    _warned.add(topic)
+    return True
+
+
 def _warn_once(event_type: str, size: int, limit: int) -> None:
-    if size > limit and event_type not in _warned and len(_warned) < 1000:
-        _warned.add(event_type)
+    if size > limit and _is_first_warning(event_type):
         logger.warning(
             "events of type %s are above %d bytes (%d); receivers prefer small ones", event_type, limit, size
         )
-
-
-def _sequences(tx: Tx, owners: Sequence[Owner | None]) -> dict[Owner, list[int]]:
-    """Draw numbers for the owners, in key order against deadlocks; the next to use comes last."""
-    wanted = sorted(Counter(owner for owner in owners if owner is not None).items())
-    if not wanted:
-        return {}
-    marks = ", ".join(["(%s, %s, %s, %s)"] * len(wanted))
-    tx.execute(_DRAW.format(marks), [value for owner, count in wanted for value in (*owner, count)])
-    last = {(tenant, kind, owner_id): number for tenant, kind, owner_id, number in tx.rows()}
-    return {owner: list(range(last[owner], last[owner] - count, -1)) for owner, count in wanted}
-
-
-# The upsert comes before the outbox insert, so an owner's outbox order is its sequence order.
-_DRAW = """INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last) VALUES {}
-ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.last
-RETURNING tenant_id, kind, owner_id, last"""
 
 
 def _body(parts: tuple[bytes, bytes], number: int | None) -> bytes:

@@ -9,10 +9,12 @@ from datetime import datetime
 from typing import Final
 
 from ..core.matching import lane_of
+from ..core.ordering import ordering_owner
 from ..db.dialect import types_of
 from ..db.locks import next_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
+from ..models.delivery import KEEP_FAILURE_TIME
 from .alarm import ring
 from .lanes import promote
 
@@ -34,9 +36,8 @@ class Place:
     @classmethod
     def of(cls, event: Event, ordering: str, delivery_id: int | None) -> "Place":
         """Return the place of an event at an endpoint of this ordering."""
-        lane = lane_of(
-            ordering, tenant_id=event.tenant_id, owner_kind=event.owner_kind, owner_id=event.owner_id
-        )
+        kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
+        lane = lane_of(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
         return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at)
 
 
@@ -97,10 +98,12 @@ def _number(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
 
 _REOPENED: Final = {"job": "bigint", "place": "bigint", "new_lane": "text", "new_priority": "int"}
 # The ids are named twice: with the join alone, young statistics make PostgreSQL read the whole table.
-_REOPEN: Final = """UPDATE webhooks_app_delivery SET state = 'pending', lane = v.new_lane,
+_REOPEN: Final = f"""UPDATE webhooks_app_delivery SET {KEEP_FAILURE_TIME},
+state = 'pending', lane = v.new_lane,
 position = v.place, priority = v.new_priority, due_at = %s, started_at = %s, batch = NULL,
 finished_at = NULL, step = 0, deferrals = 0, lapses = 0, lease_token = NULL, lease_until = NULL
-FROM {} WHERE id = v.job AND {} AND state <> 'pending' AND {} AND (lease_until IS NULL OR lease_until < %s)"""
+FROM {{}} WHERE id = v.job AND {{}} AND state <> 'pending' AND {{}}
+AND (lease_until IS NULL OR lease_until < %s)"""
 
 
 def _reopen(

@@ -20,6 +20,7 @@ COLUMNS = (
     "identity_id",
     "owner_kind",
     "owner_id",
+    "subject",
     "environment",
     "occurred_at",
     "expires_at",

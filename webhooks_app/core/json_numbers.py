@@ -1,0 +1,98 @@
+"""Parse and write JSON without changing the digits of its numbers.
+
+Python reads `10.50` as `10.5` and rounds `1.123456789012345678`. `NumberParser` returns such numbers as a
+subclass of `float` that remembers the original text, and `ExactEncoder` writes that text again.
+"""
+
+import json
+import re
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final
+from uuid import uuid4
+
+_NEGATIVE_ZERO: Final = re.compile(r"-0\s*(?:[,\]}]|\Z)")
+
+
+class ExactNumber:
+    """A parsed number that Python would write differently. `text` is the original spelling."""
+
+    __slots__ = ()
+    text: str
+
+
+class _ExactFloat(ExactNumber, float):
+    __slots__ = ("text",)
+
+
+class _NegativeZero(ExactNumber, int):
+    text = "-0"
+
+
+class NumberParser:
+    """A JSON parser that preserves digits. `found_exact` is true once it has created an `ExactNumber`."""
+
+    found_exact = False
+
+    def parse(self, document: str | bytes, **options: Any) -> Any:
+        """Return the value of a UTF-8 document. Options and exceptions are those of `json.loads()`."""
+        text = document if isinstance(document, str) else document.decode()
+        # The integer hook is slow, and only -0 needs it.
+        parse_int = self._parse_int if _NEGATIVE_ZERO.search(text) else None
+        return json.loads(text, parse_float=self.parse_float, parse_int=parse_int, **options)
+
+    def parse_float(self, text: str) -> float:
+        """Return the value of a number that has a fraction or an exponent."""
+        value = float(text)
+        if repr(value) == text:
+            return value
+        self.found_exact = True
+        exact = _ExactFloat(value)
+        exact.text = text
+        return exact
+
+    def _parse_int(self, text: str) -> int:
+        if text != "-0":
+            return int(text)
+        self.found_exact = True
+        return _NegativeZero()
+
+
+def loads_exact(document: str | bytes) -> Any:
+    """Parse stored JSON so that `ExactEncoder` can write its numbers unchanged."""
+    return NumberParser().parse(document)
+
+
+class ExactEncoder(json.JSONEncoder):
+    """A JSON encoder that writes each `ExactNumber` with its original digits."""
+
+    def encode(self, o: Any) -> str:
+        """Return `o` as JSON."""
+        # The json module has no hook for writing numbers. They pass through it as strings between random
+        # markers, which the data cannot predict, and are unquoted afterwards.
+        marker = uuid4().hex
+        text = super().encode(self._mark(o, marker))
+        return text.replace(f'"{marker}', "").replace(f'{marker}"', "")
+
+    def keeps_text(self, number: ExactNumber) -> bool:
+        """Return whether `number` is written as its original text."""
+        return True
+
+    def _mark(self, value: Any, marker: str) -> Any:
+        if isinstance(value, dict):
+            return {key: self._mark(item, marker) for key, item in value.items()}
+        if isinstance(value, list | tuple):
+            return [self._mark(item, marker) for item in value]
+        if isinstance(value, ExactNumber) and self.keeps_text(value):
+            return f"{marker}{value.text}{marker}"
+        return value
+
+
+class HashingEncoder(ExactEncoder):
+    """A JSON encoder for hash input: `10.50` equals `10.5`, but rounding never makes two numbers equal."""
+
+    def keeps_text(self, number: ExactNumber) -> bool:
+        """Return whether Python's spelling of `number` has a different value."""
+        try:
+            return Decimal(number.text) != Decimal(repr(number))
+        except InvalidOperation:  # The exponent is out of Decimal's range.
+            return True

@@ -1,0 +1,36 @@
+"""Convert dataclass instances, pydantic models and enum members to dicts, lists and scalars."""
+
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from typing import Any
+
+
+def is_structure(value: object) -> bool:
+    """Return whether `value` is a dataclass instance, a pydantic model instance or an enum member."""
+    return isinstance(value, Enum) or is_dataclass(type(value)) or _is_pydantic_model(value)
+
+
+def to_builtins(value: Any) -> Any:
+    """Return a copy of `value` with all structures converted. Other values are left as they are.
+
+    Raises:
+        RecursionError: The value contains itself or is nested too deeply.
+        ValueError: pydantic cannot serialize a model.
+    """
+    if isinstance(value, Enum):
+        return to_builtins(value.value)
+    if isinstance(value, dict):
+        return {key: to_builtins(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [to_builtins(item) for item in value]
+    if _is_pydantic_model(value):
+        # The model's JSON schema also uses aliases.
+        return value.model_dump(mode="json", by_alias=True)
+    if is_dataclass(type(value)):
+        return {field.name: to_builtins(getattr(value, field.name)) for field in fields(value)}
+    return value
+
+
+def _is_pydantic_model(value: object) -> bool:
+    # pydantic is optional, so it is not imported.
+    return hasattr(type(value), "__pydantic_serializer__") and hasattr(type(value), "model_dump")

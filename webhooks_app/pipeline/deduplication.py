@@ -1,0 +1,110 @@
+"""Map the IDs that callers choose to public event IDs.
+
+A caller's ID is unique within a tenant and environment, but a public ID is unique across all of them. The
+first event keeps the caller's ID. An event of another tenant or environment gets `alternate_event_id()`.
+"""
+
+import logging
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+from ..core.envelope import with_id
+from ..core.ids import alternate_event_id
+from ..db.transactions import Tx, reading
+from ..models import OutboxEntry
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+# Each ID is passed twice, and SQLite accepts 32,766 parameters per statement.
+_IDS_PER_STATEMENT: Final = 16_000
+# An Event row can outlive its outbox entry after pruning or erasure, or come from another outbox.
+_FIND: Final = """SELECT event_id, tenant_id, environment, type, sequence FROM webhooks_app_outboxentry
+WHERE {} UNION ALL
+SELECT public_id, tenant_id, environment, type, sequence FROM webhooks_app_event WHERE {}"""
+
+
+class EventKey(NamedTuple):
+    """The deduplication key of an event."""
+
+    event_id: str
+    tenant_id: str | None
+    environment: str
+
+    def alternate(self) -> "EventKey":
+        """Return the key to use if this ID belongs to another tenant or environment."""
+        return EventKey(alternate_event_id(*self), self.tenant_id, self.environment)
+
+
+class StoredEvent(NamedTuple):
+    """The values of an existing event that matter when it is emitted again."""
+
+    type: str
+    sequence: int | None
+
+
+def resolve_ids(tx: Tx, keys: Iterable[EventKey]) -> dict[EventKey, tuple[str, StoredEvent | None]]:
+    """Return the public ID for each key, and the existing event if the key is a duplicate."""
+    resolved: dict[EventKey, tuple[str, StoredEvent | None]] = {}
+    taken: set[str] = set()
+    pending = {key: key for key in keys}
+    while pending:
+        # The alternate is always checked, because the event that held the plain ID may have been pruned.
+        candidates = {key: (first, first.alternate()) for key, first in pending.items()}
+        stored = _find(tx, [each.event_id for pair in candidates.values() for each in pair])
+        taken.update(each.event_id for each in stored)
+        pending = {}
+        for key, pair in candidates.items():
+            usable = [each for each in pair if each in stored]
+            usable += [each for each in pair if each.event_id not in taken]
+            if usable:
+                resolved[key] = usable[0].event_id, stored.get(usable[0])
+                taken.add(usable[0].event_id)
+            else:
+                pending[key] = pair[-1].alternate()
+    return resolved
+
+
+def _find(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
+    found = {}
+    for start in range(0, len(ids), _IDS_PER_STATEMENT):
+        chunk = ids[start : start + _IDS_PER_STATEMENT]
+        in_outbox, outbox_params = tx.dialect.among("event_id", chunk)
+        in_events, event_params = tx.dialect.among("public_id", chunk)
+        tx.execute(_FIND.format(in_outbox, in_events), [*outbox_params, *event_params])
+        for event_id, tenant_id, environment, event_type, sequence in tx.rows():
+            found[EventKey(event_id, tenant_id, environment)] = StoredEvent(event_type, sequence)
+    return found
+
+
+def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> dict[int, str]:
+    """Rename the outbox entries whose ID belongs to an event of another tenant or environment.
+
+    `emit()` reads only its own database, so fan-out is the first to see a collision between two outboxes.
+    `tx` is the fan-out transaction on the delivery database. A rename stays valid if `tx` is rolled back.
+
+    Return the new event IDs by the primary key of the entry.
+    """
+    renamed = {}
+    entries = OutboxEntry.objects.using(outbox_alias)
+    for entry_id in entry_ids:
+        entry = entries.filter(pk=entry_id).first()
+        if entry is None or (new_id := _replacement_id(tx, outbox_alias, entry)) is None:
+            continue
+        body = with_id(bytes(entry.body), entry.event_id, new_id)
+        entries.filter(pk=entry_id).update(event_id=new_id, body=body)
+        renamed[entry_id] = new_id
+        logger.info(
+            "Event %s in outbox %s is sent as %s, because another tenant or environment uses its ID.",
+            *(entry.event_id, outbox_alias, new_id),
+        )
+    return renamed
+
+
+def _replacement_id(tx: Tx, outbox_alias: str, entry: OutboxEntry) -> str | None:
+    """Return the ID to give to `entry`, or None if the entry is a duplicate and keeps its ID."""
+    key = EventKey(entry.event_id, entry.tenant_id, entry.environment)
+    if _find(tx, [key.event_id]).keys() <= {key}:
+        return None
+    with reading(outbox_alias) as outbox:
+        new_id, existing = resolve_ids(outbox, [key.alternate()])[key.alternate()]
+    return None if existing else new_id

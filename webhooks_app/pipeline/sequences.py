@@ -1,0 +1,113 @@
+"""Allocate sequence numbers in the caller's transaction.
+
+A counter stays locked until the transaction ends and is locked before the outbox row is inserted. The outbox
+order of an owner's events is therefore the order of their sequence numbers.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from django.db.models import Model
+
+from ..db.transactions import Tx
+
+# The tenant ("" for none), the owner kind and the owner ID.
+CounterKey = tuple[str, str, str]
+
+# SQLite accepts 32,766 parameters per statement.
+_ROWS_PER_STATEMENT: Final = 8_000
+_KEY_TYPES: Final = {"tenant_id": "text", "kind": "text", "owner_id": "text"}
+_INCREMENT: Final = """INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last) VALUES {}
+ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + excluded.last
+RETURNING tenant_id, kind, owner_id, last"""
+_READ: Final = """SELECT tenant_id, kind, owner_id, o.last
+FROM {} JOIN webhooks_app_ownersequence o USING (tenant_id, kind, owner_id)"""
+
+
+class SequenceOwner(NamedTuple):
+    """The counter that numbers an event, and the result of `equivalent_kinds()` if its owner is a model."""
+
+    key: CounterKey
+    kinds: tuple[str, ...] = ()
+
+    def equivalent_keys(self) -> list[CounterKey]:
+        """Return the keys of all counters that can belong to the same row, the base model's first."""
+        tenant_id, _, owner_id = self.key
+        return [(tenant_id, kind, owner_id) for kind in self.kinds]
+
+
+def base_model(model: type[Model]) -> type[Model]:
+    """Return the topmost concrete model with which `model` shares its primary key."""
+    model = model._meta.concrete_model or model
+    for parent, link in model._meta.parents.items():
+        if link is not None and link.primary_key:
+            return base_model(parent)
+    return model
+
+
+def with_subclasses(model: type[Model]) -> Iterator[type[Model]]:
+    """Yield `model` and its proxies and child models."""
+    if not model._meta.abstract:
+        yield model
+    for subclass in model.__subclasses__():
+        yield from with_subclasses(subclass)
+
+
+def equivalent_kinds(model: type[Model]) -> tuple[str, ...]:
+    """Return the names of all models that can represent a row of `model`, the base model's first.
+
+    The result is empty if the model takes no part in inheritance.
+    """
+    base = base_model(model)
+    kinds = tuple(str(each._meta.model_name) for each in with_subclasses(base) if base_model(each) is base)
+    return kinds if len(kinds) > 1 else ()
+
+
+def allocate(tx: Tx, owners: Sequence[SequenceOwner | None]) -> list[int | None]:
+    """Return the next sequence number for each item of `owners`, and None where there is no owner.
+
+    A row can have a counter for each of its model classes. Its next number follows the highest of them.
+    """
+    counts = Counter(owner.key for owner in owners if owner)
+    families = [owner.equivalent_keys() for owner in owners if owner and owner.kinds]
+    # The base model's counter is the lock that all classes of a row have in common.
+    stored = _increment(tx, {base: 0 for base, *_ in families} | counts)
+    last = {key: number - counts[key] for key, number in stored.items()}
+    last |= _read(tx, {key for family in families for key in family} - last.keys())
+    numbers: list[int | None] = []
+    for owner in owners:
+        if owner:
+            last[owner.key] = 1 + max(last.get(key, 0) for key in (owner.key, *owner.equivalent_keys()))
+        numbers.append(last[owner.key] if owner else None)
+    _increment(tx, {key: last[key] - number for key, number in stored.items() if last[key] > number})
+    return numbers
+
+
+def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, int]:
+    """Add to the counters and return their new values. Locking them in key order prevents deadlocks."""
+    values: dict[CounterKey, int] = {}
+    for keys in _sorted_chunks(amounts):
+        placeholders = ", ".join(["(%s, %s, %s, %s)"] * len(keys))
+        tx.execute(_INCREMENT.format(placeholders), [part for key in keys for part in (*key, amounts[key])])
+        values |= _fetch(tx)
+    return values
+
+
+def _read(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
+    values: dict[CounterKey, int] = {}
+    for keys in _sorted_chunks(wanted):
+        source, params = tx.dialect.values(_KEY_TYPES, keys)
+        tx.execute(_READ.format(source), params)
+        values |= _fetch(tx)
+    return values
+
+
+def _fetch(tx: Tx) -> dict[CounterKey, int]:
+    return {(tenant_id, kind, owner_id): last for tenant_id, kind, owner_id, last in tx.rows()}
+
+
+def _sorted_chunks(keys: Collection[CounterKey]) -> Iterator[list[CounterKey]]:
+    ordered = sorted(keys)
+    for start in range(0, len(ordered), _ROWS_PER_STATEMENT):
+        yield ordered[start : start + _ROWS_PER_STATEMENT]

@@ -28,6 +28,7 @@ def test_the_attempts_of_the_last_day(mine: Api) -> None:
     count(row, 1, outcome="failed", error="timeout", http_status=0)
     count(row, 5, at=HOUR - timedelta(days=2))
     body = mine.get("/stats").json()
+    assert body["data"][0].pop("final_states")["delivered"] == body["data"][0]["delivered"]
     assert body == {
         "data": [
             {

@@ -17,7 +17,7 @@ from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
 from webhooks_app.ops.statistics import TooMuch, statistics
 from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.record import attempts as counting
+from webhooks_app.pipeline.record import statistics as counting
 
 pytestmark = pytest.mark.django_db
 
@@ -71,8 +71,8 @@ def test_figures_by_hour_and_by_whatever_divides_them() -> None:
 
 def test_ever_new_types_are_counted_together(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     """An overview reads every row of the day."""
-    monkeypatch.setattr(counting, "MOST_KINDS", 2)
-    monkeypatch.setattr(counting, "kinds", counting.Kinds())
+    monkeypatch.setattr(counting, "MAX_GROUPS_PER_ENDPOINT", 2)
+    monkeypatch.setattr(counting, "limiter", counting.GroupLimiter())
     endpoint = EndpointFactory()
     for number in range(5):
         emit_for(endpoint, type=f"order.n{number}")
@@ -84,8 +84,8 @@ def test_ever_new_types_are_counted_together(receiver: Receiver, monkeypatch: py
 def test_an_owners_new_webhooks_count_no_further_kinds(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(counting, "MOST_OF_OWNER", 2)
-    monkeypatch.setattr(counting, "kinds", counting.Kinds())
+    monkeypatch.setattr(counting, "MAX_GROUPS_PER_OWNER", 2)
+    monkeypatch.setattr(counting, "limiter", counting.GroupLimiter())
     for number in range(4):
         emit_for(EndpointFactory(tenant_id="acme", events=[f"order.n{number}"]), type=f"order.n{number}")
         inline.run()

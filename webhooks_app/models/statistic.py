@@ -3,7 +3,11 @@
 Total: the same since the beginning, for whoever must not see a number fall when old rows go.
 """
 
+from functools import reduce
+from operator import add
+
 from django.db import models
+from django.db.models import Case, F, Sum, When
 
 
 class Statistic(models.Model):
@@ -14,6 +18,17 @@ class Statistic(models.Model):
 
     # What these rows have as their endpoint.
     TOGETHER = 0
+    # The `latency` of rows for deliveries that finished without a request. Their `count` is 0.
+    NO_REQUEST = -1
+    # The columns that count unsuccessful deliveries. Each is named after a final state.
+    STATE_COLUMNS = (
+        "failed_permanent",
+        "exhausted",
+        "expired",
+        "window_exceeded",
+        "dead_lettered",
+        "cancelled",
+    )
 
     class Outcome(models.TextChoices):
         DELIVERED = "delivered"
@@ -31,6 +46,12 @@ class Statistic(models.Model):
     http_status = models.PositiveSmallIntegerField(help_text="0 without a reply.")
     latency = models.SmallIntegerField(help_text="Step of `core.histogram`.")
     count = models.BigIntegerField()
+    failed_permanent = models.BigIntegerField(db_default=0)
+    exhausted = models.BigIntegerField(db_default=0)
+    expired = models.BigIntegerField(db_default=0)
+    window_exceeded = models.BigIntegerField(db_default=0)
+    dead_lettered = models.BigIntegerField(db_default=0)
+    cancelled = models.BigIntegerField(db_default=0)
 
     class Meta:
         indexes = [
@@ -42,6 +63,26 @@ class Statistic(models.Model):
 
     def __str__(self) -> str:
         return f"{self.count} {self.outcome} at endpoint {self.endpoint_id}, {self.at}"
+
+
+def statistic_sums() -> dict[str, Sum]:
+    """Return the aggregates for a group of Statistic rows.
+
+    `total_attempts` counts requests. `total` also includes deliveries that failed without a request, except
+    cancelled ones. `total_<state>` counts the deliveries that finished in that state.
+    """
+    failures = reduce(add, (F(state) for state in Statistic.STATE_COLUMNS if state != "cancelled"))
+    return {
+        "total_attempts": Sum("count"),
+        "total": Sum(
+            Case(
+                When(latency=Statistic.NO_REQUEST, then=failures),
+                default=F("count"),
+                output_field=models.BigIntegerField(),
+            )
+        ),
+        **{f"total_{state}": Sum(state) for state in Statistic.STATE_COLUMNS},
+    }
 
 
 class Total(models.Model):

@@ -16,12 +16,12 @@ from prometheus_client.registry import Collector
 
 from ..conf import current
 from ..core.histogram import longest
-from ..core.states import ERRORS, PENDING
+from ..core.states import DELIVERED, ERRORS, PENDING
 from ..db.locks import TICK
 from ..db.transactions import db_now
-from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock
+from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
 from ..pipeline.fan_out.entries import waiting_since
-from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, Totals, totals
+from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, FINAL_STATES, Totals, totals
 from .backlog import longest_due
 
 # Whatever waits is counted up to here: how long it waits says more.
@@ -63,7 +63,15 @@ def _since_the_beginning(found: Totals) -> Iterator[Metric]:
     for error in _labels(found, ATTEMPTS, {"", *ERRORS}):
         attempts.add_metric([error or "succeeded"], found[ATTEMPTS, error])
     yield attempts
-    yield CounterMetricFamily("webhook_dead", "Deliveries that a failed attempt ended.", found[DEAD, ""])
+    # This counter has no labels, because deployed alert rules add it to a series without labels.
+    yield CounterMetricFamily("webhook_dead", "Deliveries that failed permanently.", found[DEAD, ""])
+    finished = CounterMetricFamily(
+        "webhook_deliveries_finished", "Finished deliveries, by final state.", labels=["state"]
+    )
+    finished.add_metric([DELIVERED.value], found[ATTEMPTS, ""])
+    for state in Statistic.STATE_COLUMNS:
+        finished.add_metric([state], found[FINAL_STATES, state])
+    yield finished
     disabled = CounterMetricFamily(
         "webhook_disabled", "Times that a webhook was disabled.", labels=["reason"]
     )

@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from django.db.models import QuerySet, Sum
+from django.db.models import QuerySet
 from django.db.models.functions import Trunc
 
 from ..core.histogram import percentile
 from ..models import Endpoint, Statistic
+from ..models.statistic import statistic_sums
 from .sample import Latency
 
 # By what the figures may be told apart, and the column of each; a tenant is that of the endpoint.
@@ -42,13 +43,17 @@ class Figures:
     event_type: str | None = None
     http_status: int | None = None
     error: str | None = None
+    # "failed" includes deliveries that failed without a request, but not cancelled ones.
     outcomes: Counter[str] = field(default_factory=Counter)
     times: Counter[int] = field(default_factory=Counter)
+    # Deliveries that finished unsuccessfully, by state.
+    final_states: Counter[str] = field(default_factory=Counter)
+    failed_without_request: int = 0
 
     @property
     def attempts(self) -> int:
-        """How many there were."""
-        return self.outcomes.total()
+        """The number of requests."""
+        return self.outcomes.total() - self.failed_without_request
 
     @property
     def latency(self) -> Latency:
@@ -74,7 +79,7 @@ def statistics(
     if span is not None:
         rows = rows.annotate(start=Trunc("at", span, tzinfo=UTC))
         columns.insert(0, "start")
-    counted = rows.order_by().values(*columns, "outcome", "latency").annotate(total=Sum("count"))
+    counted = rows.order_by().values(*columns, "outcome", "latency").annotate(**statistic_sums())
     found = list(counted[: MAX_ROWS + 1] if bounded else counted)
     if bounded and len(found) > MAX_ROWS:
         raise TooMuch
@@ -90,6 +95,8 @@ def total(found: Iterable[Figures]) -> Figures:
     for each in found:
         figures.outcomes.update(each.outcomes)
         figures.times.update(each.times)
+        figures.final_states.update(each.final_states)
+        figures.failed_without_request += each.failed_without_request
     return figures
 
 
@@ -115,5 +122,10 @@ def _grouped(
         )
         figures = groups.setdefault(place, Figures(*place))
         figures.outcomes[row["outcome"]] += row["total"]
-        figures.times[row["latency"]] += row["total"]
+        if row["latency"] == Statistic.NO_REQUEST:
+            figures.failed_without_request += row["total"]
+        else:
+            figures.times[row["latency"]] += row["total"]
+        if row["outcome"] == Statistic.Outcome.FAILED:
+            figures.final_states.update({state: row[f"total_{state}"] for state in Statistic.STATE_COLUMNS})
     return sorted(groups.values(), key=lambda each: (str(each.at), -each.attempts))

@@ -8,6 +8,7 @@ from ..db.transactions import Tx
 from .alarm import ring
 from .lanes import promote
 from .operational_events import write_given_up
+from .record.statistics import count_finished_without_request
 from .work import Ended
 
 _END = """UPDATE webhooks_app_delivery SET state = %s, last_error = COALESCE(NULLIF(%s, ''), last_error),
@@ -39,6 +40,7 @@ def end_unsent(
             "UPDATE webhooks_app_endpointstate SET dead_lettered = dead_lettered + %s WHERE endpoint_id = %s",
             [count, endpoint_id],
         )
+    count_finished_without_request(tx, ended)
     # What waited behind them in their lanes has its turn.
     lanes = {(row[1], row[-1]) for row in rows if row[-1] is not None}
     ring(tx, promote(tx, lanes, now, most=at_once), now)

@@ -9,15 +9,17 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from django.db.models import Min, Q, QuerySet, Sum
+from django.db.models import Min, Q, QuerySet
 
 from ..db.dialect import types_of
 from ..db.locks import try_lock
 from ..db.transactions import Tx, db_now, run_transaction
 from ..models import AuditEntry, Statistic, Total
 from ..models.access import DISABLED
+from ..models.statistic import statistic_sums
 
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
+FINAL_STATES = "final_states"
 # The row that says up to when everything is added, in seconds since 1970: read with the others, at once.
 _UNTIL = ("until", "")
 # No transaction that counts something lasts so long after the minute it counts for.
@@ -26,9 +28,11 @@ SETTLED = timedelta(minutes=1)
 _STEP = timedelta(hours=1)
 
 _TYPES = types_of(Total, "name, label, count")
+_COUNTERS = ("count", *Statistic.STATE_COLUMNS)
 _TOGETHER = f"""INSERT INTO webhooks_app_statistic
-(endpoint_id, at, event_type, outcome, error, http_status, latency, count)
-SELECT {Statistic.TOGETHER}, at, '', outcome, '', 0, latency, sum(count) FROM webhooks_app_statistic
+(endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
+SELECT {Statistic.TOGETHER}, at, '', outcome, '', 0, latency, {", ".join(map("sum({})".format, _COUNTERS))}
+FROM webhooks_app_statistic
 WHERE at >= %s AND at < %s AND endpoint_id <> {Statistic.TOGETHER} GROUP BY at, outcome, latency"""
 _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.count + excluded.count"""
 
@@ -38,8 +42,8 @@ Totals = Counter[tuple[str, str]]
 def totals(alias: str) -> Totals:
     """Return the totals by name and label.
 
-    ATTEMPTS by error ("" for a success), DURATIONS by step of `core.histogram`, DISABLES by reason, and DEAD:
-    deliveries that a failed attempt ended.
+    ATTEMPTS is labelled by error ("" for a success), DURATIONS by step of `core.histogram`, DISABLES by
+    reason and FINAL_STATES by unsuccessful state. DEAD counts deliveries that failed permanently.
     """
     found = _added(alias)
     since = found.pop(_UNTIL, 0)
@@ -88,16 +92,18 @@ def _counted(alias: str, *, since: datetime, until: datetime | None = None) -> T
     found: Totals = Counter()
     attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.TOGETHER).order_by()
     attempts = attempts.filter(**_between("at", since, until))
-    groups = attempts.values_list("error", "outcome", "latency").annotate(Sum("count"))
-    for error, outcome, step, count in groups:
-        found[ATTEMPTS, error] += count
-        found[DURATIONS, str(step)] += count
-        if outcome == Statistic.Outcome.FAILED:
-            found[DEAD, ""] += count
+    for group in attempts.values("error", "outcome", "latency").annotate(**statistic_sums()):
+        found[ATTEMPTS, group["error"]] += group["total_attempts"]
+        found[DURATIONS, str(group["latency"])] += group["total_attempts"]
+        if group["outcome"] == Statistic.Outcome.FAILED:
+            found[DEAD, ""] += group["total"]
+            found.update(
+                {(FINAL_STATES, state): group[f"total_{state}"] for state in Statistic.STATE_COLUMNS}
+            )
     entries = AuditEntry.objects.using(alias).filter(DISABLED, **_between("created_at", since, until))
     for reason in entries.values_list("details__reason", flat=True):
         found[DISABLES, str(reason)] += 1
-    return found
+    return +found  # Unary plus drops the zero counts.
 
 
 def _between(column: str, since: datetime, until: datetime | None) -> dict[str, Any]:

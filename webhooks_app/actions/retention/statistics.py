@@ -8,6 +8,7 @@ from django.db.models import Min
 
 from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
+from ...pipeline.record.statistics import ADD_ON_CONFLICT
 from ...pipeline.totals import add_up
 from .prune_rows import Sweep
 
@@ -16,11 +17,9 @@ KEPT_BY_MINUTE = timedelta(hours=1)
 # The lock row says up to which minute, in seconds since 1970, the minutes are merged.
 MERGED = "statistics"
 
-_COLUMNS = "event_type, outcome, error, http_status, latency"
-_MERGE = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS}, count)
-SELECT endpoint_id, %s, {_COLUMNS}, count FROM webhooks_app_statistic WHERE at = %s
-ON CONFLICT (endpoint_id, at, {_COLUMNS})
-DO UPDATE SET count = webhooks_app_statistic.count + excluded.count"""
+_COLUMNS = f"event_type, outcome, error, http_status, latency, count, {', '.join(Statistic.STATE_COLUMNS)}"
+_MERGE = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
+SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {ADD_ON_CONFLICT}"""
 
 
 def add_to_totals(sweep: Sweep) -> None:

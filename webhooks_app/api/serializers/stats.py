@@ -47,7 +47,10 @@ class Figures(serializers.Serializer):
     attempts = serializers.IntegerField()
     delivered = serializers.SerializerMethodField(help_text="Attempts that succeeded.")
     retried = serializers.SerializerMethodField(help_text="Attempts that failed and are repeated.")
-    failed = serializers.SerializerMethodField(help_text="Attempts that failed and ended their delivery.")
+    failed = serializers.SerializerMethodField(
+        help_text="Deliveries that failed permanently, with or without a request. Excludes cancelled ones."
+    )
+    final_states = serializers.SerializerMethodField(help_text="Finished deliveries, by final state.")
     latency = Latency(help_text="Percentiles of the response times, to within a sixth.")
 
     def get_delivered(self, figures: Any) -> int:
@@ -59,5 +62,10 @@ class Figures(serializers.Serializer):
         return int(figures.outcomes[Statistic.Outcome.RETRIED])
 
     def get_failed(self, figures: Any) -> int:
-        """Return how many were the last ones."""
+        """Return the number of deliveries that failed permanently."""
         return int(figures.outcomes[Statistic.Outcome.FAILED])
+
+    def get_final_states(self, figures: Any) -> dict[str, int]:
+        """Return the number of deliveries that finished in each state."""
+        unsuccessful = {state: figures.final_states[state] for state in Statistic.STATE_COLUMNS}
+        return {"delivered": self.get_delivered(figures), **unsuccessful}

@@ -28,9 +28,9 @@ class StatsViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """Get statistics.
 
-        Counts the attempts at your webhooks: how many succeeded, how many are retried, how many failed for
-        good, and how long the receivers took. Counts are by the minute, and by the hour later;
-        they are kept as long as events are. Tests and pings are excluded.
+        Counts the attempts at your webhooks, their response times, and finished deliveries by final state.
+        Counts are kept by the minute, later by the hour, for as long as events are. Tests and pings are
+        excluded.
         """
         with searching(self.actor, "since"):
             try:

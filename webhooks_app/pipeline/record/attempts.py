@@ -1,4 +1,4 @@
-"""What is kept of requests: an Attempt row each, with what was sent and what came back, and counts.
+"""Store an Attempt row for each request, with what was sent and the response.
 
 A delivery keeps one large reply, that of its first failure; whatever goes wrong later, new events have a
 first failure too. Of others the beginning is kept, and between the first few and the last failure status and
@@ -13,11 +13,9 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from ...core.histogram import step_of
 from ...db.dialect import Dialect, types_of
 from ...db.transactions import Tx
-from ...models import Attempt, Statistic
-from ..gates import Owner
+from ...models import Attempt
 from ..storage import ROW, charge, owner_key
 from ..work import Lease
 from .outcomes import JudgedAttempt
@@ -37,16 +35,6 @@ _TYPES = types_of(
     http_status, duration_ms, url, target_ip, body_sha256, signature, reply_headers, reply_body,
     next_attempt_at, created_at""",
 )
-
-# What attempts that are counted together have in common: the columns of _KEY without the minute.
-_Place = tuple[int, str, str, str, int, int]
-MOST_KINDS = 500
-# Of all webhooks of an owner, who may delete them and make new ones.
-MOST_OF_OWNER = 5_000
-
-_KEY = "endpoint_id, at, event_type, outcome, error, http_status, latency"
-_COUNTED = types_of(Statistic, f"{_KEY}, count")
-_ADD = f"""ON CONFLICT ({_KEY}) DO UPDATE SET count = webhooks_app_statistic.count + excluded.count"""
 
 
 def insert_attempts(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime) -> set[int]:
@@ -147,83 +135,4 @@ def _row(dialect: Dialect, lease: Lease, each: JudgedAttempt, reply: Reply) -> t
         *reply,
         dialect.time(outcome.due_at),
         dialect.time(each.done.finished_at),
-    )
-
-
-class Kinds:
-    """The kinds of attempts that this process has counted apart within the hour.
-
-    Customers choose event types, and receivers statuses and how long they take: of ever new ones all but the
-    first are counted together, or they would fill the table that every overview reads.
-    """
-
-    def __init__(self) -> None:
-        self._hour: datetime | None = None
-        self._seen: dict[int, set[_Place]] = {}
-        self._of: Counter[Owner] = Counter()
-
-    def admits(self, place: _Place, owner: Owner, now: datetime) -> bool:
-        """Whether this kind is one of the first of its endpoint, and of its owner."""
-        hour = now.replace(minute=0, second=0, microsecond=0)
-        if hour != self._hour:
-            self._hour, self._seen, self._of = hour, {}, Counter()
-        seen = self._seen.setdefault(place[0], set())
-        if place not in seen and len(seen) < MOST_KINDS and self._of[owner] < MOST_OF_OWNER:
-            seen.add(place)
-            self._of[owner] += any(owner)
-        return place in seen
-
-
-kinds = Kinds()
-
-
-def count_attempts(
-    tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime, *, briefly: Collection[int]
-) -> None:
-    """Add attempts to the counts of this minute; under the locks of their endpoints nobody else does.
-
-    Args:
-        briefly: endpoints whose owners have used up their storage. Theirs are counted without event types and
-            statuses, which they choose, and of which they could have any number.
-    """
-    minute = now.replace(second=0, microsecond=0)
-    counts: Counter[_Place] = Counter()
-    for each in judged:
-        if not (each.delivery.is_ping or each.awaits):
-            place, owner = _place(each), lease.gates[each.delivery.endpoint_id].owner
-            apart = place[0] not in briefly and kinds.admits(place, owner, now)
-            counts[place if apart else _brief(place)] += 1
-    if counts:
-        at = tx.dialect.time(minute)
-        rows = [(place[0], at, *place[1:], count) for place, count in sorted(counts.items())]
-        tx.insert("webhooks_app_statistic", _COUNTED, rows, tail=_ADD)
-
-
-def count_delivered(tx: Tx, attempt: Attempt, now: datetime) -> None:
-    """Count an attempt whose receipt has come. Its endpoint's state row is locked."""
-    at = tx.dialect.time(now.replace(second=0, microsecond=0))
-    outcome, latency = Statistic.Outcome.DELIVERED.value, step_of(attempt.duration_ms)
-    row = (attempt.endpoint_id, at, attempt.event_type, outcome, "", attempt.http_status or 0, latency, 1)
-    tx.insert("webhooks_app_statistic", _COUNTED, [row], tail=_ADD)
-
-
-def _brief(place: _Place) -> _Place:
-    endpoint_id, _, outcome, error, _, latency = place
-    return endpoint_id, "", outcome, error, 0, latency
-
-
-def _place(each: JudgedAttempt) -> _Place:
-    payload, result = each.done.payload, each.result
-    outcome = Statistic.Outcome.RETRIED
-    if each.succeeded:
-        outcome = Statistic.Outcome.DELIVERED
-    elif each.ends:
-        outcome = Statistic.Outcome.FAILED
-    return (
-        each.delivery.endpoint_id,
-        payload.type if payload else "",
-        outcome.value,
-        each.outcome.error,
-        result.http_status or 0,
-        step_of(result.duration_ms),
     )

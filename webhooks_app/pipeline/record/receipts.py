@@ -19,9 +19,9 @@ from ..alarm import ring
 from ..lanes import promote
 from ..operational_events import write_given_up
 from ..work import Ended, Lease
-from .attempts import count_delivered
 from .evidence import append_receipt
 from .outcomes import JudgedAttempt
+from .statistics import count_delivered, count_finished_without_request
 
 MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 
@@ -113,6 +113,7 @@ def _settle(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended:
         keys = delivery.pk, delivery.endpoint_id, delivery.event_id
         times = delivery.occurred_at.timestamp(), delivery.created_at.timestamp()
         ended.append(Ended(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
+        count_finished_without_request(tx, ended[-1:])
         write_given_up(tx, ended[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)
     Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)

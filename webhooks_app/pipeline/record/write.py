@@ -16,6 +16,7 @@ from ...core.states import PENDING
 from ...db.dialect import Dialect
 from ...db.transactions import Tx, run_transaction
 from ...models import EndpointState
+from ...models.delivery import KEEP_FAILURE_TIME
 from ..alarm import end_claim, next_look
 from ..gates import Gate
 from ..lanes import promote
@@ -24,10 +25,11 @@ from ..limits import give_back as give_back_tokens
 from ..operational_events import write_changes, write_given_up
 from ..states import EPOCH, States, lock_states
 from ..work import ClaimedDelivery, Done, Ended, HealthChange, Lease
-from .attempts import count_attempts, insert_attempts
+from .attempts import insert_attempts
 from .evidence import append_evidence
 from .outcomes import JudgedAttempt, apply_outcomes, judge
 from .receipts import end_waiting, take_waiting
+from .statistics import count_attempts
 
 # How long a delivery waits whose body's database did not answer.
 AWAY = timedelta(seconds=10)
@@ -104,7 +106,7 @@ def _record(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], released: Seq
     end_waiting(tx, lease, mine)
     full = insert_attempts(tx, lease, mine, states.now)
     append_evidence(tx, lease, mine, states.now)
-    count_attempts(tx, lease, mine, states.now, briefly=full)
+    count_attempts(tx, lease, mine, states.now, over_quota=full)
     recorded.ended += take_waiting(tx, lease, mine, states.now)
     return recorded
 
@@ -131,9 +133,10 @@ def _update_deliveries(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], no
     return kept
 
 
-_DELIVERED = """UPDATE webhooks_app_delivery SET state = 'delivered', attempts = attempts + 1, lapses = 0,
+_DELIVERED = f"""UPDATE webhooks_app_delivery SET state = 'delivered', attempts = attempts + 1, lapses = 0,
 lease_token = NULL, lease_until = NULL, due_at = NULL, last_error = '', finished_at = %s,
-first_delivered_at = COALESCE(first_delivered_at, %s) WHERE {} AND lease_token = %s RETURNING id"""
+first_delivered_at = COALESCE(first_delivered_at, %s), {KEEP_FAILURE_TIME}
+WHERE {{}} AND lease_token = %s RETURNING id"""
 
 _OTHER_TYPES = {
     "delivery": "bigint",

@@ -9,9 +9,19 @@ Command line: `python -m scripts.services` names the servers that can run here.
 
 from collections.abc import Sequence
 
-from scripts import nats_server, packages, postgres_server, rabbitmq_server, redis_server
+from scripts import (
+    mariadb_server,
+    nats_server,
+    packages,
+    pgbouncer_server,
+    postgres_server,
+    rabbitmq_server,
+    redis_server,
+)
 from scripts.kafka_server import Kafka, Tansu
+from scripts.mariadb_server import MariaDB
 from scripts.nats_server import Nats
+from scripts.pgbouncer_server import PgBouncer
 from scripts.postgres_server import Postgres
 from scripts.processes import Server, ServerError
 from scripts.rabbitmq_server import RabbitMQ
@@ -20,7 +30,9 @@ from scripts.redis_server import Redis
 __all__ = [
     "PACKAGES",
     "Kafka",
+    "MariaDB",
     "Nats",
+    "PgBouncer",
     "Postgres",
     "RabbitMQ",
     "Redis",
@@ -37,6 +49,8 @@ PACKAGES = {
     "redis-server": "Redis",
     "rabbitmq-server": "RabbitMQ",
     "nats-server": "NATS",
+    "pgbouncer": "PgBouncer",
+    "mariadb-server-core": "MariaDB",
 }
 
 
@@ -47,6 +61,8 @@ def missing() -> list[str]:
         "redis-server": redis_server.find_program(),
         "rabbitmq-server": rabbitmq_server.find_program(),
         "nats-server": nats_server.find_program(),
+        "pgbouncer": pgbouncer_server.find_program(),
+        "mariadb-server-core": mariadb_server.find_program(),
     }
     return [package for package, program in found.items() if program is None]
 

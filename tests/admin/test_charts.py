@@ -2,7 +2,7 @@
 
 import re
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from webhooks_app.pages.charts import ABOVE, BELOW, GAP, HEIGHT, LEAST, LINE, chart, curves
@@ -25,6 +25,17 @@ def test_every_bar_is_seen_and_within_its_half(spans: list[tuple[str, int, int, 
         below = [bars[kind] for kind in ("wh-re", "wh-no") if kind in bars]
         assert all(bar.height >= LEAST for bar in below)
         assert all(bar.top >= LINE and bar.top + bar.height <= LINE + GAP + BELOW + LEAST for bar in below)
+
+
+@given(COUNTS, COUNTS, COUNTS)
+@example(6, 0, 18)
+def test_failures_are_never_on_a_smaller_scale(delivered: int, retried: int, failed: int) -> None:
+    drawn = chart([("a", delivered, retried, failed)])
+    bars = drawn.columns[0].bars
+    heights = {bar.kind: bar.height for bar in bars}
+    assert heights.get("wh-no", 0) >= ABOVE * failed / drawn.up - 0.01
+    assert heights.get("wh-re", 0) >= ABOVE * retried / drawn.up - 0.01
+    assert all(bar.top + bar.height <= HEIGHT + 0.02 for bar in bars)
 
 
 def test_scales_end_with_round_numbers() -> None:

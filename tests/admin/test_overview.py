@@ -174,7 +174,7 @@ def test_it_costs_few_queries(boss: Client, django_assert_max_num_queries: Calla
     for number in range(8):
         row = rows.endpoint(description=str(number))
         state(row, consecutive_failures=number + 1, first_failure_at=NOW - number * HOUR, last_error="dns")
-    with django_assert_max_num_queries(17):  # two of them are Django's, for the session and its user
+    with django_assert_max_num_queries(22):  # two of them are Django's, for the session and its user
         assert "8 of 8 webhooks are failing" in text(boss)
 
 

@@ -23,6 +23,7 @@ from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..models.endpoint import FAILING
+from ..ops.overview import needs_attention
 from ..pages import texts
 from ..pages.forms import refuse
 from ..pages.webhook import rows_of
@@ -61,6 +62,12 @@ class SituationFilter(ConditionFilter):
         "deleted": Q(deleted_at__isnull=False),
     }
 
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        """Apply the filter. The overview links to the additional value "attention"."""
+        if self.value() == "attention":
+            return queryset.filter(_ALIVE, needs_attention(queryset.db))
+        return super().queryset(request, queryset)
+
     def choices(self, changelist: Any) -> Iterator[Any]:
         """Return the choices, each with how many of the webhooks searched for are like that.
 
@@ -74,6 +81,13 @@ class SituationFilter(ConditionFilter):
         for choice, (name, number) in zip(super().choices(changelist), numbers.items(), strict=True):
             counted = gone if name == "deleted" else numbers["all"]
             yield {**choice, "count": f"{number:,}{'+' if counted == COUNT_CAP else ''}"}
+        if self.value() == "attention":
+            yield {
+                "selected": True,
+                "query_string": changelist.get_query_string(),
+                "display": "needs attention",
+                "count": f"{changelist.result_count:,}",
+            }
 
 
 def _misspelt(endpoint: Endpoint) -> list[str]:

@@ -14,7 +14,7 @@ from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
 from ..ops.overview import Overview, overview
-from ..pages.webhook import OUTCOMES, chart_of_day
+from ..pages.webhook import OUTCOMES, chart_of_day, delivered_percentage
 
 
 def at_all(context: RequestContext) -> dict[str, Any]:
@@ -58,7 +58,8 @@ def _shared(context: RequestContext, found: Overview) -> dict[str, Any]:
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "share": delivered / (delivered + failed) * 100 if delivered + failed else None,
+        "recovered": found.recovered,
+        "share": delivered_percentage(delivered, failed),
         "latency": found.day.latency,
         "chart": chart_of_day(found, found.now),
         "may_change": context["request"].user.has_perm("webhooks_app.change_endpoint"),

@@ -1,7 +1,7 @@
 """What operators are told of webhooks, and when: a cause once, not every webhook and event."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import Enum, auto
@@ -19,6 +19,10 @@ AGAIN: Final = timedelta(days=1)
 # A message has room for so many causes; the others are told by the next one.
 MOST_TOLD: Final = 10
 MAX_SUBJECT: Final = 150
+# The causes in a message share this many lines that name an endpoint. Each cause gets at least one.
+MAX_NAMED: Final = 10
+# Discord rejects messages of more than 2,000 characters.
+MAX_CHAT_LENGTH: Final = 2_000
 
 # A server in trouble fails now in one of these ways, now in another.
 _DOWN: Final = frozenset({"status_5xx", "timeout", "connect", "reset", "invalid_response", "dns"})
@@ -71,11 +75,20 @@ def news(facts: Facts, now: datetime) -> News:
 
 
 @dataclass(frozen=True, slots=True)
+class Affected:
+    """An endpoint or subscription that an alert names. `url` is its admin page, if that is known."""
+
+    text: str
+    url: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Story:
-    """One cause in words: the first sentence says what matters."""
+    """The paragraph of an alert message that describes one cause."""
 
     headline: str
     more: str = ""
+    affected: Sequence[Affected] = ()
 
 
 def fails(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> Story:
@@ -85,10 +98,23 @@ def fails(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) ->
     return Story(headline, f"{number} failed since {since}: {counts}. {_remedy(cause)}")
 
 
-def gives_up(name: str, cause: Cause, since: str, lost: str) -> Story:
-    """Tell of events that were given up, at webhooks that may be well."""
-    recover = "" if cause.fixed_by is FixedBy.NOBODY else " Then recover what is missing."
-    return Story(f"{name}: {lost} given up since {since}.", f"{cause.message} {_remedy(cause)}{recover}")
+def gives_up(name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False) -> Story:
+    """Describe permanently failed events. `is_fixed` means that the cause no longer applies."""
+    headline = f"{name}: {lost} given up since {since}."
+    can_recover = cause.fixed_by is not FixedBy.NOBODY
+    if is_fixed and can_recover:
+        advice = "Deliveries are succeeding again. Recover the missing events."
+        return Story(headline, f"{advice} The cause at the time: {cause.message}")
+    recover = " Then recover what is missing." if can_recover else ""
+    return Story(headline, f"{cause.message} {_remedy(cause)}{recover}")
+
+
+def disabled(name: str, count: int) -> Story:
+    """Describe endpoints that were disabled automatically."""
+    number = "1 webhook was" if count == 1 else f"{count:,} webhooks were"
+    return Story(
+        f"{name}: {number} disabled automatically.", "Fix the receiver, then recover the missing events."
+    )
 
 
 def works_again(name: str, since: str, lost: str) -> Story:
@@ -110,14 +136,37 @@ def subject_of(stories: Sequence[Story]) -> str:
 
 
 def text_of(stories: Sequence[Story]) -> str:
-    """Return the message, a paragraph for each cause."""
-    return printable("\n\n".join(f"{each.headline}\n{each.more}" for each in stories), keep="\n")
+    """Return the message body, with one paragraph per cause."""
+    paragraphs = []
+    for story in stories:
+        named = story.affected[: max(1, MAX_NAMED // len(stories))]
+        lines = [story.headline, story.more]
+        for each in named:
+            lines += [f"- {each.text}", each.url]
+        if omitted := len(story.affected) - len(named):
+            lines.append(f"- and {omitted:,} more")
+        paragraphs.append("\n".join(filter(None, lines)))
+    return printable("\n\n".join(paragraphs), keep="\n")
 
 
 # Chats make mentions and links of these signs, even of bare host names, unless a blank without width follows.
 _LIVELY: Final = re.compile(r"[.:@#\]](?=\S)")
 
 
-def for_chat(text: str) -> str:
-    """Return text in which a chat finds no mention, link or other markup."""
-    return escape(_LIVELY.sub("\\g<0>\u200b", text), quote=False)
+def for_chat(text: str, links: Collection[str] = ()) -> str:
+    """Neutralize mentions, links and other chat markup, except in lines that are one of `links`."""
+    return "\n".join(
+        line if line in links else escape(_LIVELY.sub("\\g<0>\u200b", line), quote=False)
+        for line in text.split("\n")
+    )
+
+
+def split_for_chat(text: str) -> list[str]:
+    """Split a long message between lines, so that every supported chat service accepts the parts."""
+    parts: list[str] = []
+    for line in text.split("\n"):
+        if parts and len(parts[-1]) + len(line) < MAX_CHAT_LENGTH:
+            parts[-1] += f"\n{line}"
+        elif line:
+            parts.append(line)
+    return parts

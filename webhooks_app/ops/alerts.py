@@ -21,14 +21,12 @@ from ..db import transactions
 from ..models import Alert, PipelineLock
 from .overview import DAY
 from .people import places
-from .troubles import Seen, look, story
+from .troubles import SETTLED, Seen, describe, look
 
 logger = logging.getLogger("webhooks_app.alerts")
 
 # Longer than a mail server or chat may take; so long one that took nothing is left alone.
 CLAIM: Final = timedelta(minutes=5)
-# By then whatever has ended deliveries is committed.
-SETTLED: Final = timedelta(minutes=1)
 # Between two messages: when our own network is down, every customer is a cause, and another minute has more.
 REST: Final = timedelta(minutes=15)
 
@@ -40,10 +38,11 @@ def tell_people() -> None:
         now = transactions.db_now(alias)
         # What has no room here is told next time: its claim lapses.
         claimed = in_turn(_claim(alias, place, now))[:MOST_TOLD]
-        due = [(alert, news, story(alias, alert, news, now)) for alert, news in claimed]
-        if stories := [told for _, _, told in due if told]:
+        due = [(alert, news, describe(alias, alert, news, now)) for alert, news in claimed]
+        if stories := [story for _, _, told in due for story in told]:
+            links = {each.url for story in stories for each in story.affected}
             try:
-                tell(alerts.subject_of(stories), alerts.text_of(stories))
+                tell(alerts.subject_of(stories), alerts.text_of(stories), links)
             except Exception as error:  # a mail backend may raise anything, and name a password in it
                 logger.warning(
                     "no alert could be sent by %s: %s; it is tried again", place, type(error).__name__
@@ -52,7 +51,7 @@ def tell_people() -> None:
             rest = {"value": int((now + REST).timestamp())}
             PipelineLock.objects.using(alias).update_or_create(name=f"alerts:{place}:rest", defaults=rest)
         for alert, news, told in due:
-            _note(alias, alert, news, now, is_told=told is not None)
+            _note(alias, alert, news, now, is_told=bool(told))
 
 
 def in_turn(due: Sequence[tuple[Alert, News]]) -> list[tuple[Alert, News]]:

@@ -1,25 +1,29 @@
 """Where operators are told something: by mail and in their chat. Neither waits for longer than seconds."""
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Collection
+from contextlib import closing, suppress
 from dataclasses import replace
 from json import dumps
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
 from django.core import mail
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch, get_resolver, reverse
 
 from ..conf import current
-from ..core.alerts import for_chat
+from ..core.alerts import for_chat, split_for_chat
 from ..destinations.network import net_options
 from ..net.request import Request
 from ..net.transport import build_transport
 
 SECONDS: Final = 10.0
 
-# Takes subject and text; raises whatever when they were not taken.
-Tell = Callable[[str, str], None]
+
+class Tell(Protocol):
+    """An alert channel."""
+
+    def __call__(self, subject: str, text: str, links: Collection[str] = ()) -> None:
+        """Send a message, or raise an exception. `links` are the lines of `text` that are trusted URLs."""
 
 
 class NotTaken(Exception):
@@ -33,16 +37,24 @@ def places() -> dict[str, Tell]:
     return {**chat, "mail": _mail} if settings.ALERT_EMAILS else chat
 
 
-def _link() -> str:
-    """Return the address of the admin's overview, if the site's is known."""
+def admin_url(name: str, *args: Any) -> str:
+    """Return the absolute URL of an admin page, or "" without SITE_URL or an admin site that has it."""
     site = current().SITE_URL
-    try:
-        return f"\n\n{site.rstrip('/')}{reverse('admin:app_list', args=['webhooks_app'])}" if site else ""
-    except NoReverseMatch:  # a site without the admin
+    if not site:
         return ""
+    # A worker has no request to identify the admin site, so each site is tried, the default one first.
+    for namespace in ("admin", *get_resolver().app_dict.get("admin", ())):
+        with suppress(NoReverseMatch):
+            return site.rstrip("/") + reverse(f"{namespace}:{name}", args=args)
+    return ""
 
 
-def _mail(subject: str, text: str) -> None:
+def _link() -> str:
+    url = admin_url("app_list", "webhooks_app")
+    return f"\n\n{url}" if url else ""
+
+
+def _mail(subject: str, text: str, links: Collection[str] = ()) -> None:
     # From Django 6.1 on, which deprecates what was before.
     mailer: Any = mail.mailers.default if hasattr(mail, "mailers") else mail.get_connection()
     if getattr(mailer, "timeout", SECONDS) is None:
@@ -50,12 +62,17 @@ def _mail(subject: str, text: str) -> None:
     mailer.send_messages([mail.EmailMessage(subject, text + _link(), to=list(current().ALERT_EMAILS))])
 
 
-def _chat(subject: str, text: str) -> None:
+def _chat(subject: str, text: str, links: Collection[str] = ()) -> None:
+    for part in split_for_chat(for_chat(text, links) + _link()):
+        _post_to_chat(part)
+
+
+def _post_to_chat(text: str) -> None:
     url = current().ALERT_SECRET_URL or ""
     request = Request(
         url=url,
         headers=(("Content-Type", "application/json"),),
-        body=dumps({"text": for_chat(text) + _link()}).encode(),
+        body=dumps({"text": text}).encode(),
         connect_timeout=SECONDS / 2,
         total_timeout=SECONDS,
         reply_bytes=0,

@@ -14,8 +14,9 @@ from ..core.texts import say
 from ..db import transactions
 from ..db.transactions import reading
 from ..models import Delivery, Endpoint
+from .failures import FAILED_STATES, count_failures, count_recovered
 from .health import whose
-from .overview import DAY, LOST, undelivered
+from .overview import DAY, undelivered
 from .sample import latest_failure
 from .statistics import Figures
 
@@ -71,13 +72,15 @@ class Report:
     told: Cause | None
     missing: int
     waiting: int
+    # Deliveries that arrived in the period after having failed permanently.
+    recovered: int
     undelivered: Sequence[Delivery]
     spans: Sequence[Figures]
     answers: Sequence[Figures]
 
 
 def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
-    """Look at one webhook, whose owner is named; seven queries at most, each of a part of an index."""
+    """Collect the report for an endpoint. Call `name_owners()` on the endpoint first."""
     now = transactions.db_now(alias)
     cause = told = None
     if endpoint.state.is_failing:
@@ -86,6 +89,8 @@ def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
         told = cause_of(failure, whose="Your", host=host)
     counts = undelivered(alias, [endpoint.pk], now - DAY)[endpoint.pk]
     spans, answers = _counted(alias, endpoint.pk, period, now)
+    since = period.moments(now)[0]
+    failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])
     return Report(
         now=now,
         cause=cause,
@@ -93,7 +98,8 @@ def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
         missing=counts.missing,
         waiting=counts.waiting,
         undelivered=_newest(alias, endpoint, now - DAY),
-        spans=spans,
+        recovered=count_recovered(alias, since, endpoint.pk),
+        spans=failures.apply(spans, endpoint.pk),
         answers=answers,
     )
 
@@ -102,9 +108,10 @@ def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
 _COUNTED: Final = """FROM webhooks_app_statistic
 WHERE endpoint_id = %s AND (endpoint_id, at) BETWEEN (%s, %s) AND (%s, %s)"""
 _SPANS: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %s) / %s, outcome, latency,
-CAST(sum(count) AS bigint) {_COUNTED} GROUP BY 1, outcome, latency"""
+CAST(sum(count) AS bigint) {_COUNTED} AND count > 0 GROUP BY 1, outcome, latency"""
 _ANSWERS: Final = f"""SELECT http_status, error,
-CAST(sum(count) AS bigint) {_COUNTED} GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MOST_ANSWERS}"""
+CAST(sum(count) AS bigint) {_COUNTED} AND count > 0
+GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MOST_ANSWERS}"""
 
 
 def _counted(
@@ -132,7 +139,7 @@ def _counted(
 def _newest(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:
     """Return what waits for a retry, and what has failed for good; each kind has an index of its own."""
     rows = endpoint.deliveries.using(alias).select_related("event").defer("event__body")
-    lost = rows.filter(state__in=LOST, first_delivered_at__isnull=True).order_by("-event_id")
+    lost = rows.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
     retrying = rows.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
     ended = [row for row in lost[:MOST_UNDELIVERED] if row.finished_at and row.finished_at >= since]
     found = [*ended, *retrying[:MOST_UNDELIVERED]]

@@ -1,31 +1,48 @@
-"""Troubles that operators are told of: which there are now, and each in words."""
+"""Find the problems that cause alerts, and describe each one from the current rows."""
 
+from collections import Counter
 from collections.abc import Sequence
-from datetime import datetime
+from dataclasses import replace
+from datetime import datetime, timedelta
 from typing import Any, Final
 
-from django.db.models import Count, Min, QuerySet
+from django.db.models import Count, Max, Min, Q, QuerySet
+from django.utils.text import capfirst
 from django.utils.timezone import localtime
 
 from ..core import alerts
-from ..core.alerts import AFTER, News, Story
+from ..core.alerts import AFTER, Affected, News, Story
 from ..core.causes import Cause, cause_of
 from ..core.states import AttemptResult
 from ..core.untrusted import shown
 from ..models import Alert, Delivery, Endpoint
-from ..models.endpoint import IGNORED
+from ..models.endpoint import FAILING, IGNORED
 from ..tenancy import names_of
-from .doctor.finding import Finding, Level
+from .doctor.finding import Level
 from .doctor.flow import check_outbox, check_set_aside, check_tick
 from .doctor.surroundings import check_master_keys
-from .overview import DAY, LOST, MOST_COUNTED, Undelivered, undelivered
+from .failures import UNRESOLVED
+from .health import Situation, situation_of
+from .overview import (
+    DAY,
+    MOST_COUNTED,
+    REPORTED_DISABLED,
+    REPORTED_FAILING,
+    Undelivered,
+    is_auto_disabled,
+    undelivered,
+)
+from .people import admin_url
 from .sample import latest_failure
+from .subscriptions import failing_subscriptions
 
 # One request that failed says little of a webhook.
 FAILURES: Final = 3
 # Longer than any wait between two attempts: what failed before rests, and nobody knows how it does.
 LATELY: Final = 2 * DAY
 MOST_WEBHOOKS: Final = 1_000
+# A transaction that finishes a delivery has committed after this long.
+SETTLED: Final = timedelta(minutes=1)
 
 # Whose webhooks (tenant, partner), and the kind of their failure; or a check of ours and its subject.
 Seen = dict[tuple[str | None, str | None, str], Alert]
@@ -46,7 +63,7 @@ def look(alias: str, now: datetime, first: datetime, until: datetime) -> Seen:
         note(tenant_id, partner_id, alerts.kind_of(error), since).failing_at = now
     for tenant_id, partner_id, error, state, since, count in _lost(alias, first, until):
         note(tenant_id, partner_id, alerts.kind_of(error, state), since).lost += count
-    for cause in _our_faults():
+    for cause in _internal_faults(alias, now):
         note(None, None, cause, now).failing_at = now
     return seen
 
@@ -59,8 +76,7 @@ def _alive(alias: str) -> QuerySet[Endpoint]:
 
 def _failing(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return _alive(alias).filter(
-        state__enabled=True,
-        state__paused_at=None,
+        REPORTED_FAILING,
         state__consecutive_failures__gte=FAILURES,
         state__first_failure_at__lte=now - AFTER,
         state__last_failure_at__gt=now - LATELY,
@@ -68,56 +84,141 @@ def _failing(alias: str, now: datetime) -> QuerySet[Endpoint]:
 
 
 def _lost(alias: str, first: datetime, until: datetime) -> QuerySet[Delivery, tuple[Any, ...]]:
-    rows = Delivery.objects.using(alias).filter(endpoint__in=_alive(alias), first_delivered_at=None)
-    rows = rows.filter(state__in=LOST, finished_at__gt=first, finished_at__lte=until)
+    rows = Delivery.objects.using(alias).filter(UNRESOLVED, endpoint__in=_alive(alias))
+    rows = rows.filter(finished_at__gt=first, finished_at__lte=until)
     groups = rows.values_list("endpoint__tenant_id", "endpoint__partner_id", "last_error", "state")
     return groups.annotate(Min("finished_at"), Count("pk"))
 
 
-def _our_faults() -> dict[str, Finding]:
-    """Return what is wrong on our side, as far as a worker that lives can see it."""
-    return {
-        f"{check.__name__} {finding.subject}": finding
+def _internal_faults(alias: str, now: datetime) -> dict[str, Story]:
+    """Return the problems on the sending side that a running worker can detect, by alert cause."""
+    faults = {
+        f"{check.__name__} {finding.subject}": Story(
+            f"{capfirst(finding.subject)}: {finding.message}.", finding.fix
+        )
         for check in (check_tick, check_outbox, check_set_aside, check_master_keys)
         for finding in check()
         if finding.level is Level.FAILED
     }
+    # One unavailable broker stops many subscriptions, so they share an alert.
+    if subscriptions := failing_subscriptions(alias, now):
+        affected = [
+            Affected(
+                f"{each.public_id}: {each.message}",
+                admin_url("webhooks_app_topicsubscription_change", each.pk),
+            )
+            for each in subscriptions
+        ]
+        headline = f"Topic subscriptions: {len(affected):,} failing."
+        faults["check_topics topic subscriptions"] = Story(headline, subscriptions[0].fix, affected)
+    return faults
 
 
-def story(alias: str, alert: Alert, news: News, now: datetime) -> Story | None:
-    """Return what is to be told of an alert; None when there is nothing any more."""
+def describe(alias: str, alert: Alert, news: News, now: datetime) -> list[Story]:
+    """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
     if alert.cause.startswith("check_"):
-        subject, fault = alert.cause.partition(" ")[2].capitalize(), _our_faults().get(alert.cause)
-        return Story(f"{subject}: {fault.message}.", fault.fix) if fault else Story(f"{subject}: well again.")
-    known_as = names_of({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
-    owner = shown(known_as or alert.tenant_id or alert.partner_id or "")
-    name = owner or "Platform"
-    theirs = _alive(alias).filter(tenant_id=alert.tenant_id, partner_id=alert.partner_id)
+        resolved = Story(f"{capfirst(alert.cause.partition(' ')[2])}: well again.")
+        return [_internal_faults(alias, now).get(alert.cause, resolved)]
+    description = _Description(alias, alert, now)
     if news is News.OVER:
-        return _recovery(alert, name, theirs)
-    alike = theirs.filter(state__last_error__in=alerts.errors_of(alert.cause)).select_related("state")
-    rows = list(alike.order_by("-state__last_failure_at")[:MOST_WEBHOOKS])
-    cause = _why(alias, alert.cause, owner, rows[0] if rows else None)
-    if alert.failing_at != now:
-        # Somebody may have recovered them meanwhile.
-        all_keys = list(theirs.values_list("pk", flat=True)[:MOST_WEBHOOKS])
-        missing = min(alert.lost, _count(alias, all_keys, alert.since).missing)
-        since = _when(alert.told_at or alert.since)
-        return alerts.gives_up(name, cause, since, _events(missing)) if missing else None
-    keys = [row.pk for row in rows if row.state.enabled and row.state.consecutive_failures]
-    count = _count(alias, keys, alert.since)
-    counts = f"{_events(count.waiting)} waiting, {_events(count.missing)} given up"
-    return alerts.fails(name, cause, _when(alert.since), webhooks=len(keys), counts=counts)
+        description.add_working()
+    elif alert.failing_at == now:
+        description.add_failing()
+    if alert.lost:
+        description.add_failed_deliveries()
+    if news is News.OVER:
+        description.add_disabled()
+    return description.stories
 
 
-def _recovery(alert: Alert, name: str, theirs: QuerySet[Endpoint]) -> Story | None:
-    """Tell that webhooks work again, whatever they failed with last; None when none does."""
-    well = theirs.filter(state__enabled=True, state__consecutive_failures=0)
-    well = well.filter(state__last_failure_at__gte=alert.since)
-    keys = list(well.values_list("pk", flat=True)[:MOST_WEBHOOKS])
-    missing = _count(theirs.db, keys, alert.since).missing
-    lost = _events(missing) if missing else ""
-    return alerts.works_again(name, _when(alert.failing_at), lost) if keys else None
+class _Description:
+    """Builds the paragraphs about one owner and cause. Each endpoint appears in at most one of them."""
+
+    def __init__(self, alias: str, alert: Alert, now: datetime) -> None:
+        self.alias, self.alert, self.now = alias, alert, now
+        known_as = names_of({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
+        self.owner = shown(known_as or alert.tenant_id or alert.partner_id or "")
+        self.name = self.owner or "Platform"
+        self.remaining = _alive(alias).filter(tenant_id=alert.tenant_id, partner_id=alert.partner_id)
+        self.stories: list[Story] = []
+
+    def add_failing(self) -> None:
+        """Describe the endpoints that are failing with this cause now."""
+        alert = self.alert
+        if endpoints := self._select(REPORTED_FAILING, state__last_error__in=alerts.errors_of(alert.cause)):
+            count = _count(self.alias, [each.pk for each in endpoints], alert.since)
+            counts = f"{_capped(count.waiting)} waiting, {_capped(count.missing)} given up"
+            cause = _why(self.alias, alert.cause, self.owner, endpoints[0])
+            story = alerts.fails(self.name, cause, _when(alert.since), webhooks=len(endpoints), counts=counts)
+            self._add(story, endpoints)
+
+    def add_working(self) -> None:
+        """Describe the endpoints that failed during the alert and work again."""
+        alert = self.alert
+        if endpoints := self._select(~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since):
+            missing = _count(self.alias, [each.pk for each in endpoints], alert.since).missing
+            story = alerts.works_again(
+                self.name, _when(alert.failing_at), _capped(missing) if missing else ""
+            )
+            if failing := self.remaining.filter(REPORTED_FAILING).count():
+                story = replace(
+                    story, more=f"{story.more} Other webhooks that are still failing: {failing:,}."
+                )
+            self._add(story, endpoints)
+
+    def add_disabled(self) -> None:
+        """Describe the endpoints that stopped failing only because they were disabled."""
+        errors, since = alerts.errors_of(self.alert.cause), self.alert.since
+        if endpoints := self._select(
+            REPORTED_DISABLED, state__last_error__in=errors, state__disabled_at__gte=since
+        ):
+            self._add(alerts.disabled(self.name, len(endpoints)), endpoints)
+
+    def add_failed_deliveries(self) -> None:
+        """Describe the deliveries that failed with this cause, unless they were reported or recovered."""
+        alert = self.alert
+        since = alert.told_at - SETTLED if alert.told_at else alert.since
+        window = since.replace(microsecond=0), (self.now - SETTLED).replace(microsecond=0)
+        rows = Delivery.objects.using(self.alias).filter(
+            UNRESOLVED, endpoint__in=self.remaining, finished_at__range=window
+        )
+        groups = rows.values_list("endpoint_id", "last_error", "state").annotate(
+            Count("pk"), Max("finished_at")
+        )
+        counts: Counter[int] = Counter()
+        latest: dict[int, datetime] = {}
+        for endpoint_id, error, state, count, finished_at in groups:
+            if alerts.kind_of(error, state) == alert.cause:
+                counts[endpoint_id] += count
+                latest[endpoint_id] = max(finished_at, latest.get(endpoint_id, finished_at))
+        if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MOST_WEBHOOKS)]):
+            unfixed = [each for each in endpoints if not _has_worked_since(each, latest[each.pk])]
+            cause = _why(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
+            story = alerts.gives_up(
+                self.name, cause, _when(since), _events(counts.total()), is_fixed=not unfixed
+            )
+            self._add(story, endpoints)
+
+    def _select(self, *conditions: Q, **lookups: Any) -> list[Endpoint]:
+        rows = self.remaining.filter(*conditions, **lookups).select_related("state")
+        return list(rows.order_by("-state__last_failure_at", "pk")[:MOST_WEBHOOKS])
+
+    def _add(self, story: Story, endpoints: Sequence[Endpoint]) -> None:
+        self.stories.append(replace(story, affected=[_affected(each) for each in endpoints]))
+        self.remaining = self.remaining.exclude(pk__in=[each.pk for each in endpoints])
+
+
+def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
+    successes = endpoint.state.last_success_at, endpoint.state.tested_at
+    return situation_of(endpoint) is Situation.WORKING and any(at and at > failed_at for at in successes)
+
+
+def _affected(endpoint: Endpoint) -> Affected:
+    """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
+    status = f"is {situation_of(endpoint).lower()}."
+    if is_auto_disabled(endpoint):
+        status = "was disabled automatically and receives no events until it is enabled."
+    return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))
 
 
 def _count(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
@@ -126,12 +227,10 @@ def _count(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelive
     return Undelivered(sum(each.missing for each in found), sum(each.waiting for each in found))
 
 
-def _why(alias: str, kind: str, owner: str, endpoint: Endpoint | None) -> Cause:
-    """Return why requests failed; of events that were given up without one only the kind is known."""
-    result = AttemptResult(error=kind)
-    if endpoint:
-        latest = latest_failure(alias, endpoint)
-        result = latest if latest.error in alerts.errors_of(kind) else result
+def _why(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
+    """Return the cause, with the details of the endpoint's latest failure if that is of the same kind."""
+    latest = latest_failure(alias, endpoint)
+    result = latest if latest.error in alerts.errors_of(kind) else AttemptResult(error=kind)
     # Without the host's name: a mail server may refuse a message, with all that it tells, for a name in it.
     cause = cause_of(result, whose=f"{owner}'s" if owner else "The receiver's")
     return cause or Cause(kind, "", "")
@@ -142,6 +241,9 @@ def _when(at: datetime | None) -> str:
 
 
 def _events(count: int) -> str:
-    """Return a number of events; very many were not all counted."""
-    most = "at least " if count >= MOST_COUNTED else ""
-    return "1 event" if count == 1 else f"{most}{count:,} events"
+    return "1 event" if count == 1 else f"{count:,} events"
+
+
+def _capped(count: int) -> str:
+    """Format a result of `undelivered()`, which stops counting at a limit."""
+    return f"at least {_events(count)}" if count >= MOST_COUNTED else _events(count)

@@ -1,12 +1,12 @@
 """Charts as shapes: the template draws them as SVG, and everything in words stands beside them in HTML.
 
-What was delivered stands on the line; what failed hangs below it on a scale of its own, so that six failures
-among a hundred thousand are seen. Times to answer are lines, each span a level of its own.
+Successes are drawn above the axis and failures below it. Rare failures are magnified so that they stay
+visible, and failures are never drawn on a smaller scale than successes.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import floor, log10
+from math import ceil, floor, log10
 from typing import Final
 
 from django.utils.translation import gettext
@@ -101,9 +101,12 @@ def _path(times: Sequence[int | None], up: int) -> str:
 
 def chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
     """Return the chart of spans: (name, delivered, retried, failed)."""
-    up = _end(max([each[1] for each in spans], default=0))
-    most = max([each[2] + each[3] for each in spans], default=0)
-    down = _end(max(most, 4, up // 100)) if most else None
+    delivered = max([each[1] for each in spans], default=0)
+    failures = max([each[2] + each[3] for each in spans], default=0)
+    # The lower scale leaves space for a bar of the minimum height below the tallest one.
+    needed = ceil(failures * BELOW / (BELOW - LEAST))
+    down = _end(max(needed, _end(delivered) // 100)) if failures else None
+    up = _end(max(delivered, ceil((down or 0) * ABOVE / BELOW)))
     return Chart([_column(*each, up=up, down=down or 1) for each in spans], up, down)
 
 
@@ -122,7 +125,7 @@ def _column(name: str, delivered: int, retried: int, failed: int, *, up: int, do
         bars.append(Bar("wh-ok", round(LINE - height, 2), round(height, 2)))
     for kind, count in (("wh-no", failed), ("wh-re", retried)):
         if count:
-            height = max(LEAST, (BELOW - LEAST) * count / down)
+            height = max(LEAST, BELOW * count / down)
             bars.append(Bar(kind, round(depth, 2), round(height, 2)))
             depth += height
     return Column(name, (delivered, retried, failed), bars)

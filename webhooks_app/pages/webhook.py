@@ -56,11 +56,19 @@ def figures(found: Report, period: Period) -> dict[str, Any]:
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "share": delivered / (delivered + failed) * 100 if delivered + failed else None,
+        "recovered": found.recovered,
+        "share": delivered_percentage(delivered, failed),
         "latency": whole.latency,
         "chart": _chart(found, period),
         "curves": curves([(each.p50_ms, each.p95_ms) for each in times]),
     }
+
+
+def delivered_percentage(delivered: int, failed: int) -> float | None:
+    """Return the share of successful deliveries. It never rounds to 100% while any delivery is failed."""
+    if not failed:
+        return 100.0 if delivered else None
+    return min(99.9, 100 * delivered / (delivered + failed))
 
 
 def _counts(figures: Figures) -> tuple[int, int, int]:

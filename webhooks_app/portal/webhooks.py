@@ -22,6 +22,7 @@ from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
 from ..ops.health import situation_of, why_it_fails
+from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, report
 from ..pages import texts
 from ..pages.forms import refuse
@@ -39,7 +40,7 @@ AT_ONCE: Final = 25
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the webhooks, those in trouble first."""
     alias = conf.current().DATABASE
-    trouble = Case(When(FAILING, state__enabled=True, then=0), default=1)
+    trouble = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
     rows = visible_endpoints(actor).select_related("state").order_by(trouble, "-pk")
     number = _number(request.GET.get("page"))
     found = list(rows[(number - 1) * AT_ONCE : number * AT_ONCE + 1])
@@ -52,6 +53,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         rows=shown,
         now=now,
         worst=worst,
+        disabled=next((row.glance for row in shown if is_auto_disabled(row.glance.endpoint)), None),
         cause=worst and why_it_fails(alias, worst.endpoint, "Your"),
         following=number + 1 if len(found) > AT_ONCE else None,
         is_first=number == 1,

@@ -64,6 +64,22 @@ def count(number: int) -> str:
 
 
 @register.filter
+def capped_count(number: int) -> str:
+    """Format a number of failed or pending deliveries, with "+" if counting stopped at the limit."""
+    from ..ops.overview import MOST_COUNTED
+
+    return f"{count(number)}+" if number >= MOST_COUNTED else count(number)
+
+
+@register.filter
+def disabled_reason(endpoint: Endpoint) -> str:
+    """Return the phrase that completes "Turned off", or "" if the endpoint was disabled manually."""
+    from ..pages.webhook import WHY_OFF
+
+    return str(WHY_OFF.get(endpoint.state.disabled_reason or "", ""))
+
+
+@register.filter
 def unlocalized(number: float) -> str:
     """Return a number as SVG and forms read it, whatever the visitor's language."""
     return str(number)

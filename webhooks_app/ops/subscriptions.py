@@ -1,0 +1,36 @@
+"""Find the topic subscriptions that are not being read, for the overview and for alerts."""
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.db.models import Q
+
+from ..core.untrusted import printable
+from ..models import TopicSubscription
+from .doctor.flow import WAIT_WARNING
+
+
+@dataclass(frozen=True, slots=True)
+class FailingSubscription:
+    """An enabled subscription that is not being read, with the cause and the fix."""
+
+    pk: int
+    public_id: str
+    message: str
+    fix: str
+
+
+def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription]:
+    """Return the enabled subscriptions that have an error or that no worker has claimed."""
+    overdue = now - WAIT_WARNING
+    rows = TopicSubscription.objects.using(alias).filter(~Q(error="") | Q(next_at__lte=overdue), enabled=True)
+    failing = []
+    for row in rows.order_by("pk").only("public_id", "error"):
+        if row.error:
+            message = f"The topic cannot be read: {printable(row.error).rstrip('.')}."
+            fix = "Check that the broker is running and that the URL and credentials are correct."
+        else:
+            message = "No worker is reading the topic."
+            fix = "Check that a worker is running and that TOPIC_SOURCES includes this kind of broker."
+        failing.append(FailingSubscription(row.pk, row.public_id, message, fix))
+    return failing

@@ -12,7 +12,7 @@ from django.core.signals import got_request_exception
 from django.db import InterfaceError, InternalError, OperationalError
 from django.http import Http404, HttpRequest, UnreadablePostError
 from django.http.multipartparser import MultiPartParserError
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch
 from rest_framework import exceptions as drf
 from rest_framework.response import Response
 from rest_framework.settings import api_settings
@@ -21,6 +21,7 @@ from rest_framework.views import set_rollback
 from .. import conf, exceptions
 from ..core.untrusted import printable, shown
 from ..db.transactions import is_passing
+from ..routing import reverse_url
 from .errors import CATALOGUE
 
 logger = logging.getLogger("webhooks_app.api")
@@ -61,7 +62,7 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
         logger.error("request %s failed%s", request_id, why, exc_info=error, extra={"request_id": request_id})
         got_request_exception.send(sender=None, request=request)
     try:
-        explained = f"{reverse('webhooks_app:docs')}#{problem.code}"
+        explained = f"{reverse_url('webhooks_app:docs', request=request)}#{problem.code}"
     except NoReverseMatch:
         explained = "about:blank"
     body = {

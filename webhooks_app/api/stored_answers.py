@@ -9,10 +9,11 @@ from copy import copy
 from typing import Any, Final
 
 from django.http import HttpRequest, QueryDict
-from django.urls import get_script_prefix, resolve, reverse
+from django.urls import get_script_prefix, resolve
 from rest_framework.response import Response
 
 from ..models import IdempotencyRecord
+from ..routing import reverse_url
 from .exceptions import MEDIA_TYPE
 from .renderers import ApiRenderer
 from .schema import REPLAYED, Operation
@@ -41,7 +42,8 @@ def stored(response: Response, operation: Operation) -> dict[str, Any]:
     prefix = str(kept.get("id", "")).partition("_")[0] if isinstance(kept, Mapping) else ""
     if prefix in _READ_AGAIN:
         route, shape = _READ_AGAIN[prefix]
-        headers["Content-Location"] = reverse(f"webhooks_app:{route}", args=[kept["id"]])
+        request = response.renderer_context["request"]
+        headers["Content-Location"] = reverse_url(f"webhooks_app:{route}", [kept["id"]], request=request)
         # It is a digest of all that the webhook says, by which one could guess what is gone.
         headers.pop("ETag", None)
         shown = shape().fields

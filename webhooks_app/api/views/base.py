@@ -58,6 +58,7 @@ class BaseView(APIView):
         Error reports leave out its variables, which may be secret headers.
         """
         view = sensitive_variables()(super().as_view(*args, **initkwargs))
+        view.login_required = False  # The API authenticates its own callers.
         view._non_atomic_requests = set(connections)
         return view  # type: ignore[no-any-return]
 

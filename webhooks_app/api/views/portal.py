@@ -2,7 +2,7 @@
 
 from urllib.parse import urlsplit
 
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
@@ -10,6 +10,7 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import READING
 from ...actions.access.portal_links import create_link, revoke_link
+from ...routing import reverse_url
 from ..exceptions import ApiError
 from ..schema import Operation
 from ..serializers import portal as shapes
@@ -37,7 +38,7 @@ class PortalLinkViewSet(ApiViewSet):
         your own page with `<webhook-portal src="…">`.
         """
         try:
-            place = reverse("webhooks_portal:enter", args=["TOKEN"])
+            place = reverse_url("webhooks_portal:enter", ["TOKEN"], request=request)
         except NoReverseMatch:
             raise ApiError(
                 "misconfigured",

@@ -1,10 +1,10 @@
 """/v1/subscriptions: topics of brokers that events are read from."""
 
-from django.urls import reverse
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
 from rest_framework.response import Response
 
+from ...routing import reverse_url
 from ...sources.topics import subscriptions
 from ..schema import Operation
 from ..serializers import subscriptions as shapes
@@ -36,7 +36,9 @@ class SubscriptionViewSet(ApiViewSet):
         other. Only for keys of the platform.
         """
         made = subscriptions.create_subscription(self.actor, **self.validated_data())
-        self.headers["Location"] = reverse("webhooks_app:subscription-detail", args=[made.public_id])
+        self.headers["Location"] = reverse_url(
+            "webhooks_app:subscription-detail", [made.public_id], request=request
+        )
         return self.respond(made)
 
     @Operation(

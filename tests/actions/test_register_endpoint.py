@@ -91,8 +91,6 @@ def test_every_fault_is_named_at_once():
         ({"events": None}, "events"),
         ({"identity_ids": ["a\x00"]}, "identity_ids/0"),
         ({"identity_ids": [7]}, "identity_ids/0"),
-        ({"identity_ids": [f"{n:0100}" for n in range(480)]}, "identity_ids"),
-        ({"identity_ids": [f"{n}" + "é" * 100 for n in range(250)]}, "identity_ids"),
         ({"description": "\ud800"}, "description"),
         ({"policy_overrides": {"waits": [0.1]}}, "policy_overrides/waits/0"),
         ({"policy_overrides": {"speed": 1}}, "policy_overrides/speed"),

@@ -104,3 +104,9 @@ def test_what_a_receiver_says_is_not_repeated(status: int, location: str, server
         assert cause.message.isprintable()
         assert len(cause.message) < 300
         assert not set(cause.message) & set('<>&"')
+
+
+@pytest.mark.parametrize("status", [302, 303])
+def test_redirect_after_a_post_warns_that_the_event_may_have_been_processed(status: int) -> None:
+    assert "may already have processed the event" in told(status=status).fix
+    assert "must respond with a 2xx status" in told(status=status).fix

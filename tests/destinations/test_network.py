@@ -114,7 +114,7 @@ def test_the_hosts_own_names_are_refused_unless_named_otherwise(app, settings):
         (None, "must be text"),
         ("ftp://a.bench/", "https:// and a host; the operator's setting DESTINATIONS decides"),
         ("http://a.bench/", "https:// and a host; DEV_RECEIVERS admits receivers on this machine"),
-        ("https://user@a.bench/", "the URL must not have user information"),
+        ("https://user@a.bench/", "username:password encoded in Base64"),
         ("https://a.bench:22/", "port 22 is not allowed; the operator's setting EXTRA_PORTS decides"),
         ("https://10.0.0.1/", "a name, not an IP address"),
         ("https://billing.internal/", "a local or reserved name; the operator's setting ALLOW_HOSTS decides"),

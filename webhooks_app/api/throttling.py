@@ -6,7 +6,8 @@ from typing import Any, Final
 from rest_framework.request import Request
 from rest_framework.throttling import BaseThrottle
 
-from ..actions.access.callers import count_requests
+from ..actions.access.actor import Actor
+from ..actions.access.callers import Limit, count_requests
 from .exceptions import ApiError
 from .parsers import length_of
 
@@ -36,5 +37,16 @@ class CallerThrottle(BaseThrottle):
         if limit is None:
             return
         if limit.is_reached:
-            raise ApiError("rate_limited", details={"bucket": limit.bucket}, headers=limit.headers)
+            raise _limit_error(limit, request.auth, view.operation.id)
         view.headers.update(limit.headers)
+
+
+def _limit_error(limit: Limit, actor: Actor, operation_id: str) -> ApiError:
+    """Return an error that names the limit and explains how this caller can avoid it."""
+    detail = f"Too many requests. The limit for this {limit.bucket} is {limit.most} per minute."
+    fix = "Retry the request after the number of seconds in Retry-After."
+    if operation_id == "createEvent":
+        fix += f" To send many events, use POST v1/events/batch, where up to {EVENTS} count as one request."
+    if actor.scope == "platform":
+        fix += f' To raise the limit, set WEBHOOKS["API_RATE_LIMITS"]["{limit.bucket}"].'
+    return ApiError("rate_limited", detail, fix=fix, details={"bucket": limit.bucket}, headers=limit.headers)

@@ -196,7 +196,14 @@ def _redirect(result: AttemptResult, whose: str, host: str) -> Cause:
         whose=whose,
         status=status,
     )
-    return Cause("redirect", message, say("Give the webhook the final URL."))
+    fix = say("Give the webhook the final URL.")
+    # Only these statuses mean that the resource has moved. The others can follow a processed POST.
+    if result.http_status not in (301, 307, 308):
+        fix = say(
+            "The receiver may already have processed the event, so each retry can be a duplicate. "
+            "It must respond with a 2xx status. If the receiver has moved, update the webhook's URL."
+        )
+    return Cause("redirect", message, fix)
 
 
 def _timeout(result: AttemptResult, whose: str, host: str) -> Cause:

@@ -8,10 +8,12 @@ the URL that is requested is rebuilt from the parts checked here.
 """
 
 import re
+import unicodedata
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from urllib.parse import quote
 
 from .ssrf_ranges import BLOCKED_V4, BLOCKED_V6, GLOBAL_V6, ISATAP, METADATA, PRIVATE, RESERVED_NAMES, Row
 from .texts import say
@@ -91,9 +93,14 @@ def _network(text: str) -> Network:
 
 MAX_URL = 2048
 MAX_HOST = 253
+CREDENTIALS_IN_URL = say(
+    "the URL must not contain a username or password; for Basic authentication, add an Authorization header "
+    'with the value "Basic", a space, and username:password encoded in Base64'
+)
 _DEFAULT_PORTS = {"http": 80, "https": 443}  # which a rebuilt URL leaves out
 _NEVER = re.compile(r"[\x00-\x1f\x7f\\]|[^\x00-\x7f]|\A | \Z")
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*)://(?=[^/])")
+_ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*)://[^/?#]*")
 _END_OF_AUTHORITY = re.compile(r"[/?]")
 _PORT = re.compile(r"[1-9][0-9]{0,4}")
 _PATH = re.compile(
@@ -101,6 +108,7 @@ _PATH = re.compile(
     r"(?:\?(?:[A-Za-z0-9\-._~!$&'()*+,;=:@/?\[\]]|%[0-9A-Fa-f]{2})*)?"
 )
 _ENCODED_CONTROL = re.compile(r"%(?:[01][0-9A-Fa-f]|7[Ff])")
+_NOT_IN_HOST = re.compile(r"[^a-z0-9.-]")
 _LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _LITERAL = re.compile(r"\[.*|(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)\.?")
 
@@ -137,22 +145,54 @@ def parse_url(url: str, rules: Rules) -> Target:
     """Apply the grammar and port rules (R1-R5, R7) but not the rules about names. Raises Refused."""
     if len(url) > MAX_URL:
         raise Refused("R7", say("the URL is longer than {most} characters", most=MAX_URL))
-    if _NEVER.search(url):
-        raise Refused(
-            "R2",
-            say(
-                "the URL holds a space, control character, backslash or non-ASCII character; "
-                "write an international host name in its punycode form (xn--…) and percent-encode the rest"
-            ),
-        )
+    if invalid := _NEVER.search(url):
+        raise Refused("R2", _explain_character(url, invalid.start()))
     scheme, rest = _split_scheme(url, rules)
     if "#" in rest:
-        raise Refused("R3", say("the URL must not have a fragment"))
+        raise Refused("R3", say("the URL must not have a fragment; remove it, or write # as %23"))
     authority = _END_OF_AUTHORITY.split(rest, maxsplit=1)[0]
     if "@" in authority:
-        raise Refused("R3", say("the URL must not have user information"))
+        raise Refused("R3", _explain_credentials(scheme))
     host, port = _split_authority(authority.lower(), scheme, rules)
     return Target(scheme, host, port, _checked_path(rest[len(authority) :]))
+
+
+def _explain_credentials(scheme: str) -> str:
+    if scheme in _DEFAULT_PORTS:
+        return CREDENTIALS_IN_URL
+    return say("the URL must not contain a username or password; set them in the login field instead")
+
+
+def _explain_character(url: str, index: int) -> str:
+    """Return a message that names the invalid character at `index` and says how to correct it."""
+    character = url[index]
+    origin = _ORIGIN.match(url)
+    if origin is not None and index >= origin.end():
+        return _explain_path_character(character)
+    if origin is not None and "@" in origin[0] and character != "\\":
+        return _explain_credentials(origin[1].lower())
+    name = _character_name(character)
+    if origin is not None and character.isalnum():
+        return say(
+            "the host name contains {character}; write it in its punycode form (xn--…)", character=name
+        )
+    return say("the URL contains {character}; remove it", character=name)
+
+
+def _explain_path_character(character: str) -> str:
+    name = _character_name(character)
+    if not character.isprintable():
+        return say("the URL contains {character}; remove it", character=name)
+    encoded = quote(character, safe="")
+    return say(
+        "the URL contains {character}; percent-encode it as {encoded}", character=name, encoded=encoded
+    )
+
+
+def _character_name(character: str) -> str:
+    if character.isprintable() and character != " ":
+        return f'"{character}"'
+    return f"U+{ord(character):04X} {unicodedata.name(character, '')}".rstrip()
 
 
 def _split_scheme(url: str, rules: Rules) -> tuple[str, str]:
@@ -187,16 +227,23 @@ def _check_host(host: str) -> None:
         raise Refused("R7", say("the host name is longer than {most} characters", most=MAX_HOST))
     if _LITERAL.fullmatch(host):
         raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
+    if invalid := _NOT_IN_HOST.search(host):
+        name = _character_name(invalid[0])
+        raise Refused(
+            "R5", say("the host must be a DNS name, which cannot contain {character}", character=name)
+        )
     labels = host.split(".")
     if not all(map(_LABEL.fullmatch, labels)) or not labels[-1][0].isalpha():
         raise Refused("R5", say("the host must be a DNS name: labels of letters, digits and inner hyphens"))
 
 
 def _checked_path(path: str) -> str:
-    if not _PATH.fullmatch(path):
-        raise Refused("R2", say("the path or query holds a character that must be percent-encoded"))
-    if _ENCODED_CONTROL.search(path):
-        raise Refused("R2", say("the path or query holds an encoded control character"))
+    valid = _PATH.match(path)
+    if rest := path[valid.end() if valid else 0 :]:
+        raise Refused("R2", _explain_path_character(rest[0]))
+    if control := _ENCODED_CONTROL.search(path):
+        message = say("the URL contains the encoded control character {code}; remove it", code=control[0])
+        raise Refused("R2", message)
     return path if path.startswith("/") else "/" + path
 
 

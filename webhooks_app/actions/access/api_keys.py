@@ -18,6 +18,7 @@ from ...ids import new_id
 from ...models import ApiKey, AuditEntry
 from ..endpoints import fields
 from ..endpoints.fields import MAX_ID, Faults
+from ..endpoints.pasted import log_padded_id
 from . import audit
 from .actor import SCOPES, Actor, opened_by, require_django, require_operator
 from .visible import get_api_key
@@ -88,6 +89,7 @@ def create_api_key(
         )
         details = {"scope": scope, "permissions": row.permissions, "environment": environment}
         audit.record(actor, "api_key.created", row, details=details, now=now)
+    log_padded_id(scope, scope_id)
     return CreatedKey(row, key)
 
 

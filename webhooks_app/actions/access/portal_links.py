@@ -21,6 +21,7 @@ from ...ids import new_id
 from ...models import ApiKey
 from ..endpoints.fields import Faults
 from ..endpoints.owner import owner_for
+from ..endpoints.pasted import log_padded_id
 from . import audit
 from .actor import EVENTS_WRITE, WEBHOOKS_MANAGE, WEBHOOKS_READ, Actor, opened_by, require, require_django
 from .api_keys import LINK_PREFIX, TOKEN_BYTES, active_keys, active_links, digest, key_actor
@@ -88,6 +89,7 @@ def create_link(
         )
         details = {"scope": row.scope, "permissions": row.permissions}
         audit.record(actor, "portal_link.created", row, details=details, now=now)
+    log_padded_id(scope, row.scope_id)
     return Link(row, token)
 
 

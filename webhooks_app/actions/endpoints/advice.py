@@ -7,9 +7,10 @@ from ...core.matching import EVERYTHING, OPERATIONAL
 from ...core.signing import Key
 from ...core.signing.keys import Secret
 from ...core.texts import say
-from ...event_types import PREFIX, event_types
+from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import host
+from .pasted import padded_id_warning
 
 # Unknown event types that are told of: to look for similar ones takes time.
 MOST = 5
@@ -17,8 +18,19 @@ MOST = 5
 
 def about(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
     """Return what may be a slip in a new endpoint; at most three short queries."""
-    tenant_id = endpoint.tenant_id
-    return *about_events(endpoint.events), *about_tenant(alias, tenant_id), *about_secret(key)
+    return (
+        *about_events(endpoint.events),
+        *about_ids("tenant", [endpoint.tenant_id]),
+        *about_ids("partner", [endpoint.partner_id]),
+        *about_ids("identity", endpoint.identity_ids),
+        *about_tenant(alias, endpoint.tenant_id),
+        *about_secret(key),
+    )
+
+
+def about_ids(kind: str, ids: Sequence[str | None] | None) -> list[str]:
+    """Return warnings about IDs that start or end with whitespace or an invisible character."""
+    return [warning for each in ids or () if (warning := padded_id_warning(kind, each))][:MOST]
 
 
 def about_events(patterns: Sequence[str]) -> list[str]:
@@ -40,12 +52,12 @@ def _unknown_types(patterns: Sequence[str]) -> list[str]:
     for pattern in patterns:
         if len(told) == MOST:
             break
-        is_prefix = pattern.endswith(PREFIX)
+        is_prefix = pattern.endswith("*")
         if pattern == EVERYTHING or pattern in known:
             continue
         if is_prefix and any(name.startswith(pattern[:-1]) for name in known):
             continue
-        near = get_close_matches(pattern.removesuffix(PREFIX), registered, n=1)
+        near = get_close_matches(pattern[:-2] if is_prefix else pattern, registered, n=1)
         told.append(
             say('No known event type is "{pattern}". Did you mean "{near}"?', pattern=pattern, near=near[0])
             if near

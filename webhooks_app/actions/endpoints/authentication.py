@@ -20,6 +20,7 @@ from cryptography.x509 import Certificate, load_pem_x509_certificates
 from ... import conf
 from ...core.faults import Fault
 from ...core.sealing import SealingError
+from ...core.ssrf import CREDENTIALS_IN_URL
 from ...core.untrusted import shown
 from ...db import transactions
 from ...destinations.kinds import broker_of
@@ -98,6 +99,9 @@ def check_token_url(actor: Actor, given: object) -> None:
         checked_url(actor, oauth["token_url"])
     except InvalidRequest as error:
         path = f"{NAME}/oauth/token_url"
+        if error.errors[0][1] == CREDENTIALS_IN_URL:
+            advice = "must not contain a username or password; use client_id and client_secret"
+            raise InvalidRequest([(path, advice)]) from None
         raise InvalidRequest([(path, message) for _, message in error.errors]) from None
 
 

@@ -1,6 +1,5 @@
 """Faults of a request, collected so that its sender sees all of them in one answer."""
 
-import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, TypeVar
@@ -207,8 +206,6 @@ def check_order(columns: Mapping[str, Any], faults: Faults) -> None:
 METHODS = ("POST", "PUT", "PATCH")
 ENVIRONMENTS = ("live", "test")
 MAX_IDENTITIES = 1_000
-# Every event that the owner gets is compared with them.
-MAX_IDENTITIES_BYTES = 48 * 1024
 MAX_ID = 128
 MAX_DESCRIPTION = 500
 
@@ -242,8 +239,6 @@ def identity_ids(value: object) -> list[str] | None:
     ids = [text(f"identity_ids/{place}", item, at_most=MAX_ID) for place, item in enumerate(value)]
     if len(set(ids)) != len(ids):
         raise Fault("identity_ids", "must not repeat an entry")
-    if len(json.dumps(ids, ensure_ascii=False).encode()) > MAX_IDENTITIES_BYTES:
-        raise Fault("identity_ids", f"must have at most {MAX_IDENTITIES_BYTES // 1024} kB of JSON")
     return ids
 
 

@@ -15,6 +15,7 @@ from ...db import transactions
 from ...destinations.key_service import create_key, service
 from ...destinations.sealing import seal_secret
 from ...models import Endpoint, EndpointSecret
+from .pasted import trim_value
 
 _NEEDS_LIBRARY = ("rfc9421", "rfc9421-es256")
 
@@ -47,7 +48,7 @@ def signing(value: object) -> tuple[str, ...]:
 def given_key(value: object) -> Key | None:
     """Return the key that a caller brings, if any; a message holds none of it."""
     try:
-        return None if value is None else parse_key(value)
+        return None if value is None else parse_key(trim_value(value))
     except SecretError as error:
         raise Fault("secret", str(error)) from None
 

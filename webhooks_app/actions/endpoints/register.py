@@ -31,6 +31,7 @@ from .authentication import check_fits, check_token_url
 from .fields import Faults, with_defaults
 from .formats import check_personal, with_formats
 from .owner import chosen_by, owner_for, same_owner
+from .pasted import trim_fields, trim_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +132,8 @@ def register_endpoint(
         "expires_at": expires_at,
         "signing": signing,
     }
+    given = trim_fields(given)
+    url, environment, dead_letter_to = map(trim_value, (url, environment, dead_letter_to))
     faults = Faults()
     owner = faults.check(owner_for, actor, tenant_id, partner_id)
     environment = faults.check(_environment, actor, environment) or "live"
@@ -148,7 +151,7 @@ def register_endpoint(
         faults.check(partial(check_personal, is_new=True), columns, endpoint)
     require_django(actor, {VIEW_EVENT})  # first: the answer of a look-up tells which names there are
     target = faults.check(checked_url, actor, url)
-    faults.check(check_token_url, actor, authentication)
+    faults.check(check_token_url, actor, given["authentication"])
     if target is not None:
         faults.check(check_fits, url, columns["authentication"])
     faults.finish()

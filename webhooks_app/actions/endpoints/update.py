@@ -28,6 +28,7 @@ from .formats import check_personal, with_formats
 from .keys import check_receipts, schemes_of
 from .lifecycle import UNPROVEN, URL_CHANGED, disable, enable, switch_on
 from .owner import chosen_by, dead_letter_to, earlier_wait, keeps_earlier
+from .pasted import trim_fields
 
 EXPIRED = EndpointState.DisabledReason.EXPIRED
 # The operator's choice in URL_CHANGE: nothing leaves for a new URL before a test has reached it.
@@ -132,6 +133,7 @@ def update_endpoint(
         TooManyRequests: for a new URL or other headers, while too many such requests take long.
     """
     require(actor, WEBHOOKS_MANAGE)
+    changes = trim_fields(changes)
     faults = Faults()
     _check_names(changes, faults)
     if changes.get("url", endpoint.url) != endpoint.url:

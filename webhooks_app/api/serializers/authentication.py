@@ -45,6 +45,7 @@ class Login(Strict):
     username = Text(max_length=MAX_TEXT, allow_null=True, help_text="The user name or access key ID, if any.")
     password = Text(
         max_length=MAX_KEY,
+        trim_whitespace=False,
         write_only=True,
         help_text="The password, token or secret key. It is never returned. Omit to keep the stored one.",
     )

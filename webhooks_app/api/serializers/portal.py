@@ -15,8 +15,8 @@ class PortalLinkCreate(Strict):
     """Whose webhooks the link shows, and what may be done there."""
 
     required_fields: ClassVar = ()
-    tenant_id = Text(max_length=MAX_ID, help_text="Default: the key's tenant.")
-    partner_id = Text(max_length=MAX_ID, help_text="Instead of a tenant.")
+    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
+    partner_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Instead of a tenant.")
     permissions = Array(
         child=Text(max_length=MAX_ID),
         max_length=50,

@@ -20,7 +20,7 @@ from ...actions.endpoints.keys import schemes_of
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.headers import MAX_HEADERS, MAX_NAME, MAX_VALUE, NAME, VALUE
-from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
+from ...core.matching import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
 from ...core.overrides import MAX_IN_FLIGHT
 from ...core.signing import SCHEMES
 from ...models import Endpoint, EndpointSecret, EndpointState
@@ -37,7 +37,6 @@ _SHARED = rf"whsec_(?:{_GROUP}{{8,21}}(?:{_ANY}[AQgw]==)?|{_GROUP}{{8,20}}{_ANY}
 _PRIVATE = rf"whsk_(?:{_GROUP}{{10}}{_ANY}{{2}}[AEIMQUYcgkosw048]=|{_GROUP}{{21}}{_ANY}[AQgw]==)"
 _SECRET = rf"\s*(?:{_SHARED}|{_PRIVATE})\s*"
 _OWN_KEY = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a new one."
-_EVENTS = rf"(?:\*|{EVENT_TYPE.pattern}(?:\.\*)?)"
 
 
 class HeaderInput(Strict):
@@ -67,19 +66,25 @@ class WebhookInput(Strict):
     required_fields = ("url", "events")
     url = Text(max_length=MAX_URL, help_text="The https URL to send events to.")
     events = Array(
-        child=Text(max_length=MAX_PATTERN_LENGTH, pattern=_EVENTS),
+        child=Text(max_length=MAX_PATTERN_LENGTH, pattern=EVENT_PATTERN.pattern),
         max_length=MAX_PATTERNS,
         example='["order.*"]',
         help_text='The event types to send, such as `order.paid` or `order.*`; `["*"]` sends all, `[]` none.',
     )
     identity_ids = Array(
-        child=Text(max_length=MAX_ID),
+        child=Text(max_length=MAX_ID, trim_whitespace=False),
         max_length=MAX_IDENTITIES,
         example='["42"]',
         allow_null=True,
         help_text="Only send events of these identities; null sends all, `[]` none.",
     )
-    description = Text(max_length=MAX_DESCRIPTION, allow_blank=True, allow_null=True, help_text="Free text.")
+    description = Text(
+        max_length=MAX_DESCRIPTION,
+        trim_whitespace=False,
+        allow_blank=True,
+        allow_null=True,
+        help_text="Free text.",
+    )
     policy = Text(
         max_length=64,
         help_text="The retry policy: `standard`, `strict`, `exponential`, `quick`, or a custom one.",
@@ -143,8 +148,12 @@ class WebhookInput(Strict):
 class WebhookCreate(WebhookInput):
     """A new webhook. Without `tenant_id` and `partner_id` it belongs to the key's own scope."""
 
-    tenant_id = Text(max_length=MAX_ID, help_text="The tenant that the webhook belongs to.")
-    partner_id = Text(max_length=MAX_ID, help_text="The partner that the webhook belongs to.")
+    tenant_id = Text(
+        max_length=MAX_ID, trim_whitespace=False, help_text="The tenant that the webhook belongs to."
+    )
+    partner_id = Text(
+        max_length=MAX_ID, trim_whitespace=False, help_text="The partner that the webhook belongs to."
+    )
     secret = Text(max_length=200, pattern=_SECRET, help_text=_OWN_KEY)
     signing = Array(
         child=Choice(choices=list(SCHEMES)),
@@ -227,7 +236,7 @@ class RotateSecret(Strict):
 class WebhookQuery(PageQuery):
     """Filters of the list of webhooks."""
 
-    tenant_id = Text(max_length=MAX_ID, help_text="Only webhooks of this tenant.")
+    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Only webhooks of this tenant.")
 
 
 class HeaderShown(serializers.Serializer):
@@ -404,8 +413,8 @@ class MatchRequest(Strict):
 
     required_fields = ("type",)
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
-    tenant_id = Text(max_length=MAX_ID, help_text="Default: the key's tenant.")
-    identity_id = Text(max_length=MAX_ID, help_text="A user or account of the tenant.")
+    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
+    identity_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="A user or account of the tenant.")
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the key's.")
 
     def validate_type(self, value: str) -> str:

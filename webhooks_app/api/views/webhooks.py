@@ -4,7 +4,6 @@ from typing import Any
 
 from django.db.models import Prefetch
 from django.http import HttpRequest
-from django.urls import reverse
 from drf_spectacular.utils import extend_schema
 from rest_framework.decorators import action
 from rest_framework.request import Request
@@ -17,7 +16,7 @@ from ...actions.access.visible import get_endpoint, visible_endpoints, withheld_
 from ...actions.deliveries.attempt import send_test
 from ...actions.deliveries.eligible import match_event
 from ...actions.deliveries.replay import replay
-from ...actions.endpoints.advice import about_events
+from ...actions.endpoints.advice import about_events, about_ids
 from ...actions.endpoints.keys import NewKeys, live_secrets
 from ...actions.endpoints.lifecycle import delete_endpoint, pause, resume
 from ...actions.endpoints.register import register_endpoint
@@ -27,6 +26,7 @@ from ...core.matching import EventFacts
 from ...db import transactions
 from ...models import Endpoint, EndpointSecret, EndpointState
 from ...ops.health import Health
+from ...routing import reverse_url
 from ...tenancy import partner_of
 from ..exceptions import ApiError
 from ..ingest import environment_for, tenant_for
@@ -71,7 +71,9 @@ class WebhookViewSet(ApiViewSet):
         earliest = given.pop("from", None) == shapes.EARLIEST
         made = register_endpoint(self.actor, **given, earliest=earliest)
         self.headers["ETag"] = etag_of(made.endpoint)
-        self.headers["Location"] = reverse("webhooks_app:webhook-detail", args=[made.endpoint.public_id])
+        self.headers["Location"] = reverse_url(
+            "webhooks_app:webhook-detail", [made.endpoint.public_id], request=request
+        )
         return self.respond(
             made.endpoint, same_url=made.same_url, warnings=made.warnings, **_shown_once(made.keys)
         )
@@ -104,7 +106,9 @@ class WebhookViewSet(ApiViewSet):
         update_endpoint(self.actor, endpoint, changes, check=if_match(request._request))
         endpoint = get_endpoint(self.actor, id)
         self.headers["ETag"] = etag_of(endpoint)
-        return self.respond(endpoint, warnings=about_events(changes["events"]) if "events" in changes else ())
+        warnings = about_events(endpoint.events) if "events" in changes else []
+        warnings += about_ids("identity", changes.get("identity_ids"))
+        return self.respond(endpoint, warnings=warnings)
 
     @Operation(
         "deleteWebhook",

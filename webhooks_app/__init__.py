@@ -9,6 +9,8 @@ __all__ = [
     "EventRef",
     "FannedOut",
     "__version__",
+    "aemit",
+    "aemit_many",
     "beat_schedule",
     "connect_model",
     "create_endpoint",
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
     from .connect import connect_model
     from .endpoints import create_endpoint
     from .event_types import event_type
-    from .events import EventRef, emit, emit_many
+    from .events import EventRef, aemit, aemit_many, emit, emit_many
     from .pipeline.listeners import FannedOut, on_event
     from .portal_links import create_portal_link, revoke_portal_link
 
@@ -36,6 +38,8 @@ _LAZY = {
     "Actor": "actions.access.actor",
     "EventRef": "events",
     "FannedOut": "pipeline.listeners",
+    "aemit": "events",
+    "aemit_many": "events",
     "beat_schedule": "beat",
     "connect_model": "connect",
     "create_endpoint": "endpoints",

@@ -98,6 +98,7 @@ def test_every_bound() -> None:
             " to ".join(cell(field.name, limit) for limit in BOUND_LIMITS[field.name]),
         ]
         for field in fields(Bounds)
+        if field.name != "configured"
     ]
     assert [row[:3] for row in table("Bounds")] == expected
 

@@ -1,7 +1,7 @@
 """Header names on the wire, and the rules for the custom headers of an endpoint (RFC 9110, section 5)."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -41,8 +41,10 @@ OF_TRANSPORT: Final = frozenset(
 )
 TRACEPARENT: Final = "traceparent"
 # A custom header must not contradict the transport, the body's format, the signature or the trace.
-_RESERVED: Final = OF_TRANSPORT | {"user-agent", TRACEPARENT, "tracestate", "baggage"}
+_NEVER_ALLOWED: Final = OF_TRANSPORT | {"user-agent"}
+_RESERVED: Final = _NEVER_ALLOWED | {TRACEPARENT, "tracestate", "baggage"}
 _RESERVED_PREFIXES: Final = ("ce-", "content-", "proxy-", "webhook-")
+_FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
 # CGI and WSGI make variables of names, in which whatever is neither letter nor digit is the same.
 _FOLDED: Final = str.maketrans(dict.fromkeys("!#$%&'*+.^_`|~", "-"))
 # Names with one of these in them usually carry what lets somebody in.
@@ -83,25 +85,44 @@ def is_secret(name: str, said: object = None) -> bool:
     return bool(said)
 
 
-def check_custom_headers(headers: object) -> tuple[CustomHeader, ...]:
+def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple[CustomHeader, ...]:
     """Return the headers of a list of `{"name", "value", "secret"?}`, as a request gives it.
 
     Names are RFC 9110 tokens of at most 64 characters, neither reserved nor given twice, even for receivers
     that take `_` for `-`; values are 1 to 4096 characters of visible ASCII with single or repeated spaces
     inside; at most 20 headers. Raises Fault with a path such as `headers/2/name`.
+
+    `stored` holds the names that the endpoint already has. They stay valid if version 0.1.0 accepted them.
     """
     if not isinstance(headers, Sequence) or isinstance(headers, str | bytes):
         raise Fault("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
     if len(headers) > MAX_HEADERS:
         raise Fault("headers", f"must not have more than {MAX_HEADERS} headers")
-    checked = tuple(_header(item, f"headers/{index}") for index, item in enumerate(headers))
-    _check_unique([header.name for header in checked])
+    checked = tuple(_header(item, f"headers/{index}", stored) for index, item in enumerate(headers))
+    _check_unique([header.name for header in checked], stored)
     return checked
 
 
-def check_header(name: object, value: object, *, path: str) -> None:
+def sendable(headers: Sequence[tuple[str, str]], taken: Collection[str]) -> tuple[tuple[str, str], ...]:
+    """Return the stored custom headers to send with a request that already has the lowercase names `taken`.
+
+    Names that were reserved after version 0.1.0 are still sent, except for spellings such as
+    `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
+
+    Raises Fault for a header that no release accepted, which means that the row was edited manually.
+    """
+    for index, (name, value) in enumerate(headers):
+        check_header(name, value, path=f"headers/{index}", is_stored=True)
+    return tuple(
+        (name, value)
+        for name, value in headers
+        if name.lower() not in taken and _folded(name) not in _FRAMING
+    )
+
+
+def check_header(name: object, value: object, *, path: str, is_stored: bool = False) -> None:
     """Raise Fault unless a custom header of this name and value may be sent."""
-    fault = _name_fault(name)
+    fault = _name_fault(name, is_stored)
     if fault:
         raise Fault(f"{path}/name", fault)
     if not isinstance(value, str):
@@ -110,24 +131,25 @@ def check_header(name: object, value: object, *, path: str) -> None:
         raise Fault(f"{path}/value", f"must be 1 to {MAX_VALUE} visible ASCII characters")
 
 
-def _header(item: object, path: str) -> CustomHeader:
+def _header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
     if not isinstance(item, Mapping) or not {"name"} <= item.keys() <= _FIELDS:
         raise Fault(path, 'must be an object {"name", "value", "secret"}')
     if "value" not in item:
         raise Fault(f"{path}/value", "is required: no secret value is stored for this name")
-    check_header(item["name"], item["value"], path=path)
+    is_stored = isinstance(item["name"], str) and item["name"] in stored
+    check_header(item["name"], item["value"], path=path, is_stored=is_stored)
     if not isinstance(item.get("secret", False), bool):
         raise Fault(f"{path}/secret", "must be true or false")
     return CustomHeader(item["name"], item["value"], is_secret(item["name"], item.get("secret")))
 
 
-def _name_fault(name: object) -> str | None:
+def _name_fault(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
         return "must be text"
     if not NAME.fullmatch(name):
         return f"must be 1 to {MAX_NAME} characters of letters, digits and !#$%&'*+-.^_`|~"
-    folded = _folded(name)
-    reserved = folded in _RESERVED or folded.startswith(_RESERVED_PREFIXES)
+    compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_folded(name), _RESERVED)
+    reserved = compared in names or compared.startswith(_RESERVED_PREFIXES)
     return f"{name} is set by the sender" if reserved else None
 
 
@@ -136,12 +158,10 @@ def _folded(name: str) -> str:
     return name.lower().translate(_FOLDED)
 
 
-def _check_unique(names: Sequence[str]) -> None:
-    seen: dict[str, str] = {}
+def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
-        other = seen.get(_folded(name))
-        if other is not None:
-            twice = other.lower() == name.lower()
-            told = "is given twice" if twice else f"is the same as {other} to many receivers"
-            raise Fault(f"headers/{index}/name", told)
-        seen[_folded(name)] = name
+        for other in names[:index]:
+            if other.lower() == name.lower():
+                raise Fault(f"headers/{index}/name", "is given twice")
+            if _folded(other) == _folded(name) and not (name in stored and other in stored):
+                raise Fault(f"headers/{index}/name", f"is the same as {other} to many receivers")

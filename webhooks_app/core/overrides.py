@@ -3,8 +3,7 @@
 import math
 import re
 from collections.abc import Callable, Mapping
-from copy import deepcopy
-from dataclasses import MISSING, dataclass, fields, replace
+from dataclasses import MISSING, dataclass, field, fields, replace
 from typing import Any
 
 from .faults import Fault, choice, number
@@ -38,7 +37,7 @@ def mapping(path: str, value: object) -> Mapping[str, object]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
-    """How far an endpoint's own values may go; the operator's choice. Times are in seconds."""
+    """The operator's limits on policy overrides. Times are in seconds."""
 
     max_attempts: int = 30
     max_window: float = 8 * DAY
@@ -49,9 +48,17 @@ class Bounds:
     max_total_timeout: float = 60.0
     max_reply_bytes: int = 8_192
     max_deferrals: int = 10
+    # The names of the bounds that are set in POLICY_BOUNDS.
+    configured: frozenset[str] = field(default=frozenset(), compare=False)
+
+    def is_default(self, name: str) -> bool:
+        """Return whether the operator has left a bound unset."""
+        return name not in self.configured and getattr(self, name) == getattr(DEFAULT_BOUNDS, name)
 
 
 DEFAULT_BOUNDS = Bounds()
+# Version 0.1.0 had these wider defaults. Values within them are clamped instead of rejected.
+_TOLERATED: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
 # How far the operator may go: lowest and highest value of each bound. No choice leaves nothing allowed.
 BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
     "max_attempts": (1, 1000),
@@ -72,14 +79,13 @@ def bounds_of(values: Mapping[str, object]) -> Bounds:
 
     Raises ``Fault`` naming the bound and its own limits.
     """
-    known = {field.name for field in fields(Bounds)}
     given: dict[str, float] = {}
     for name, value in mapping("", values).items():
-        if name not in known:
-            raise Fault(str(name), f"unknown bound, known are {', '.join(sorted(known))}")
+        if name not in BOUND_LIMITS:
+            raise Fault(str(name), f"unknown bound, known are {', '.join(sorted(BOUND_LIMITS))}")
         check = whole if name in _WHOLE else number
         given[name] = check(name, value, *BOUND_LIMITS[name])
-    return Bounds(**given)  # type: ignore[arg-type]
+    return Bounds(**given, configured=frozenset(given))  # type: ignore[arg-type]
 
 
 STATUSES = (300, 599)
@@ -208,16 +214,53 @@ _PARTS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[str, Check
 def with_overrides(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds = DEFAULT_BOUNDS
 ) -> Policy:
-    """Return ``policy`` with an endpoint's own values in place of some fields.
+    """Validate an endpoint's overrides and return the resulting policy.
 
-    ``overrides`` is an object as parsed from JSON: a boolean is no number and a numeric string neither. It
-    may hold every field but the name and the defaults for new endpoints. ``auto_disable`` and ``breaker``
-    are ``false`` or an object, whose values replace the policy's own one by one. The waits' sum is bounded
-    before jitter. Costs too much for the hot path: callers keep the result.
+    ``overrides`` is a parsed JSON object with any policy fields except the name and the defaults for new
+    endpoints. ``auto_disable`` and ``breaker`` are ``false`` or an object that is merged into the policy's.
+    Some values are clamped, which ``clamping_warnings`` reports. This function is too slow to call for each
+    delivery, so cache its result.
 
     Raises ``Fault`` naming the field and the bound.
     """
-    return _changed(policy, mapping("", overrides), bounds, OVERRIDES)
+    return _validated(policy, mapping("", overrides), bounds, OVERRIDES)
+
+
+def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
+    """Describe each valid value in ``requested`` that was clamped when ``policy`` was built from it."""
+    breaker = requested.get("breaker") or {}
+    warnings = []
+    for values, result, name, bound in (
+        (requested, policy, "waits", "min_wait"),
+        (requested, policy, "max_wait", "min_wait"),
+        (requested, policy, "reply_bytes", "max_reply_bytes"),
+        (breaker, policy.breaker, "open_seconds", "min_probe_wait"),
+        (breaker, policy.breaker, "probe_seconds", "min_probe_wait"),
+    ):
+        if name in values:
+            given, used = _format(values[name]), _format(getattr(result, name))
+            if given != used:
+                warnings.append(f"The bound {bound} changes {name} from {given} to {used}.")
+    return warnings
+
+
+def _format(value: Any) -> str:
+    return f"[{', '.join(map(_format, value))}]" if isinstance(value, list | tuple) else f"{value:.12g}"
+
+
+def _validated(
+    policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
+) -> Policy:
+    wider = {name: value for name, value in _TOLERATED.items() if bounds.is_default(name)}
+    try:
+        return _changed(policy, overrides, _for_policy(bounds, policy), checks)
+    except Fault as strict_error:
+        try:
+            _changed(policy, overrides, replace(bounds, **wider), checks)
+        except Fault as error:
+            # The first message names the range in which the value would not be clamped.
+            raise (strict_error if strict_error.path == error.path else error) from None
+    return _clamped(policy, overrides, bounds, checks)
 
 
 def _changed(
@@ -231,10 +274,12 @@ def _changed(
             values[key] = checks[key](key, value, bounds)
         else:
             raise Fault(str(key), f"unknown field, known are {', '.join(sorted({*checks, *_PARTS}))}")
+    if "total_timeout" in values:
+        values.setdefault("connect_timeout", min(policy.connect_timeout, values["total_timeout"]))
     changed = replace(policy, **values)
     if changed.connect_timeout > changed.total_timeout:
         raise Fault(
-            "connect_timeout" if "connect_timeout" in values else "total_timeout",
+            "connect_timeout",
             f"connect_timeout ({changed.connect_timeout:g}) must not exceed "
             f"total_timeout ({changed.total_timeout:g})",
         )
@@ -260,22 +305,41 @@ def _part(policy: Policy, key: str, value: object, bounds: Bounds) -> AutoDisabl
 
 
 def with_stored(policy: Policy, overrides: object, bounds: Bounds = DEFAULT_BOUNDS) -> Policy:
-    """Return ``policy`` with values that were checked when they were stored; never raises.
+    """Apply overrides that were validated when they were stored. This function never raises.
 
-    The bounds may have changed since: what is beyond them counts as the nearest that is allowed, and a field
-    that is wrong in any other way as the policy's own.
+    The bounds may have changed since. A value outside them is clamped. Any other invalid field is ignored.
     """
-    values = deepcopy(dict(overrides)) if isinstance(overrides, Mapping) else {}
+    return _clamped(policy, overrides if isinstance(overrides, Mapping) else {}, bounds, OVERRIDES)
+
+
+def _clamped(
+    policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
+) -> Policy:
+    bounds = _for_policy(bounds, policy)
+    values = _mutable_copy(overrides)
     while True:
         try:
-            return with_overrides(policy, values, bounds)
+            return _changed(policy, values, bounds, checks)
         except Fault as error:
-            if not _mend(values, error):
+            if not _correct(values, error):
                 return policy
 
 
-def _mend(values: dict[str, Any], error: Fault) -> bool:
-    """Correct what the error names, or leave its field out; return whether there was anything to do."""
+def _for_policy(bounds: Bounds, policy: Policy) -> Bounds:
+    """Allow retries as early as the policy's own, unless the operator has set a minimum."""
+    if not bounds.is_default("min_wait"):
+        return bounds
+    return replace(bounds, min_wait=min((bounds.min_wait, *policy.waits)))
+
+
+def _mutable_copy(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {name: _mutable_copy(item) for name, item in value.items()}
+    return list(value) if isinstance(value, list | tuple) else value
+
+
+def _correct(values: dict[str, Any], error: Fault) -> bool:
+    """Clamp or remove the value that the error names. Return whether anything changed."""
     steps = error.path.split("/")
     if steps[0] not in values:
         return False
@@ -312,4 +376,4 @@ def custom_policy(
         raise Fault("", "the name is a preset's; give it another one")
     values = dict(mapping("", definition))
     base = presets[choice("base", values.pop("base", None), tuple(presets))]
-    return replace(_changed(base, values, bounds, OVERRIDES | DEFAULTS), name=name)
+    return replace(_validated(base, values, bounds, OVERRIDES | DEFAULTS), name=name)

@@ -47,6 +47,8 @@ def to_docs(request: HttpRequest) -> HttpResponseRedirect:
 
 route_not_found = RouteNotFound.as_view()
 
+app_name = "webhooks_app"
+# Add each new route to `webhooks_app/urls.py` too.
 urlpatterns = [
     *router.urls,
     path("v1/metrics", Metrics.as_view({"get": "list"}), name="metrics"),
@@ -57,7 +59,7 @@ urlpatterns = [
     path("v1/schemas/<str:name>.json", SchemaOfData.as_view(), name="schema"),
     path("v1/asyncapi.json", AsyncApi.as_view(), name="asyncapi"),
     path("v1/docs/events/", Catalogue.as_view(), name="catalogue"),
-    path("v1/docs", to_docs),
+    path("v1/docs", to_docs, name="docs-redirect"),
     path("v1/docs/", Docs.as_view(), name="docs"),
     # Only reverse() uses the aliases. Requests for these paths match the patterns above.
     *(path(route, route_not_found, name=name) for name, route in ROUTES_BY_ALIAS.items()),

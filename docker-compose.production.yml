@@ -3,9 +3,8 @@
 # X-Forwarded-Proto itself.
 x-environment: &environment
   ALLOWED_HOSTS: ${ALLOWED_HOSTS:?set ALLOWED_HOSTS in .env}
-  DATABASE_URL: postgres://webhooks:${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD in .env}@postgres:5432/webhooks
   DEBUG: "false"
-  DJANGO_BEHIND_TLS_PROXY: "true"
+  DJANGO_BEHIND_TLS_PROXY: ${DJANGO_BEHIND_TLS_PROXY:-true}
   DJANGO_SECRET_KEY: ${DJANGO_SECRET_KEY:?set DJANGO_SECRET_KEY in .env}
   WEBHOOKS_MASTER_KEYS: ${WEBHOOKS_MASTER_KEYS:?set WEBHOOKS_MASTER_KEYS in .env}
 

@@ -8,12 +8,26 @@ x-app: &app
   stop_grace_period: 30s
   environment:
     ALLOWED_HOSTS: ${ALLOWED_HOSTS:-localhost,127.0.0.1}
-    CACHE_URL: rediscache://redis:6379/1
-    CELERY_BROKER_URL: redis://redis:6379/0
-    DATABASE_URL: postgres://webhooks:${POSTGRES_PASSWORD:-webhooks}@postgres:5432/webhooks
+    CACHE_URL: ${CACHE_URL:-rediscache://redis:6379/1}
+    CELERY_BROKER_URL: ${CELERY_BROKER_URL:-redis://redis:6379/0}
+    DATABASE_URL: ${DATABASE_URL:-postgres://webhooks@postgres:5432/webhooks}
+    # The password is separate from the URL so that it can contain any character.
+    DATABASE_PASSWORD: ${DATABASE_PASSWORD:-${POSTGRES_PASSWORD:-webhooks}}
     DEBUG: ${DEBUG:-true}
     DJANGO_SECRET_KEY: ${DJANGO_SECRET_KEY:-for-development-only}
     WEBHOOKS_MASTER_KEYS: ${WEBHOOKS_MASTER_KEYS:-}
+    # Compose passes these variables on if they are set in .env or in the shell.
+    DJANGO_BEHIND_TLS_PROXY:
+    STRIPE_WEBHOOK_SECRET:
+    WEBHOOKS_ALLOW_HOSTS:
+    WEBHOOKS_ALLOW_NETWORKS:
+    WEBHOOKS_CA_BUNDLE:
+    WEBHOOKS_DENY_HOSTS:
+    WEBHOOKS_DESTINATIONS:
+    WEBHOOKS_EXTRA_PORTS:
+    WEBHOOKS_PROXY_URL:
+    WEBHOOKS_QUEUE:
+    WEBHOOKS_TRANSPORT:
   # The master key that development makes for itself is shared by the processes.
   volumes:
     - data:/app/data

@@ -5,6 +5,7 @@ With DEBUG=false the secrets must come from the environment and every production
 `docs/reference/environment.md` lists the variables.
 """
 
+import os
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +14,14 @@ from django.core.exceptions import ImproperlyConfigured
 
 from project.kept import kept_secret
 from webhooks_app import beat_schedule
+from webhooks_app.core.trimming import trim
 
 ROOT = Path(__file__).resolve().parent.parent
 DATA = ROOT / "data"
 env = environ.Env()
+# Values are trimmed, except for secrets in which whitespace is significant.
+VERBATIM = ("DJANGO_SECRET_KEY", "DATABASE_PASSWORD")
+env.ENVIRON = {name: value if name in VERBATIM else trim(value) for name, value in os.environ.items()}
 
 # --- Django -----------------------------------------------------------------------------------------------
 DEBUG = env.bool("DEBUG", default=True)
@@ -25,7 +30,9 @@ if not SECRET_KEY:
     if not DEBUG:
         raise ImproperlyConfigured("Set DJANGO_SECRET_KEY.")
     SECRET_KEY = kept_secret(DATA / "secret_key")
-ALLOWED_HOSTS = env.list("ALLOWED_HOSTS", default=["localhost", "127.0.0.1", "[::1]"] if DEBUG else [])
+ALLOWED_HOSTS = env.list(
+    "ALLOWED_HOSTS", cast=trim, default=["localhost", "127.0.0.1", "[::1]"] if DEBUG else []
+)
 ROOT_URLCONF = "project.urls"
 WSGI_APPLICATION = "project.wsgi.application"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
@@ -87,6 +94,7 @@ def database() -> dict[str, Any]:
             "timeout": 20,
         } | config.get("OPTIONS", {})
     else:
+        config["PASSWORD"] = config.get("PASSWORD") or env.ENVIRON.get("DATABASE_PASSWORD", "")
         config["CONN_MAX_AGE"] = 60
         config["CONN_HEALTH_CHECKS"] = True
     return config
@@ -156,9 +164,9 @@ WEBHOOKS = {
     "DENY_HOSTS": env.list("WEBHOOKS_DENY_HOSTS", default=None),
     "EXTRA_PORTS": env.list("WEBHOOKS_EXTRA_PORTS", cast=int, default=[]),
     "CA_BUNDLE": env.str("WEBHOOKS_CA_BUNDLE", default="") or None,
-    "TRANSPORT": env.str("WEBHOOKS_TRANSPORT", default="auto"),
-    "PROXY_URL": env.str("WEBHOOKS_PROXY_URL", default=None),
-    "QUEUE": env.str("WEBHOOKS_QUEUE", default="celery"),
+    "TRANSPORT": env.str("WEBHOOKS_TRANSPORT", default="") or "auto",
+    "PROXY_URL": env.str("WEBHOOKS_PROXY_URL", default="") or None,
+    "QUEUE": env.str("WEBHOOKS_QUEUE", default="") or "celery",
     "DESTINATIONS": env.list("WEBHOOKS_DESTINATIONS", default=["rabbitmq", "redis"] if DEBUG else []),
     "INBOUND_SECRETS": {"stripe": STRIPE_SECRET} if STRIPE_SECRET else {},
     # Somebody who tries it out wants to see retries; strangers are spared them.

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import runpy
 import subprocess
 import sys
 from typing import Any
@@ -12,11 +13,12 @@ import pytest
 import yaml
 
 from scripts.lint import PRODUCTION
+from tests.structure.compose import build_environment
 from tests.structure.sources import ROOT
 
 FILES = ("docker-compose.yml", "docker-compose.production.yml")
 APP_SERVICES = ("migrate", "web", "worker", "beat")
-SECRETS = ("DJANGO_SECRET_KEY", "POSTGRES_PASSWORD", "WEBHOOKS_MASTER_KEYS")
+APP_SECRETS = ("DJANGO_SECRET_KEY", "WEBHOOKS_MASTER_KEYS")
 
 
 def _load(name: str) -> dict[str, Any]:
@@ -78,8 +80,26 @@ def test_production_has_no_default_secret_and_no_debugging():
         environment = services[name]["environment"]
         assert environment["DEBUG"] == "false"
         values = " ".join(environment.values())
-        assert [secret for secret in SECRETS if f"${{{secret}:?" not in values] == []
+        assert [secret for secret in APP_SECRETS if f"${{{secret}:?" not in values] == []
     assert "${POSTGRES_PASSWORD:?" in services["postgres"]["environment"]["POSTGRES_PASSWORD"]
+
+
+@pytest.mark.parametrize("service", APP_SERVICES)
+def test_every_documented_variable_reaches_the_containers(service):
+    names = re.findall(r"^\| `([A-Z_]+)` \|", (ROOT / "docs/reference/environment.md").read_text(), re.M)
+    dotenv = {name: f"value of {name}" for name in names}
+    environment = build_environment(dotenv, service)
+    assert environment["WEBHOOKS_PROXY_URL"] == "value of WEBHOOKS_PROXY_URL"
+    assert {name: environment.get(name) for name in names} == {**dotenv, "DEBUG": "false"}
+
+
+@pytest.mark.parametrize("password", ["ab/c+d=", "p@ss:w#rd?%41", "$dollar"])
+def test_database_password_can_contain_any_character(monkeypatch, password):
+    dotenv = {**PRODUCTION, "DATABASE_URL": "", "POSTGRES_PASSWORD": password}
+    for name, value in build_environment(dotenv).items():
+        monkeypatch.setenv(name, value)
+    database = runpy.run_path(str(ROOT / "project/settings.py"))["DATABASES"]["default"]
+    assert (database["HOST"], database["USER"], database["PASSWORD"]) == ("postgres", "webhooks", password)
 
 
 def test_example_names_every_required_variable():

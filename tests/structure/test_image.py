@@ -1,7 +1,6 @@
 """The web process as the production compose files run it: it insists on HTTPS and answers its proxy."""
 
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -9,24 +8,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-import yaml
 
 from scripts.lint import PRODUCTION
 from scripts.processes import ask, free_port, wait_until
+from tests.structure.compose import build_environment
 from tests.structure.sources import ROOT
-
-
-def _deployed() -> dict[str, str]:
-    """Return the environment that both compose files give the web service, once .env is filled in."""
-    dotenv = {**PRODUCTION, "POSTGRES_PASSWORD": "secret"}
-    merged: dict[str, str] = {"DJANGO_SETTINGS_MODULE": "project.settings"}
-    for name in ("docker-compose.yml", "docker-compose.production.yml"):
-        merged |= yaml.safe_load((ROOT / name).read_text())["services"]["web"]["environment"]
-    variable = re.compile(r"\$\{(\w+)(?::[-?]([^}]*))?\}")
-    return {
-        key: variable.sub(lambda found: dotenv.get(found[1], found[2] or ""), text)
-        for key, text in merged.items()
-    }
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +24,12 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     log = tmp_path_factory.mktemp("gunicorn") / "log"
     database = f"sqlite:///{log.with_name('db.sqlite3')}"
     command = [gunicorn, "project.served", "--bind", f"127.0.0.1:{number}", "--no-control-socket"]
-    environment = {**os.environ, **_deployed(), "DATABASE_URL": database, "CACHE_URL": "locmemcache://"}
+    environment = {
+        **os.environ,
+        **build_environment({**PRODUCTION, "POSTGRES_PASSWORD": "secret"}),
+        "DATABASE_URL": database,
+        "CACHE_URL": "locmemcache://",
+    }
     with log.open("wb") as out, subprocess.Popen(command, cwd=ROOT, env=environment, stderr=out) as process:
         try:
             wait_until(lambda: process.poll() is not None or _answers(number), seconds=20)

@@ -3,7 +3,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo test browser chaos bench lint matrix docs clean setup
+.PHONY: help demo test test-fast browser chaos bench lint matrix docs clean setup
 
 SUITABLE = import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in python3 python3.14 python3.13 python3.12 python3.11; do \
@@ -12,13 +12,16 @@ RUN := .venv/bin/python
 STAMP := .venv/webhooks-setup
 
 help: ## Show the targets
-	@sed -n 's/^\([a-z]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 16
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 18
 
 demo: $(STAMP) ## The whole product on one screen (ONCE=1: run through and exit)
 	@$(RUN) manage.py webhooks_demo $(if $(ONCE),--once)
 
 test: $(STAMP) ## Every test, with private servers (ARGS="tests/core -k retry": one pytest run)
 	@$(RUN) -m scripts.test $(ARGS)
+
+test-fast: $(STAMP) ## Run the everyday tests in about a minute, without servers
+	@$(RUN) -m scripts.test --fast $(ARGS)
 
 browser: $(STAMP) ## The admin as operators use it, in a real browser (PICTURES=1: those of the docs anew)
 	@$(RUN) -m scripts.test -m browser tests/browser $(ARGS)

@@ -1,13 +1,16 @@
-"""Runs the tests with real servers: `python -m scripts.test [pytest arguments]`.
+"""The test runner: `python -m scripts.test [--fast] [pytest arguments]`.
 
-Without arguments: everything on PostgreSQL, and beside it what must hold on SQLite too. With arguments: one
-pytest run on PostgreSQL. What could not be run is named at the end and fails the run, unless it is
-optional or ALLOW_MISSING=1.
+Without arguments, it runs every test on PostgreSQL and repeats the database tests on SQLite. With pytest
+arguments, it runs pytest once. `--fast` runs a subset that needs no servers.
+
+Tests that need a missing program are skipped and listed at the end. With CI=true, a missing server fails
+the run.
 """
 
 import contextlib
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -29,7 +32,7 @@ WORKERS = str(min(3, (os.cpu_count() or 1) + 1))
 UNWANTED = "PYTHONDONTWRITEBYTECODE"
 # One hash seed for all test processes of a run, another for the next run.
 HASHING = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
-SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not once"
+SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not once"
 # Where the app's statements are. What lies above them is the same on every database.
 SQLITE_TESTS = (
     "tests/actions",
@@ -42,8 +45,12 @@ SQLITE_TESTS = (
     "tests/pipeline",
     "tests/test_emit*.py",
 )
-# Programs that run samples of the documentation, by Debian's packages. Nothing fails where they are missing.
+FAST_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not browser and not long"
+FAST_TESTS = ("tests/core", "tests/actions", "tests/management", "tests/ops", "tests/test_*.py")
+# The Debian package of each program that runs a sample from the documentation. These tests are optional.
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}
+# A skip reason names the Debian packages that it needs, as in "(packages nodejs and npm)".
+DEBIAN_PACKAGES = re.compile(r"\((?:Debian )?packages? ([a-z0-9 +.-]+)\)")
 # The servers that tests share. The one that needs RabbitMQ kills it, and starts its own.
 SERVERS: dict[str, tuple[str, Callable[[], Server]]] = {
     "postgresql": ("TEST_DATABASE_URL", lambda: Postgres(durable=False)),
@@ -70,9 +77,15 @@ def pytest(arguments: Sequence[str], environment: Mapping[str, str], out: IO[byt
     return subprocess.run(command, cwd=ROOT, env=variables, stdout=out, stderr=out, check=False).returncode
 
 
-def sqlite_paths() -> list[str]:
-    """Return the tests that must hold on SQLite as well."""
-    return sorted(str(path.relative_to(ROOT)) for name in SQLITE_TESTS for path in ROOT.glob(name))
+def expand_paths(patterns: Sequence[str]) -> list[str]:
+    """Return the test files and directories that match the glob patterns."""
+    return sorted(str(path.relative_to(ROOT)) for pattern in patterns for path in ROOT.glob(pattern))
+
+
+def run_fast(arguments: Sequence[str]) -> int:
+    """Run the everyday subset on SQLite, and return the exit code."""
+    options = ["-q", "-n", "auto", "--maxprocesses", "4", "-m", FAST_MARKS]
+    return pytest([*options, *expand_paths(FAST_TESTS), *arguments], {**HASHING, "TEST_DATABASE_URL": ""})
 
 
 def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
@@ -80,11 +93,14 @@ def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
 
     `names` are the servers that there are, `variables` what every test process is told.
     """
+    parallel = ["-q", "-n", WORKERS, "--dist", "loadgroup"]
+    if "postgresql" not in names:
+        print("== all tests on SQLite, because PostgreSQL is not installed ==", flush=True)
+        return run_some(parallel, names, {**variables, "TEST_DATABASE_URL": ""})
     with tempfile.TemporaryFile() as out, ThreadPoolExecutor() as pool, servers(names) as urls:
         without = {**variables, **urls, "TEST_DATABASE_URL": ""}
-        on_sqlite = pool.submit(pytest, ["-q", "-m", SQLITE_MARKS, *sqlite_paths()], without, out)
+        on_sqlite = pool.submit(pytest, ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS)], without, out)
         print("== all tests on PostgreSQL ==", flush=True)
-        parallel = ["-q", "-n", WORKERS, "--dist", "loadgroup"]
         codes = [pytest(parallel, {**variables, **urls}), on_sqlite.result()]
         print("== the tests that hold on SQLite too ==", flush=True)
         out.seek(0)
@@ -102,24 +118,30 @@ def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
     """Print what was not run and return the exit code of the whole."""
     for reason in not_run:
         print(f"NOT RUN: {reason.removeprefix(REQUIRED).removeprefix(OPTIONAL)}", flush=True)
+    needed = {name for text in DEBIAN_PACKAGES.findall("\n".join(not_run)) for name in text.split(" and ")}
+    if needed:
+        print(f"To run these tests too: sudo apt-get install {' '.join(sorted(needed))}", flush=True)
     if NO_TESTS in codes:
         print("NOT RUN: pytest found no test", flush=True)
-    failed = next((code for code in codes if code), 0)
-    required = [reason for reason in not_run if not reason.startswith(OPTIONAL)]
-    if failed or not required or os.environ.get("ALLOW_MISSING") == "1":
+    if failed := next((code for code in codes if code), 0):
         return failed
-    print("failing because of what was not run; ALLOW_MISSING=1 accepts it", flush=True)
-    return 1
+    is_strict = os.environ.get("CI", "").lower() in {"true", "1"} and os.environ.get("ALLOW_MISSING") != "1"
+    if is_strict and any(not reason.startswith(OPTIONAL) for reason in not_run):
+        print("The run fails because CI is set and required tests were skipped.", flush=True)
+        return 1
+    return 0
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the tests and return the exit code."""
+    if arguments and arguments[0] == "--fast":
+        return run_fast(arguments[1:])
     # One run of a few tests needs the database only; fixtures start the other servers on demand.
     wanted = list(PACKAGES)[:1] if arguments else list(PACKAGES)
     lacking = absent(wanted)
     languages = [package for package, program in LANGUAGES.items() if shutil.which(program) is None]
-    if languages and not arguments:
-        packages.install(languages)
+    if arguments or (languages and packages.install(languages)):
+        languages = []
     present = [name for name in SERVERS if name in wanted and name not in lacking]
     with tempfile.TemporaryDirectory() as folder:
         notes = Path(folder) / "not-run"
@@ -127,6 +149,7 @@ def main(arguments: Sequence[str]) -> int:
         codes = run_some(arguments, present, variables) if arguments else run_all(present, variables)
         skipped = set(notes.read_text().splitlines()) if notes.exists() else set()
     without = [f"tests that need {PACKAGES[package]} (package {package})" for package in lacking]
+    without += [f"{OPTIONAL}samples for {LANGUAGES[name]} (package {name})" for name in languages]
     return report([*without, *sorted(skipped)], codes)
 
 

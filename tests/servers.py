@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from scripts.kafka_server import OptionalServerError
 from scripts.services import Postgres, RabbitMQ, Redis, Server, ServerError
 
 
@@ -16,6 +17,8 @@ def private(make: Callable[[], Server]) -> Iterator[Server]:
     """Start a server for whoever asks, and end it; without its program the tests are skipped."""
     try:
         server = make()
+    except OptionalServerError as error:
+        pytest.skip(f"not run, optional: {error}")
     except ServerError as error:
         pytest.skip(f"not run: {error}")
     with server:

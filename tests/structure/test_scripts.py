@@ -25,19 +25,21 @@ from tests.structure.sources import ROOT
         (["not run, optional: npm", "not run: redis"], [0], "", 1),
     ],
 )
-def test_exit_code(
+def test_exit_code_in_ci(
     monkeypatch: pytest.MonkeyPatch, not_run: list[str], codes: list[int], allowed: str, expected: int
 ):
+    monkeypatch.setenv("CI", "true")
     monkeypatch.setenv("ALLOW_MISSING", allowed)
     assert runner.report(not_run, codes) == expected
 
 
-def test_what_was_not_run_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]):
-    monkeypatch.delenv("ALLOW_MISSING", raising=False)
-    runner.report(["not run: tests that need Redis (package redis-server)"], [0])
-    printed = capsys.readouterr().out
-    assert "NOT RUN: tests that need Redis (package redis-server)" in printed
-    assert "ALLOW_MISSING=1" in printed
+def test_missing_servers_are_listed_but_do_not_fail_a_local_run(monkeypatch, capsys):
+    monkeypatch.delenv("CI", raising=False)
+    reasons = ["not run: Redis (package redis-server)", "not run, optional: npm (packages nodejs and npm)"]
+    assert runner.report(reasons, [0]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0] == "NOT RUN: Redis (package redis-server)"
+    assert lines[-1].endswith("sudo apt-get install nodejs npm redis-server")
 
 
 def test_missing_servers_are_installed_once(monkeypatch: pytest.MonkeyPatch):
@@ -72,10 +74,10 @@ def test_without_root_the_command_is_printed(
     assert "sudo apt-get install postgresql" in capsys.readouterr().out
 
 
-def test_sqlite_part_names_what_exists():
-    paths = runner.sqlite_paths()
-    assert "tests/pipeline" in paths
-    assert [path for path in paths if not (ROOT / path).exists()] == []
+def test_every_test_selection_matches_a_path():
+    assert [
+        each for each in (*runner.SQLITE_TESTS, *runner.FAST_TESTS) if not runner.expand_paths([each])
+    ] == []
 
 
 def test_makefile_and_setup_agree_on_what_the_environment_is_made_from():

@@ -2,6 +2,7 @@
 
 import base64
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -10,7 +11,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+import requests
 
+from scripts.processes import wait_until
 from tests.structure.sources import ROOT
 
 pytestmark = [pytest.mark.wheel, pytest.mark.xdist_group("wheel")]
@@ -27,6 +30,15 @@ CELERY_BEAT_SCHEDULE = webhooks_app.beat_schedule()
 URLS = """
 from django.urls import include
 urlpatterns += [path("", include("webhooks_app.urls"))]
+"""
+PROJECT_TEST = """
+from django.test import TestCase
+from webhooks_app import create_endpoint
+
+class SignupTests(TestCase):
+    def test_no_master_key_is_needed(self):
+        _, secret = create_endpoint("http://localhost:9000/", ["order.*"], tenant="acme")
+        self.assertTrue(secret.startswith("whsec_"))
 """
 EMIT = """
 from django.core.management import call_command
@@ -126,6 +138,56 @@ def test_four_lines_make_it_work(environment: Path, tmp_path: Path):
     output = _run([*manage, "shell", "--verbosity", "0", "--command", EMIT], tmp_path)
     assert output.startswith("emitted evt_")
     assert output.strip().endswith("True")
+
+
+def test_readme_steps_end_in_a_verified_delivery(environment: Path, tmp_path: Path):
+    """Run each code block as printed, in a new project and an empty virtual environment."""
+    section = (
+        (ROOT / "README.md").read_text().partition("## Send your first webhook")[2].partition("\n## ")[0]
+    )
+    install, settings, migrate, receive, create, emit = re.findall(r"```\w+\n(.*?)```", section, re.S)
+    checkout, project, programs = tmp_path / "django-webhooks-app", tmp_path / "shop", tmp_path / "venv/bin"
+    _copy_sources(checkout)
+    _run([environment / "django-admin", "startproject", "shop"], tmp_path)
+    _run([sys.executable, "-m", "venv", programs.parent], tmp_path)
+    variables = {
+        "PATH": f"{programs}:/usr/bin:/bin",
+        "PIP_NO_INDEX": "1",
+        "PIP_FIND_LINKS": str(WHEELS),
+        "PIP_COMPILE": "0",
+    }
+    terminal = {"shell": True, "cwd": project, "env": variables, "text": True}
+
+    def run(command, typed=""):
+        done = subprocess.run(command, input=typed, capture_output=True, check=False, **terminal)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    run(install)
+    _append(project / "shop/settings.py", settings)
+    assert re.findall(r"webhooks_app\.[EW]\d+", run(migrate)) == ["webhooks_app.W001"]
+    log = tmp_path / "receiver.log"
+    with (
+        log.open("w") as out,
+        subprocess.Popen(f"exec {receive}", stdout=out, stderr=out, **terminal) as receiver,
+    ):
+        try:
+            wait_until(lambda: "Listening" in log.read_text() or receiver.poll() is not None, seconds=60)
+            if "Address already in use" in log.read_text():
+                pytest.skip("not run: the steps of the README, because port 9000 is in use")
+            run("python manage.py shell", create + emit)
+            forged = requests.post(
+                "http://127.0.0.1:9000/", headers={"webhook-id": "evt_1"}, data="{}", timeout=30
+            )
+        finally:
+            receiver.terminate()
+    assert log.read_text().count("Signature verified") == 1, log.read_text()
+    assert '"data":{"order_id":1001,"total":"49.90"}' in log.read_text()
+    assert forged.status_code == 401
+
+    (project / "shop/tests.py").write_text(PROJECT_TEST)
+    assert "Ran 1 test" in run("python manage.py test")
+    assert "No changes detected" in run("python manage.py makemigrations --check")
 
 
 def test_the_transports_of_the_brokers_can_be_imported(environment: Path, tmp_path: Path):

@@ -1,0 +1,130 @@
+"""`webhooks_receiver`: a local receiver that verifies and prints webhooks during development."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from time import time
+from typing import Any
+
+from django.core.management.base import CommandError, CommandParser
+from django.db import connections
+
+from ... import conf
+from ...core import verifying
+from ...core.headers import ENDPOINT_ID
+from ...core.sealing import SealingError
+from ...core.signing.keys import SecretError
+from ...core.trimming import trim
+from ...core.untrusted import printable
+from ...destinations.sealing import open_secret
+from ...models import EndpointSecret
+from ..base import DatabaseCommand
+
+# Twice the largest value of MAX_BODY_BYTES.
+MAX_REQUEST_BYTES = 8_000_000
+Receive = Callable[[str, str, Mapping[str, str], bytes], int]
+
+
+class Command(DatabaseCommand):
+    """Listens on the loopback interface until it is interrupted."""
+
+    help = "Run a local receiver that verifies and prints webhooks. Use it for development."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        """Add the port, secret and status options."""
+        parser.add_argument("--port", type=int, default=9000, help="The port to listen on. Default: 9000.")
+        parser.add_argument(
+            "--secret", type=trim, help="The signing secret. By default, it is read from the database."
+        )
+        parser.add_argument(
+            "--status", type=int, default=204, help="The response status. Use 500 to try out retries."
+        )
+
+    def handle(self, *args: Any, port: int, secret: str | None, status: int, **options: Any) -> None:
+        """Validate the options and serve requests."""
+        if not 200 <= status <= 599:
+            raise CommandError("--status must be an HTTP status from 200 to 599.")
+        self.secret, self.status = secret, status
+        try:
+            if secret:
+                verifying.check_keys(secret, verifying.STANDARD)
+            else:
+                # Report missing migrations now instead of at the first request.
+                EndpointSecret.objects.using(conf.current().DATABASE).exists()
+            server = ThreadingHTTPServer(("127.0.0.1", port), partial(_Handler, self._receive))
+        except SecretError as error:
+            raise CommandError(f"--secret is invalid: {error}") from None
+        except (OSError, OverflowError) as error:
+            raise CommandError(
+                f"Cannot listen on port {port} ({error}). Choose another with --port."
+            ) from None
+        with server:
+            self._print(f"Listening on http://localhost:{server.server_port}/. Press Ctrl-C to stop.")
+            try:
+                server.serve_forever()
+            except KeyboardInterrupt:
+                self._print("Stopped.")
+
+    def _receive(self, method: str, path: str, headers: Mapping[str, str], body: bytes) -> int:
+        """Verify and print a request, and return the response status."""
+        try:
+            received = verifying.verify(
+                body,
+                headers,
+                self.secret or _load_keys(headers.get(ENDPOINT_ID, "")),
+                now=time(),
+                schemes=verifying.SCHEMES,
+                hash_header=conf.current().SHA256_HEADER,
+                method=method,
+                url=f"http://{headers.get('host')}{path}",
+            )
+        except (verifying.VerificationError, SecretError, SealingError) as error:
+            self._print(f"{method} {path} 401 Rejected: {error}")
+            return HTTPStatus.UNAUTHORIZED
+        self._print(
+            f"{method} {path} {self.status} Signature verified: {received.id}", body.decode(errors="replace")
+        )
+        return self.status
+
+    def _print(self, *lines: str) -> None:
+        self.stdout.write("\n".join(map(printable, lines)))
+        self.stdout.flush()
+
+
+def _load_keys(endpoint_id: str) -> list[str]:
+    """Return the secrets and public keys of an endpoint."""
+    rows = EndpointSecret.objects.using(conf.current().DATABASE).filter(
+        endpoint__public_id=printable(endpoint_id)
+    )
+    try:
+        keys = [row.public_key or open_secret(endpoint_id, row.version, row.sealed) for row in rows]
+    finally:
+        connections.close_all()  # Each request has its own thread and therefore its own connection.
+    if not keys:
+        raise SecretError("the request is not for an endpoint in this database; pass --secret")
+    return keys
+
+
+class _Handler(BaseHTTPRequestHandler):
+    timeout = 10
+
+    def __init__(self, receive: Receive, *args: Any) -> None:
+        self.receive = receive
+        super().__init__(*args)
+
+    def do_POST(self) -> None:
+        length = self.headers.get("Content-Length", "")
+        if not length.isdecimal():
+            self.send_error(HTTPStatus.LENGTH_REQUIRED)
+        elif float(length) > MAX_REQUEST_BYTES:
+            self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+        else:
+            headers = {name.lower(): value for name, value in self.headers.items()}
+            self.send_response(self.receive(self.command, self.path, headers, self.rfile.read(int(length))))
+            self.end_headers()
+
+    do_PUT = do_PATCH = do_POST
+
+    def log_request(self, *args: Any, **kwargs: Any) -> None:
+        """Suppress the access log, because the command prints each request."""

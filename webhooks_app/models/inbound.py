@@ -23,6 +23,8 @@ class InboundEvent(models.Model):
     # Never null: to a unique constraint no null is like another.
     tenant_id = models.CharField(max_length=128, default="")
     event_id = models.CharField(max_length=256, help_text="The provider's, or else a digest of the body.")
+    # Distinguishes events to which the provider gives the same ID. Null where the ID is sufficient.
+    fingerprint = models.CharField(max_length=32, null=True)
     type = models.CharField(max_length=128)
     body = models.BinaryField(null=True, help_text="As it came; null once it is erased.")
     headers = models.JSONField(default=dict)

@@ -1,5 +1,6 @@
 """The host's handlers: functions that are called with each event of a provider."""
 
+import glob
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -15,6 +16,8 @@ from ..exceptions import ConfigurationError
 from .proofs import Proof, proof_of
 
 FORM = "application/x-www-form-urlencoded"
+# The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
+QUERY_KEY = ":query"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +36,8 @@ class InboundWebhook:
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     received_at: datetime = field(default_factory=timezone.now)
     attempt: int = 1
+    # The query parameters of the URL, if the provider signs them (Twilio).
+    query: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     @property
     def data(self) -> Any:
@@ -57,8 +62,13 @@ class _Entry:
     handler: Handler
 
     def fits(self, provider: str, kind: str) -> bool:
-        is_meant = not self.types or any(fnmatchcase(kind, pattern) for pattern in self.types)
+        is_meant = not self.types or any(_matches(pattern, kind) for pattern in self.types)
         return self.provider == provider and is_meant
+
+
+def _matches(pattern: str, kind: str) -> bool:
+    """Match a type against a pattern in which only `*` is special. Some Stripe types contain brackets."""
+    return fnmatchcase(kind, "*".join(glob.escape(part) for part in pattern.split("*")))
 
 
 _entries: list[_Entry] = []

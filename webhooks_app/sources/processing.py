@@ -8,6 +8,7 @@ import logging
 from collections.abc import Collection
 from datetime import timedelta
 from random import random
+from urllib.parse import parse_qsl
 from uuid import uuid4
 
 from django.db.models import F, QuerySet
@@ -17,7 +18,7 @@ from ..core.policies import STANDARD
 from ..core.retry import next_wait
 from ..db.transactions import db_now
 from ..models import InboundEvent
-from .handlers import InboundWebhook, handlers_of, name_of
+from .handlers import QUERY_KEY, InboundWebhook, handlers_of, name_of
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -68,7 +69,8 @@ def process(alias: str, event: InboundEvent) -> None:
             break
     if not error:
         state = InboundEvent.State.PROCESSED if handlers else InboundEvent.State.IGNORED
-        _end(alias, event, state)
+        # An ignored event keeps the problem found on arrival, which can explain why no handler matched.
+        _end(alias, event, state, error="" if handlers else event.error)
         return
     wait = next_wait(STANDARD, event.attempts - 1, random())
     if wait is None:
@@ -93,7 +95,8 @@ def _as_handled(event: InboundEvent) -> InboundWebhook:
         id=event.event_id,
         type=event.type,
         body=bytes(event.body or b""),
-        headers=event.headers,
+        headers={name: value for name, value in event.headers.items() if name != QUERY_KEY},
+        query=dict(parse_qsl(event.headers.get(QUERY_KEY, ""), keep_blank_values=True)),
         received_at=event.received_at,
         attempt=event.attempts,
     )

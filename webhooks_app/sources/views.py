@@ -1,7 +1,7 @@
 """The view that takes webhooks: verified, written down, answered; handlers run later, in a worker."""
 
 from time import time as now
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from django.core.exceptions import RequestDataTooBig
 from django.db import connections
@@ -12,9 +12,6 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from django.views.decorators.http import require_POST
 
 from ..conf import current
-from .providers import CertificateUnavailable, Incoming
-from .store import answer_of, events_of, kept_headers, store
-from .verify import find_account, is_genuine, provider_of
 
 
 @csrf_exempt
@@ -22,7 +19,12 @@ from .verify import find_account, is_genuine, provider_of
 @sensitive_post_parameters()
 @sensitive_variables()
 def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> HttpResponse:
-    """Take the webhook of a provider; every answer but 2xx lets it try again."""
+    """Verify and store a provider's webhook. Most providers retry after any status other than 2xx."""
+    # These imports are deferred because every management command loads the URLconf.
+    from .providers import CertificateUnavailable, Incoming
+    from .store import answer_of, store
+    from .verify import find_account, is_genuine, provider_of
+
     account = find_account(provider, tenant)
     plug_in = None if account is None else provider_of(account)
     if account is None or plug_in is None:
@@ -34,14 +36,17 @@ def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> H
     except UnreadablePostError:
         return _refused(400, "invalid_body", "the body did not arrive")
     headers = {name.lower(): value for name, value in request.headers.items()}
-    incoming = Incoming(body, headers, url=_public_url(request), now=now())
+    url = _public_url(request)
+    other_urls = _other_encodings(request, url) if plug_in.signs_query else ()
+    incoming = Incoming(body, headers, url=url, other_urls=other_urls, now=now())
     try:
         if not is_genuine(plug_in, account, incoming):
             return _refused(401, "no_match", "no secret has signed this request")
     except CertificateUnavailable:
         return _refused(503, "certificate_unavailable", "the provider's certificate cannot be fetched now")
-    store(provider, tenant, events_of(plug_in, incoming), kept_headers(plug_in, incoming))
-    return HttpResponse(answer_of(plug_in, incoming), content_type="text/plain")
+    store(provider, tenant, plug_in, incoming)
+    content = answer_of(plug_in, incoming)
+    return HttpResponse(content, content_type=plug_in.response_type if content else "text/plain")
 
 
 # The signature authenticates the request. `login_not_required()` sets the same attribute.
@@ -61,3 +66,24 @@ def _public_url(request: HttpRequest) -> str:
         return request.build_absolute_uri()
     parts = urlsplit(site)
     return f"{parts.scheme}://{parts.netloc}{request.get_full_path()}"
+
+
+def _other_encodings(request: HttpRequest, url: str) -> list[str]:
+    """Return the other percent-encodings of a URL that the provider may have signed.
+
+    Django decodes the path. Gunicorn, uWSGI, mod_wsgi and ASGI servers also pass the original. For other
+    servers, the common encodings are tried.
+    """
+    parts = urlsplit(url)
+    raw = request.META.get("RAW_URI") or request.META.get("REQUEST_URI")
+    raw = raw or (getattr(request, "scope", {}).get("raw_path") or b"").decode("latin-1")
+    paths = {parts.path, raw.partition("?")[0]}
+    paths.update(quote(request.path, safe=safe) for safe in ("/", "/!*'()", "/!*'():@&+$,;="))
+    queries = {parts.query, request.META.get("QUERY_STRING", "")}
+    urls = {
+        parts._replace(path=path, query=query).geturl()
+        for path in paths
+        if unquote(path) == request.path
+        for query in queries
+    }
+    return sorted(urls - {url})

@@ -7,6 +7,7 @@ import time
 from django.db import connections
 
 from ..conf import current
+from ..db.drivers import bypass_pools
 from ..models import InboundEvent
 from ..sources.processing import CLAIM, claim, keep, process
 from .background import Background, OfProcess
@@ -64,6 +65,7 @@ class InboundThreads(Background):
 
     def _call(self, event: InboundEvent) -> None:
         try:
+            bypass_pools()
             process(current().DATABASE, event)
         except BaseException:  # the claim lapses, and the event is handled again
             logger.exception("what became of inbound event %s could not be noted", event.pk)

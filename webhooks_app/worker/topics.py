@@ -7,6 +7,7 @@ import time
 from django.db import connections
 
 from ..conf import current
+from ..db.drivers import bypass_pools
 from ..models import TopicSubscription
 from ..sources.topics.claims import claim, is_any_free
 from ..sources.topics.reading import read_topic
@@ -57,6 +58,7 @@ class TopicThreads(Background):
     def _read(self, subscription: TopicSubscription) -> None:
         until = time.monotonic() + TURN
         try:
+            bypass_pools()
             read_topic(
                 current().DATABASE,
                 subscription,

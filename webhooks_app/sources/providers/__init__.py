@@ -4,8 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from .adyen import ADYEN
-from .base import Incoming, Provider, ProviderEvent, digest_of
-from .certificates import CertificateUnavailable
+from .base import CertificateUnavailable, Incoming, Provider, ProviderEvent, digest_of
 from .github import GITHUB
 from .mailgun import MAILGUN
 from .paypal import PAYPAL

@@ -3,7 +3,7 @@
 import base64
 import hmac
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
@@ -17,14 +17,21 @@ TOLERANCE: Final = 300
 OLDEST: Final = 7 * 86_400
 
 
-class Incoming:
-    """A request as it came: the raw body, and headers by their names in small letters.
+class CertificateUnavailable(Exception):
+    """The provider's certificate cannot be downloaded now, so the request cannot be verified."""
 
-    `url` is the public one, as the provider called it.
+
+class Incoming:
+    """A request with its raw body and lowercase header names.
+
+    `url` is the public URL. `urls` also contains the other ways in which the provider may have encoded it.
     """
 
-    def __init__(self, body: bytes, headers: Mapping[str, str], *, url: str, now: float) -> None:
+    def __init__(
+        self, body: bytes, headers: Mapping[str, str], *, url: str, now: float, other_urls: Sequence[str] = ()
+    ) -> None:
         self.body, self.headers, self.url, self.now = body, headers, url, now
+        self.urls = (url, *other_urls)
 
     @cached_property
     def data(self) -> Any:
@@ -43,29 +50,65 @@ class Incoming:
 
 @dataclass(frozen=True, slots=True)
 class ProviderEvent:
-    """One event of a request; an empty `id`: the provider gave it none."""
+    """One event of a request."""
 
+    # Empty if the provider sent none. The digest of the body is used instead.
     id: str
     type: str
     body: bytes
+    # Distinguishes events that share an ID. A retry must have the same fingerprint.
+    fingerprint: str = ""
+    # Describes what is missing from the event.
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Provider:
-    """How one provider signs what it sends, and where it says what has happened.
+    """How a provider signs its requests and where it puts the ID and type of each event."""
 
-    is_genuine: whether this secret has signed the request. Whatever it raises means no.
-    events: the events of a genuine request; whatever it raises leaves one without id and type.
-    check_secret: raises ValueError for a text that can be no secret of this provider.
-    headers: those that are kept with the events, beside the content type; never one that holds a secret.
-    answer: the body of our answer, where the provider wants one.
-    """
-
+    # Returns whether the secret has signed the request. An exception means that it has not.
     is_genuine: Callable[[str, Incoming], bool]
+    # Returns the events of a verified request. After an exception, the request is stored as one event.
     events: Callable[[Incoming], list[ProviderEvent]]
+    # Raises ValueError for a string that is not a valid secret.
     check_secret: Callable[[str], object] = str
+    # The headers that are stored in addition to the content type. None of them may contain a secret.
     headers: tuple[str, ...] = ()
+    # The stored headers that contain the event ID.
+    id_headers: tuple[str, ...] = ()
+    # Whether the signature covers the query string, which is then passed to handlers.
+    signs_query: bool = False
+    # Compares an event with the body and headers of a row that has the same ID but no fingerprint.
+    matches_stored: Callable[[Incoming, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: True
+    # Returns the response body, which is sent with `response_type` unless it is empty.
     answer: Callable[[Incoming], str] = lambda request: ""
+    response_type: str = "text/plain"
+
+
+def parse_leniently(body: bytes) -> Any:
+    """Parse JSON to find an ID and a type, even if other values are invalid. Return None on failure."""
+    try:
+        return json.loads(body.decode(json.detect_encoding(body), "surrogateescape"), strict=False)
+    except (ValueError, RecursionError):
+        return None
+
+
+def text_at(data: Any, *path: str) -> str:
+    """Return the value at a path of field names as a string, or "" if it is missing."""
+    for name in path:
+        data = data.get(name) if isinstance(data, dict) else None
+    return str(data) if data else ""
+
+
+def make_event(event_id: str, event_type: str, body: bytes, fingerprint: str = "") -> ProviderEvent:
+    """Return an event that records whether its ID or type is missing."""
+    missing = " and no ".join(name for name, value in (("ID", event_id), ("type", event_type)) if not value)
+    return ProviderEvent(event_id, event_type, body, fingerprint, missing and f"The event has no {missing}.")
+
+
+def fingerprint_of(values: object) -> str:
+    """Return the fingerprint of values that can be serialized as JSON."""
+    return sha256(json.dumps(values).encode()).hexdigest()[:32]
 
 
 def is_same(expected: str, given: str) -> bool:

@@ -17,6 +17,7 @@ from django.core.cache import cache
 from ...destinations.network import net_options
 from ...net.request import Request
 from ...net.transport import build_transport
+from .base import CertificateUnavailable
 
 logger = logging.getLogger("webhooks_app.inbound")
 
@@ -25,10 +26,6 @@ PATIENCE: Final = 5.0
 KEPT: Final = 86_400.0
 MOST: Final = 32
 MAX_BYTES: Final = 32_768
-
-
-class CertificateUnavailable(Exception):
-    """It cannot be fetched just now, so that nobody knows whether the request is genuine."""
 
 
 # By URL: the key, and when to fetch it again; until that succeeds it stays good. Nothing but what a provider

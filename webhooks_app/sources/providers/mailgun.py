@@ -4,7 +4,7 @@ So the token is the event's id: whoever has seen a signature cannot use it again
 the token is remembered. Older signatures are refused.
 """
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same
+from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, text_at
 
 
 def _is_genuine(secret: str, request: Incoming) -> bool:
@@ -14,10 +14,9 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    event = request.data["event-data"]
-    severity = event.get("severity")
-    kind = f"{event['event']}.{severity}" if severity else event["event"]
-    return [ProviderEvent(request.data["signature"]["token"], kind, request.body)]
+    name, severity = (text_at(request.data, "event-data", field) for field in ("event", "severity"))
+    kind = f"{name}.{severity}" if name and severity else name
+    return [make_event(request.data["signature"]["token"], kind, request.body)]
 
 
 MAILGUN = Provider(is_genuine=_is_genuine, events=_events)

@@ -8,10 +8,7 @@ import re
 import zlib
 from typing import Final
 
-from cryptography.hazmat.primitives.hashes import SHA256
-
-from .base import Incoming, Provider, ProviderEvent
-from .certificates import verify_rsa
+from .base import Incoming, Provider, ProviderEvent, make_event, parse_leniently, text_at
 
 CERTIFICATE: Final = re.compile(
     r"https://api(\.sandbox)?\.paypal\.com/v1/notifications/certs/[A-Za-z0-9-]{1,100}"
@@ -21,6 +18,10 @@ SIGNATURE, URL = "paypal-transmission-sig", "paypal-cert-url"
 
 
 def _is_genuine(secret: str, request: Incoming) -> bool:
+    from cryptography.hazmat.primitives.hashes import SHA256
+
+    from .certificates import verify_rsa
+
     url = request.headers[URL]
     if not CERTIFICATE.fullmatch(url) or not request.is_remembered(request.headers[TIME]):
         return False
@@ -30,7 +31,8 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    return [ProviderEvent(request.data["id"], request.data["event_type"], request.body)]
+    data = parse_leniently(request.body)
+    return [make_event(text_at(data, "id"), text_at(data, "event_type"), request.body)]
 
 
 PAYPAL = Provider(is_genuine=_is_genuine, events=_events, headers=(ID, TIME, SIGNATURE, URL))

@@ -2,7 +2,14 @@
 
 import base64
 
-from .base import Incoming, Provider, ProviderEvent, is_same
+from .base import (
+    Incoming,
+    Provider,
+    ProviderEvent,
+    is_same,
+    parse_leniently,
+    text_at,
+)
 
 
 def _check_secret(secret: str) -> None:
@@ -18,10 +25,11 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    kind = request.data["RecordType"]
-    if kind == "Bounce":
-        kind = f"Bounce.{request.data['Type']}"
-    return [ProviderEvent("", kind, request.body)]
+    data = parse_leniently(request.body)
+    kind = text_at(data, "RecordType")
+    if kind == "Bounce" and text_at(data, "Type"):
+        kind = f"Bounce.{data['Type']}"
+    return [ProviderEvent("", kind, request.body, problem="" if kind else "The event has no type.")]
 
 
 POSTMARK = Provider(is_genuine=_is_genuine, events=_events, check_secret=_check_secret)

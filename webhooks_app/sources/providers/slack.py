@@ -1,8 +1,6 @@
 """Slack: HMAC-SHA256 of version, time and body. Once it asks whether the URL is ours."""
 
-from typing import Any
-
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same
+from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
 
 SIGNATURE, TIMESTAMP = "x-slack-signature", "x-slack-request-timestamp"
 QUESTION = "url_verification"
@@ -15,10 +13,10 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    data: dict[str, Any] = request.data
-    if data["type"] == QUESTION:
+    data = parse_leniently(request.body)
+    if text_at(data, "type") == QUESTION:
         return []
-    return [ProviderEvent(data["event_id"], data["event"]["type"], request.body)]
+    return [make_event(text_at(data, "event_id"), text_at(data, "event", "type"), request.body)]
 
 
 def _answer(request: Incoming) -> str:

@@ -8,10 +8,7 @@ import json
 import re
 from typing import Any, Final
 
-from cryptography.hazmat.primitives.hashes import SHA1, SHA256
-
 from .base import Incoming, Provider, ProviderEvent, is_same
-from .certificates import verify_rsa
 
 # After `sns.` a region, such as us-gov-west-1: what is at sns.s3.amazonaws.com belongs to a customer.
 CERTIFICATE: Final = re.compile(
@@ -36,6 +33,10 @@ def _check_secret(secret: str) -> None:
 
 
 def _is_genuine(secret: str, request: Incoming) -> bool:
+    from cryptography.hazmat.primitives.hashes import SHA1, SHA256
+
+    from .certificates import verify_rsa
+
     message: dict[str, Any] = request.data
     url = message["SigningCertURL"]
     if not is_same(secret, message["TopicArn"]) or not CERTIFICATE.fullmatch(url):

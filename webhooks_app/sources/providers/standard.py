@@ -5,7 +5,16 @@
 
 import base64
 
-from .base import Incoming, Provider, ProviderEvent, hmac_base64, is_same
+from .base import (
+    Incoming,
+    Provider,
+    ProviderEvent,
+    hmac_base64,
+    is_same,
+    make_event,
+    parse_leniently,
+    text_at,
+)
 
 MAX_SIGNATURES = 50
 
@@ -32,13 +41,15 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    return [ProviderEvent(_header(request, "id"), request.data["type"], request.body)]
+    # The specification recommends a `type` field but does not require it.
+    return [make_event(_header(request, "id"), text_at(parse_leniently(request.body), "type"), request.body)]
 
 
 STANDARD = Provider(
     is_genuine=_is_genuine,
     events=_events,
     check_secret=_key,
+    id_headers=("webhook-id", "svix-id"),
     headers=tuple(
         f"{prefix}-{name}" for prefix in ("webhook", "svix") for name in ("id", "timestamp", "signature")
     ),

@@ -1,6 +1,6 @@
 """Stripe: HMAC-SHA256 of the time and the body. The key is the whole text, `whsec_` included."""
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same
+from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
 
 HEADER = "stripe-signature"
 
@@ -15,7 +15,8 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    return [ProviderEvent(request.data["id"], request.data["type"], request.body)]
+    data = parse_leniently(request.body)
+    return [make_event(text_at(data, "id"), text_at(data, "type"), request.body)]
 
 
 def _check_secret(secret: str) -> None:

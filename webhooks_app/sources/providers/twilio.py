@@ -3,16 +3,25 @@
 The type is what became of a message or call: `delivered`, `undelivered`, `completed`.
 """
 
+from collections.abc import Mapping
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
-from .base import Incoming, Provider, ProviderEvent, hmac_base64, is_same
+from .base import (
+    Incoming,
+    Provider,
+    ProviderEvent,
+    fingerprint_of,
+    hmac_base64,
+    is_same,
+)
 
 SIGNATURE, SETTINGS = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
 REPEATED = "i-twilio-idempotency-token"
 STATUSES = ("MessageStatus", "SmsStatus", "CallStatus")
 # Anybody can send very many, which take long to read.
 MAX_FIELDS = 1_000
+EMPTY_TWIML = '<?xml version="1.0" encoding="UTF-8"?><Response/>'
 PORTS = {"https": 443, "http": 80}
 
 
@@ -26,7 +35,7 @@ def _is_genuine(secret: str, request: Incoming) -> bool:
     else:
         return False
     given, algorithm = request.headers[SIGNATURE], "sha256" if is_sha256 else "sha1"
-    key, urls = secret.encode(), _urls(request.url)
+    key, urls = secret.encode(), [variant for url in request.urls for variant in _urls(url)]
     return any(is_same(hmac_base64(key, (url + fields).encode(), algorithm), given) for url in urls)
 
 
@@ -43,9 +52,31 @@ def _form(request: Incoming) -> list[tuple[str, str]]:
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:
-    form = dict(_form(request))
+    query = parse_qsl(urlsplit(request.url).query, keep_blank_values=True, errors="surrogateescape")
+    form = {} if dict(query).get("bodySHA256") else dict(_form(request))
     status = next((form[name] for name in STATUSES if name in form), "")
-    return [ProviderEvent(request.headers.get(REPEATED, ""), status, request.body)]
+    token = request.headers.get(REPEATED, "")
+    return [ProviderEvent(token, status, request.body, "" if token else fingerprint_of(query))]
 
 
-TWILIO = Provider(is_genuine=_is_genuine, events=_events, headers=(SIGNATURE, SETTINGS, REPEATED))
+def _matches_stored(request: Incoming, event: ProviderEvent, body: bytes, headers: Mapping[str, str]) -> bool:
+    """Compare the signatures, which cover the query string that version 0.2.0 did not store."""
+    return headers.get(SIGNATURE) == request.headers[SIGNATURE]
+
+
+def _answer(request: Incoming) -> str:
+    """Return empty TwiML, except to products such as Conversations that send an `EventType` and use JSON."""
+    form = dict(_form(request))
+    return "" if "EventType" in form and form.keys().isdisjoint(STATUSES) else EMPTY_TWIML
+
+
+TWILIO = Provider(
+    is_genuine=_is_genuine,
+    events=_events,
+    headers=(SIGNATURE, SETTINGS, REPEATED),
+    id_headers=(REPEATED,),
+    signs_query=True,
+    matches_stored=_matches_stored,
+    answer=_answer,
+    response_type="text/xml",
+)

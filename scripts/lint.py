@@ -54,7 +54,10 @@ STEPS = (
     ),
     Step(
         "OpenAPI schema",
-        ["python", "-m", "django", "spectacular", "--validate", "--fail-on-warn", "--file", os.devnull],
+        [
+            *("python", "-m", "django", "spectacular", "--urlconf", "webhooks_app.api.urls"),
+            *("--validate", "--fail-on-warn", "--file", os.devnull),
+        ],
         TESTS,
         needs="webhooks_app/urls.py",
     ),

@@ -90,10 +90,10 @@ def test_a_schema_is_made_of_what_there_is(source: Any) -> None:
     ("values", "said"),
     [
         ({"schema": 7}, "must be a JSON Schema"),
-        ({"schema": {"type": "order"}}, "is no JSON Schema"),
+        ({"schema": {"type": "order"}}, "is not a valid JSON Schema"),
         ({"schema": {"properties": {"a": {"$ref": "https://example.com/a.json"}}}}, "put it into"),
         ({"schema": {"properties": {"a": {"$ref": "file:///etc/passwd"}}}}, "put it into"),
-        ({"schema": {"const": Decimal(1)}}, "is no JSON"),
+        ({"schema": {"const": Decimal(1)}}, "is not valid JSON"),
         ({"schema": Order, "example": {"id": 7}}, "example of order.paid does not fit"),
         ({"schema": Order, "personal": ["lines.skuu"]}, "lines.skuu"),
         ({"personal": "email"}, "must be a list"),

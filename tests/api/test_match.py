@@ -105,7 +105,7 @@ def test_a_type_is_registered_once() -> None:
     with pytest.raises(ConfigurationError, match="twice"):
         event_type("order.paid")
     for name in ("", "order.*", "*", "a b", "é", "x" * 129, 5):
-        with pytest.raises(ConfigurationError, match="no event type"):
+        with pytest.raises(ConfigurationError, match="not a valid event type"):
             event_type(name)  # type: ignore[arg-type]
 
 

@@ -74,9 +74,9 @@ def test_a_schema_may_be_true_or_false() -> None:
 def test_what_stands_behind_a_choice_is_compared_too() -> None:
     """As serializers and models write a value that may be null."""
     city = {"type": "object", "required": ["city"], "properties": {"city": {"type": "string"}}}
-    for word in ("anyOf", "allOf"):
+    for word, other in (("anyOf", "null"), ("allOf", "object")):
         old = {
-            "properties": {"address": {word: [{"$ref": "#/$defs/a"}, {"type": "null"}]}},
+            "properties": {"address": {word: [{"$ref": "#/$defs/a"}, {"type": other}]}},
             "$defs": {"a": city},
         }
         more = {**city, "properties": {**city["properties"], "zip": {"type": "string"}}}

@@ -1,11 +1,12 @@
 """The section `webhooks` of the OpenAPI document: what receivers are sent, by event type."""
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from ..core.schema_refs import Schema, embed, unique_name
 from ..core.states import CANCELLED, DEAD
 from ..event_types import EventType
-from ..event_types.schemas import promised
 
 _STRING: Final = {"type": "string"}
 _INTEGER: Final = {"type": "integer"}
@@ -20,14 +21,33 @@ _ID: Final = "evt_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
 _WEBHOOK: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
 
 
-def event_hooks(types: Iterable[EventType]) -> dict[str, Any]:
-    """Return a path item for each of the host's types, and for every event that the sender makes itself."""
-    return {each.name: {"post": _operation(each)} for each in (*types, *OWN)}
+def event_hooks(types: Iterable[EventType], components: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Return a path item for each event type, and add the definitions that they use to `components`."""
+    schemas = envelope_schemas(types, {} if components is None else components)
+    return {each.name: {"post": _operation(each, schema)} for each, schema in schemas}
 
 
-def envelope_schema(each: EventType) -> dict[str, Any]:
-    """Return the schema of an event of this type as it is sent."""
-    data = _DATA.get(each.name) or (promised(each.schema, each.personal) if each.schema else {})
+def data_schema(each: EventType) -> Schema:
+    """Return the normalized schema of an event type's data."""
+    return _DATA.get(each.name) or each.published_schema
+
+
+def envelope_schemas(
+    types: Iterable[EventType], components: dict[str, Any]
+) -> Iterator[tuple[EventType, Schema]]:
+    """Yield `types` and the operational types, each with the schema of its envelope.
+
+    The definitions that the schemas refer to are added to `components`.
+    """
+    prefixes: set[str] = set()
+    for each in (*types, *OWN):
+        # Code generators ignore case and punctuation, so order.paid and order-paid need distinct prefixes.
+        prefix = unique_name(re.sub("[^a-z0-9]+", "_", each.name.lower()), prefixes)
+        prefixes.add(prefix)
+        yield each, _envelope_schema(each, embed(data_schema(each), f"EventData.{prefix}", components))
+
+
+def _envelope_schema(each: EventType, data: Schema) -> dict[str, Any]:
     members: Mapping[str, Any] = {
         "id": _STRING,
         "type": {"const": each.name},
@@ -55,8 +75,8 @@ def envelope_example(each: EventType) -> dict[str, Any]:
     }
 
 
-def _operation(each: EventType) -> dict[str, Any]:
-    media = {"schema": envelope_schema(each), "example": envelope_example(each)}
+def _operation(each: EventType, schema: Schema) -> dict[str, Any]:
+    media = {"schema": schema, "example": envelope_example(each)}
     return {
         "tags": ["Events"],
         "summary": each.title or each.description or each.name,

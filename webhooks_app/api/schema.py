@@ -315,7 +315,7 @@ def document() -> Mapping[str, Any]:
     with _lock:
         if not _made:
             with patched_settings(own):
-                generator = SchemaGenerator(urlconf="webhooks_app.urls")  # type: ignore[no-untyped-call]
+                generator = SchemaGenerator(urlconf="webhooks_app.api.urls")  # type: ignore[no-untyped-call]
                 _made.append(generator.get_schema(request=None, public=True))  # type: ignore[no-untyped-call]
     return _made[0]
 

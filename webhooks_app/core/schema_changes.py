@@ -1,73 +1,338 @@
-"""Which changes of an event's JSON Schema receivers would stumble over. The schemas have no references."""
+"""Find the changes to an event's JSON Schema that can break receivers.
 
-from collections.abc import Iterator, Mapping
+A change is breaking if it removes a declared property, or allows data that the old schema rejects.
+A change that cannot be shown to be safe, such as a different `pattern`, is reported too.
+"""
+
+import re
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from fractions import Fraction
+from math import floor
 from typing import Any, Final
 
-_EVERY_TYPE: Final = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
-# Keywords that say nothing, and those that are compared one by one.
-_NOTES: Final = frozenset({"title", "description", "examples", "default", "deprecated", "$comment", "$defs"})
-CHOICES: Final = ("allOf", "anyOf", "oneOf")
-_COMPARED: Final = frozenset({"type", "properties", "required", "items", "enum", "const", *CHOICES})
+from .schema_refs import CHOICES, SCHEMA_MAPS, UNIONS, Schema, map_subschemas, normalize, resolve
+from .schema_variants import (
+    CONSTRAINTS,
+    KEYWORDS_BY_TYPE,
+    Variant,
+    allows_type,
+    listed_values,
+    split_variants,
+)
+
+_MAX_CHECKS: Final = 500_000
+_OTHER_TYPE: Final = "may be of another type: "
+_OTHER_VALUES: Final = "may have other values than before"
+_STRUCTURAL: Final = frozenset(
+    {"properties", "required", "additionalProperties", "patternProperties", "items", "prefixItems"}
+)
+_MEANINGFUL: Final = CONSTRAINTS | {"$ref", *CHOICES}
+_NUMBER_BOUNDS: Final = ("minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum")
+_SIZE_BOUNDS: Final = ("minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties")
+# Keywords that have a meaning only together.
+_GROUPS: Final = {"if": ("if", "then", "else"), "contains": ("contains", "minContains", "maxContains")}
 
 
-def breaking(old: Any, new: Any) -> list[str]:
-    """Return what data of the new schema may do that data of the old one never did, a sentence each."""
-    return list(dict.fromkeys(_compare(old, new, "")))
+def breaking(old: Schema, new: Schema) -> list[str]:
+    """Return a sentence for each breaking change. A shared definition is reported at only one path."""
+    return [] if old == new else _Comparison(normalize(old), normalize(new)).run()
 
 
-def _compare(old: Any, new: Any, path: str) -> Iterator[str]:
-    old, new, where = _spelt_out(old), _spelt_out(new), path or "the data"
-    if not _types(new) <= _types(old):
-        yield f"{where} may be of another type: {', '.join(sorted(_types(new) - _types(old)))}"
-    values, known = _values(new), _values(old)
-    if known is not None and (values is None or any(value not in known for value in values)):
-        yield f"{where} may have other values than before"
-    yield from _compare_members(old, new, path)
-    if "items" in old:
-        yield from _compare(old["items"], new.get("items", {}), f"{path}[]")
-    for keyword in sorted({*old, *new} - _NOTES - _COMPARED):
-        if isinstance(old.get(keyword), Mapping) and isinstance(new.get(keyword), Mapping):
-            yield from _compare(old[keyword], new[keyword], f"{path}.*".lstrip("."))
-        # A rule more keeps every promise; without one, or with another, nobody can tell.
-        elif keyword in old and old[keyword] != new.get(keyword):
-            yield f"{where} has another rule: {keyword}"
-    for keyword in CHOICES:
-        yield from _compare_choices(old.get(keyword), new.get(keyword), path, keyword)
+@dataclass(eq=False)
+class _Check:
+    """The claim that a part of the old schema accepts a variant of the new one."""
+
+    # Problems and children are paired with their data path, relative to this check.
+    problems: list[tuple[str, str]] = field(default_factory=list)
+    children: list[tuple[str, "_Check"]] = field(default_factory=list)
+    parents: list["_Check"] = field(default_factory=list)
+    # The untried branches of a union. Only one branch has to accept the variant.
+    branches: Iterator["_Check"] | None = None
+    failed: bool = False
 
 
-def _compare_members(old: Mapping[str, Any], new: Mapping[str, Any], path: str) -> Iterator[str]:
-    for name, inner in old.get("properties", {}).items():
-        inside = f"{path}.{name}".lstrip(".")
-        if name not in new.get("properties", {}):
-            yield f"{inside} is gone"
+class _Comparison:
+    """Compares each pair of subschemas once. A check passes until a problem propagates to it."""
+
+    def __init__(self, old: Schema, new: Schema) -> None:
+        self.old, self.new = old, new
+        self.checks: dict[tuple[int, Variant], _Check] = {}
+        self.variants: dict[frozenset[int], list[Variant]] = {}
+        self.pending: deque[tuple[_Check, Any, Variant]] = deque()
+        self.failing: list[_Check] = []
+        self.shared: dict[tuple[str, frozenset[int]], Variant] = {}
+
+    def run(self) -> list[str]:
+        root = _Check()
+        self._require(root, "", self.old, [self.new])
+        while self.pending or self.failing:
+            if len(self.checks) > _MAX_CHECKS:
+                return ["the schema has changed and has too many alternatives to compare"]
+            if self.failing:
+                self._propagate(self.failing.pop())
+                continue
+            check, old, variant = self.pending.popleft()
+            self._compare(check, old, variant)
+            if check.problems:
+                self.failing.append(check)
+        return _report(root)
+
+    def _propagate(self, check: _Check) -> None:
+        if check.branches and (branch := next(check.branches, None)):
+            self._link(check, "", branch)
+        elif not check.failed:
+            check.failed = True
+            self.failing += check.parents
+
+    def _link(self, parent: _Check, step: str, child: _Check) -> None:
+        parent.children.append((step, child))
+        child.parents.append(parent)
+        if child.failed:
+            self.failing.append(parent)
+
+    def _check(self, old: Any, variant: Variant) -> _Check:
+        key = id(old), variant
+        if key not in self.checks:
+            self.checks[key] = _Check()
+            self.pending.append((self.checks[key], old, variant))
+        return self.checks[key]
+
+    def _split(self, schemas: Sequence[Any], root: Schema) -> list[Variant]:
+        key = frozenset(map(id, schemas))
+        if key not in self.variants:
+            self.variants[key] = [self._shared(variant) for variant in split_variants(schemas, root)]
+        return self.variants[key]
+
+    def _shared(self, variant: Variant) -> Variant:
+        """Return one object for equal variants, so that all uses of a definition share their checks."""
+        key = variant.type, frozenset(map(id, [*variant.parts, *variant.unexpanded]))
+        return self.shared.setdefault(key, variant)
+
+    def _require(self, check: _Check, step: str, old: Any, new: Sequence[Any]) -> None:
+        """Make `check` depend on `old` accepting every value that satisfies all schemas in `new`."""
+        if old is True:
+            return
+        variants = self._split(new, self.new)
+        for variant in variants:
+            self._link(check, step, self._check(old, variant))
+        # Authors often leave out `"type": "object"` next to `properties`.
+        if (
+            old
+            and "type" not in old
+            and not _has_object(variants)
+            and _has_object(self._split([old], self.old))
+        ):
+            check.problems += [(f"{step}.{name}", "is gone") for name in old.get("properties", ())]
+
+    def _compare(self, check: _Check, old: Any, new: Variant) -> None:
+        if isinstance(old, bool):
+            check.problems += [] if old else [("", "was not allowed before")]
+            return
+        if not allows_type(old, new.type):
+            check.problems.append(("", _OTHER_TYPE + new.type))
+            return
+        values = listed_values(old)
+        if values is not None and (new.values is None or not new.values.keys() <= values.keys()):
+            check.problems.append(("", _OTHER_VALUES))
+        for keyword in (*KEYWORDS_BY_TYPE[new.type], "not", "if"):
+            if keyword in old and keyword not in _STRUCTURAL and not self._keeps(old, keyword, new):
+                check.problems.append(("", f"has another rule: {keyword}"))
+        if new.type == "object":
+            self._compare_properties(check, old, new)
+            self._compare_extra_properties(check, old, new)
+        elif new.type == "array":
+            self._compare_items(check, old, new)
+        self._compare_included(check, old, new)
+
+    def _compare_included(self, check: _Check, old: Schema, new: Variant) -> None:
+        referenced = [resolve(old["$ref"], self.old)] if "$ref" in old else []
+        for part in (*referenced, *old.get("allOf", ())):
+            self._link(check, "", self._check(part, new))
+        for branches in (old[keyword] for keyword in UNIONS if keyword in old):
+            if any(self._equivalent({"anyOf": branches}, {"anyOf": other}) for other in new.unexpanded):
+                continue
+            fits_one = any(
+                each.type == new.type
+                and new.values
+                and each.values
+                and new.values.keys() <= each.values.keys()
+                for branch in branches
+                for each in self._split([branch], self.old)
+            )
+            for variant in [new] if fits_one else new.by_value:
+                union = _Check(branches=self._branch_checks(branches, variant))
+                self._link(check, "", union)
+                self._propagate(union)
+
+    def _branch_checks(self, branches: Sequence[Any], new: Variant) -> Iterator[_Check]:
+        """Yield a check for each branch, the most similar first. Only that branch is reported."""
+
+        def similarity(branch: Any) -> int:
+            same_type = (each for each in self._split([branch], self.old) if each.type == new.type)
+            return max((_similarity(each, new) for each in same_type), default=-1)
+
+        for branch in sorted(branches, key=similarity, reverse=True):
+            yield self._check(branch, new)
+
+    def _compare_properties(self, check: _Check, old: Schema, new: Variant) -> None:
+        required = {name for names in new.get_all("required") for name in names}
+        declared = old.get("properties", {})
+        for name in dict.fromkeys([*declared, *old.get("required", ())]):
+            if name in declared and self._is_removed(declared[name], new.properties.get(name)):
+                check.problems.append((f".{name}", "is gone"))
+                continue
+            if name in old.get("required", ()) and name not in required:
+                check.problems.append((f".{name}", "may be missing"))
+            if name in declared:
+                self._require(check, f".{name}", declared[name], new.properties[name])
+
+    def _is_removed(self, old: Any, new: Sequence[Any] | None) -> bool:
+        """Return whether a property is no longer declared, or can no longer have any value."""
+        return new is None or (not self._split(new, self.new) and bool(self._split([old], self.old)))
+
+    def _compare_extra_properties(self, check: _Check, old: Schema, new: Variant) -> None:
+        patterns, extra = old.get("patternProperties", {}), old.get("additionalProperties", True)
+        new_patterns = {key: each[key] for each in new.get_all("patternProperties") for key in each}
+        new_extra = new.get_all("additionalProperties")
+        for pattern in dict.fromkeys([*patterns, *new_patterns]):
+            schemas = [new_patterns[pattern]] if pattern in new_patterns else new_extra
+            self._require(check, ".*", patterns.get(pattern, extra), schemas)
+        self._require(check, ".*", extra, new_extra)
+        if extra is True and "unevaluatedProperties" not in old and not patterns:
+            return
+        declared = set(old.get("properties", ()))
+        if "additionalProperties" not in old:
+            extra = old.get("unevaluatedProperties", True)
+            declared.update(*(each.properties for each in self._split([old], self.old)))
+        for name in (name for name in new.properties if name not in declared):
+            for schema in [patterns[key] for key in patterns if _matches(key, name)] or [extra]:
+                self._require(check, f".{name}", schema, new.properties[name])
+
+    def _compare_items(self, check: _Check, old: Schema, new: Variant) -> None:
+        fixed = max(len(part.get("prefixItems", ())) for part in (old, *new.parts))
+        for index in range(int(min([fixed + 1, *new.get_all("maxItems")]))):
+            step = f"[{index}]" if index < fixed else "[]"
+            self._require(check, step, _item(old, index), [_item(part, index) for part in new.parts])
+
+    def _keeps(self, old: Schema, keyword: str, new: Variant) -> bool:
+        """Return whether every value of the variant satisfies one keyword of the old schema."""
+        if _implies(new, keyword, old[keyword]):
+            return True
+
+        def select(schema: Schema) -> Schema:
+            return {name: schema[name] for name in _GROUPS.get(keyword, [keyword]) if name in schema}
+
+        return any(self._equivalent(select(old), select(part)) for part in new.parts)
+
+    def _equivalent(self, old: Any, new: Any) -> bool:
+        """Return whether two subschemas differ only in annotations and the use of references."""
+        pending, seen = [(old, new)], set()
+        for left, right in pending:
+            if (id(left), id(right)) in seen:
+                continue
+            seen.add((id(left), id(right)))
+            left_outline, left_children = _outline(left, self.old)
+            right_outline, right_children = _outline(right, self.new)
+            if left_outline == {"$ref": None}:
+                pending.append((left_children[0], right))
+            elif right_outline == {"$ref": None}:
+                pending.append((left, right_children[0]))
+            elif left_outline == right_outline:
+                pending += zip(left_children, right_children, strict=True)
+            else:
+                return False
+        return True
+
+
+def _has_object(variants: Sequence[Variant]) -> bool:
+    return any(variant.type == "object" for variant in variants)
+
+
+def _outline(schema: Any, root: Schema) -> tuple[Any, list[Any]]:
+    """Return a schema's constraints with None for each subschema, and the subschemas in sorted order."""
+    if not isinstance(schema, Mapping):
+        return {} if schema is True else schema, []
+    ordered = {keyword: schema[keyword] for keyword in sorted(_MEANINGFUL.intersection(schema))}
+    for keyword in SCHEMA_MAPS.intersection(ordered):
+        ordered[keyword] = dict(sorted(ordered[keyword].items()))
+    children: list[Any] = []
+    outline = map_subschemas(ordered, children.append)
+    if (values := listed_values(schema)) is not None:
+        outline |= {"const": None, "enum": set(values)}
+    if "$ref" in schema:
+        outline["$ref"] = None
+        children.append(resolve(schema["$ref"], root))
+    return outline, children
+
+
+def _similarity(old: Variant, new: Variant) -> int:
+    """Count the shared values and properties. An identical property, such as a tag, counts twice."""
+    names = old.properties.keys() & new.properties.keys()
+    values = (old.values or {}).keys() & (new.values or {}).keys()
+    return len(values) + sum(1 + (old.properties[name] == new.properties[name]) for name in names)
+
+
+def _item(schema: Schema, index: int) -> Any:
+    prefix = schema.get("prefixItems", ())
+    return prefix[index] if index < len(prefix) else schema.get("items", True)
+
+
+def _matches(pattern: str, text: str) -> bool:
+    try:
+        return re.search(pattern, text, re.ASCII) is not None
+    except re.error:  # JSON Schema allows syntax that Python lacks, such as \p{L}.
+        return False
+
+
+def _implies(new: Variant, keyword: str, limit: Any) -> bool:
+    """Return whether the variant's values or stricter limits guarantee a keyword."""
+    values = list((new.values or {}).values())
+    if keyword in _NUMBER_BOUNDS:
+        return _within_bound(new, keyword, limit, values)
+    if keyword in _SIZE_BOUNDS:
+        sizes = [len(value) for value in values]
+        if keyword.startswith("min"):
+            return bool(max([min(sizes, default=0), *new.get_all(keyword)]) >= limit)
+        return bool(min([max(sizes, default=limit + 1), *new.get_all(keyword)]) <= limit)
+    if keyword == "multipleOf":
+        groups = [values, *([step] for step in new.get_all(keyword)), [1] if new.type == "integer" else []]
+        step = Fraction(str(limit))
+        return any(all(Fraction(str(each)) % step == 0 for each in group) for group in groups if group)
+    if keyword == "pattern":
+        return bool(values) and all(_matches(limit, value) for value in values)
+    return keyword == "uniqueItems" and not limit
+
+
+def _within_bound(new: Variant, keyword: str, limit: float, values: Sequence[float]) -> bool:
+    is_lower = keyword in _NUMBER_BOUNDS[:2]
+    inclusive, exclusive = _NUMBER_BOUNDS[:2] if is_lower else _NUMBER_BOUNDS[2:]
+
+    def strictness(name: str, value: float) -> tuple[float, bool]:
+        value = value if is_lower else -value
+        if new.type == "integer":
+            return floor(value) + 1 if name == exclusive else -floor(-value), False
+        return value, name == exclusive
+
+    bounds = [strictness(name, value) for name in (inclusive, exclusive) for value in new.get_all(name)]
+    if values:
+        bounds.append(min(strictness(inclusive, value) for value in values))
+    return any(bound >= strictness(keyword, limit) for bound in bounds)
+
+
+def _report(root: _Check) -> list[str]:
+    """Describe the problems of the failed checks, with all new types of a path in one sentence."""
+    sentences: dict[str, set[str]] = {}
+    pending, seen = [("", root)], set()
+    for path, check in pending:
+        if check in seen:
             continue
-        if name in old.get("required", ()) and name not in new.get("required", ()):
-            yield f"{inside} may be missing"
-        yield from _compare(inner, new["properties"][name], inside)
-
-
-def _compare_choices(old: Any, new: Any, path: str, keyword: str) -> Iterator[str]:
-    if old is None:
-        return
-    if new is None or len(new) != len(old):
-        yield f"{path or 'the data'} has another rule: {keyword}"
-        return
-    for before, after in zip(old, new, strict=True):
-        yield from _compare(before, after, path)
-
-
-def _spelt_out(schema: Any) -> Mapping[str, Any]:
-    """Return a schema as an object: `true` allows everything, and `false` nothing."""
-    if isinstance(schema, Mapping):
-        return schema
-    return {"enum": []} if schema is False else {}
-
-
-def _types(schema: Mapping[str, Any]) -> frozenset[str]:
-    given = schema.get("type")
-    found = _EVERY_TYPE if given is None else frozenset([given] if isinstance(given, str) else given)
-    return found | {"integer"} if "number" in found else found
-
-
-def _values(schema: Mapping[str, Any]) -> list[Any] | None:
-    return [schema["const"]] if "const" in schema else schema.get("enum")
+        seen.add(check)
+        for step, problem in check.problems:
+            text, marker, type_name = problem.partition(_OTHER_TYPE)
+            where = (path + step).removeprefix(".") or "the data"
+            sentences.setdefault(f"{where} {text}{marker}", set()).add(type_name)
+        children = check.children[:1] if check.branches else check.children
+        pending += [(path + step, child) for step, child in children if child.failed]
+    return [sentence + ", ".join(sorted(types)) for sentence, types in sentences.items()]

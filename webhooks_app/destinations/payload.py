@@ -3,13 +3,15 @@
 from dataclasses import replace
 from functools import lru_cache
 
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch
 
 from ..conf import Settings, current
 from ..core.formats import ENVELOPE, Content, Event, Shape, render
 from ..core.matching import OWN, matches
 from ..core.payload import Rules, applied
+from ..core.type_names import url_name
 from ..event_types import known_type
+from ..routing import reverse_url
 from .sealing import fingerprints
 
 NO_RULES = Rules()
@@ -55,13 +57,13 @@ def schema_url(event_type: str) -> str:
     known, site = known_type(event_type), current().SITE_URL
     if known is None or known.schema is None or site is None or not _path_of_schemas():
         return ""
-    return f"{site}{_path_of_schemas()}".replace("NAME", known.name)
+    return f"{site}{_path_of_schemas()}{url_name(known.name)}.json"
 
 
 @lru_cache(maxsize=1)
 def _path_of_schemas() -> str:
     try:
-        return reverse("webhooks_app:schema", args=["NAME"])
+        return reverse_url("webhooks_app:schema", ["name"]).removesuffix("name.json")
     except NoReverseMatch:  # this process serves no URLs of ours
         return ""
 

@@ -1,27 +1,29 @@
-"""The host's event types: what there is to subscribe to, what it looks like, and which of it is sensitive.
+"""The registry of the project's event types, with their schemas, examples and personal fields.
 
-Register them in your AppConfig.ready(). Types that are not registered work all the same.
+Register types in `AppConfig.ready()`. Unregistered types can be emitted too.
 """
 
+import logging
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
-from ..core.matching import EVENT_TYPE, EVERYTHING, MAX_PATTERN_LENGTH
+from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
 from ..exceptions import ConfigurationError
+from .examples import as_sent
 from .schemas import Fault, Schema, Validator, compiled, first_fault, has_path, promised, schema_of
+
+logger = logging.getLogger("webhooks_app")
 
 PREFIX = ".*"
 MAX_VERSION = 1_000
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class EventType:
-    """One type. ``permission`` is what an API key needs besides to have it sent anywhere; None = nothing.
-
-    ``personal`` are the paths in its data, such as `customer.email`, that webhooks get only if their owners
-    ask for each. ``schema`` is the JSON Schema of its data.
-    """
+    """A registered event type. See `event_type()` for the fields."""
 
     name: str
     permission: str | None = None
@@ -33,8 +35,13 @@ class EventType:
     personal: tuple[str, ...] = ()
     validator: Validator | None = field(default=None, repr=False, compare=False)
 
+    @cached_property
+    def published_schema(self) -> Schema:
+        """The normalized schema with optional personal fields. It is empty if the type has no schema."""
+        return promised(self.schema, self.personal) if self.schema else {}
+
     def fault_in(self, data: Any) -> Fault | None:
-        """Return where data, as JSON has it, does not fit the schema, and why."""
+        """Return the first validation error in parsed JSON data, or None if the data is valid."""
         return None if self.validator is None else first_fault(self.validator, data)
 
 
@@ -55,53 +62,70 @@ def event_type(
     """Register an event type and return it.
 
     Args:
-        name: as given to `emit`, such as `order.paid`.
-        permission: for sensitive types: what API keys need to read such events, and to decide who gets them:
-            to register a webhook for them, to change its URL, headers or secret, and to have them replayed.
-        description: for the people who write receivers.
-        example: data of such an event, as JSON can say it.
-        title: what people call it, such as "Order paid".
-        version: of its schema; raise it with a change that receivers would stumble over.
-        schema: of its data: a JSON Schema (2020-12), a dataclass, a DRF serializer or a pydantic model.
-        personal: paths in its data, such as `customer.email`, that are sent only to webhooks that asked for
-            them.
+        name: The type as passed to `emit()`, such as `order.paid`.
+        permission: The permission that an API key needs to read or replay these events, to subscribe
+            an endpoint to them, and to change such an endpoint's URL, headers or secret.
+        description: An explanation for the developers of receivers.
+        example: Sample data. It can contain any type that `emit()` accepts.
+        title: A display name, such as "Order paid".
+        version: The version of the schema. Raise it with each breaking change.
+        schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
+        personal: Paths in the data, such as `customer.email`, that endpoints receive only on request.
 
     Raises:
-        ConfigurationError: the name is none, or is registered already with other words; the schema is none,
-            or the example or a personal path does not fit it.
+        ConfigurationError: An argument is invalid, the example or a personal path does not match the
+            schema, or the name is already registered with different arguments.
     """
     if not isinstance(name, str) or len(name) > MAX_PATTERN_LENGTH or not EVENT_TYPE.fullmatch(name):
-        raise ConfigurationError(f"{name!r} is no event type; write words joined by full stops: order.paid")
+        raise ConfigurationError(f"{name!r} is not a valid event type; it {EVENT_TYPE_RULE}")
     if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= MAX_VERSION:
         raise ConfigurationError(f"the version of {name} must be a whole number from 1 to {MAX_VERSION}")
     if isinstance(personal, str):
         raise ConfigurationError(f'personal of {name} must be a list such as ["customer.email"]')
     found = schema_of(name, schema)
+    validator = None if found is None else compiled(name, found)
     made = EventType(
         name=name,
         permission=permission,
         description=description,
-        example=example,
+        example=None if example is None else _checked_example(name, example, validator),
         title=title,
         version=version,
         schema=found,
         personal=tuple(personal),
-        validator=None if found is None else compiled(name, found),
+        validator=validator,
     )
-    _check(made)
+    _check_personal(made)
     if _types.setdefault(name, made) != made:
-        raise ConfigurationError(f"the event type {name} is registered twice, with different words")
+        raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
     return made
 
 
-def _check(made: EventType) -> None:
-    """Refuse an example or personal path that the schema does not have: a typo there gives data away."""
+def _checked_example(name: str, example: Any, validator: Validator | None) -> Any:
+    """Return the example as receivers get it. Raise ConfigurationError if it contradicts the schema."""
+    try:
+        sent = as_sent(example)
+    except (TypeError, ValueError, RecursionError) as error:
+        if validator is not None:
+            raise ConfigurationError(f"the example of {name} cannot be written as JSON: {error}") from None
+        logger.warning("The example of %s is ignored because it cannot be written as JSON: %s", name, error)
+        return None
+    if validator is None or (fault := first_fault(validator, sent)) is None:
+        return sent
+    # Version 0.2.0 validated the Python value, so it accepted a Decimal as a number.
+    with suppress(ValueError):
+        if validator.is_valid(example):
+            logger.warning("The example of %s does not fit its schema when it is sent: %s", name, fault)
+            return sent
+    raise ConfigurationError(f"the example of {name} does not fit its schema: {fault}")
+
+
+def _check_personal(made: EventType) -> None:
+    """Reject personal paths that the schema lacks, because a typo would expose the data."""
     if made.schema is None:
         for path in made.personal:
             _check_path(made.name, path)
         return
-    if made.example is not None and (fault := made.fault_in(made.example)):
-        raise ConfigurationError(f"the example of {made.name} does not fit its schema: {fault}")
     for path in made.personal:
         if not has_path(made.schema, path):
             raise ConfigurationError(f"personal of {made.name} names {path}, which is not in its schema")
@@ -128,7 +152,7 @@ def known_type(name: str) -> EventType | None:
 
 def subscribed(patterns: Collection[str]) -> tuple[EventType, ...]:
     """Return the registered types that event patterns name: `*`, types, prefixes such as `order.*`."""
-    prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(PREFIX))
+    prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
     everything = EVERYTHING in patterns
     return tuple(
         each
@@ -145,7 +169,7 @@ def permissions_for(patterns: Collection[str]) -> frozenset[str]:
 def promises() -> Mapping[str, Any]:
     """Return the version and schema of every type that has one: what receivers may rely on."""
     return {
-        each.name: {"version": each.version, "schema": promised(each.schema, each.personal)}
+        each.name: {"version": each.version, "schema": each.published_schema}
         for each in event_types()
         if each.schema
     }

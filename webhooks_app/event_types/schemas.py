@@ -1,256 +1,166 @@
-"""JSON Schemas (2020-12) of events' data: made from what a host has already, and compiled once."""
+"""Build, compile and publish the JSON Schemas (2020-12) of event data."""
 
 import dataclasses
-import enum
-import types
+import json
+import re
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import date, datetime, time
-from decimal import Decimal
-from json import dumps, loads
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
-from uuid import UUID
 
-from ..core.schema_changes import CHOICES
+from django.utils.functional import Promise
+
+from ..core.extras import install_command
+from ..core.schema_paths import contains_path, make_optional
+from ..core.schema_refs import UNIONS, UnresolvedReference, inline_single_uses, normalize
 from ..exceptions import ConfigurationError
+from .annotations import dataclass_schema
 
 Schema: TypeAlias = Mapping[str, Any]
+
+_URI_REFERENCE: Final = re.compile(r'"\$(?:ref|dynamicRef)": "[^#]')
 
 
 class Validator(Protocol):
     """A compiled schema."""
 
     def is_valid(self, instance: Any) -> bool:
-        """Whether data fits."""
+        """Return whether the data matches the schema."""
 
     def iter_errors(self, instance: Any) -> Iterator[Any]:
-        """Return what does not."""
-
-
-# As Django's JSON encoder writes them.
-_SCALARS: Final[Mapping[Any, Schema]] = {
-    str: {"type": "string"},
-    int: {"type": "integer"},
-    float: {"type": "number"},
-    bool: {"type": "boolean"},
-    type(None): {"type": "null"},
-    Decimal: {"type": "string", "format": "decimal"},
-    UUID: {"type": "string", "format": "uuid"},
-    datetime: {"type": "string", "format": "date-time"},
-    date: {"type": "string", "format": "date"},
-    time: {"type": "string", "format": "time"},
-    Any: {},
-}
+        """Yield the validation errors in the data."""
 
 
 def schema_of(name: str, source: Any) -> Schema | None:
-    """Return the schema that a host gives for a type: a schema, dataclass, DRF serializer or pydantic model.
+    """Return the JSON Schema for a schema, dataclass, DRF serializer or pydantic model.
 
-    Raises ConfigurationError for anything else, for a schema that is none, and for one that refers to others
-    elsewhere: nothing is fetched.
+    Raise ConfigurationError for any other source, and for a reference to another document.
     """
     if source is None:
         return None
-    if isinstance(source, Mapping):
-        found: Schema = source
-    elif dataclasses.is_dataclass(source):
-        found = _of_type(source)
-    elif hasattr(source, "model_json_schema"):
-        found = source.model_json_schema(mode="serialization")
-    elif hasattr(source, "to_representation"):
-        found = _of_serializer(source)
-    else:
-        told = "a JSON Schema, a dataclass, a DRF serializer or a pydantic model"
-        raise ConfigurationError(f"the schema of {name} must be {told}")
-    for reference in _references(found):
-        if not str(reference).startswith("#"):
-            raise ConfigurationError(f"the schema of {name} refers to {reference}; put it into $defs instead")
+    is_dataclass = dataclasses.is_dataclass(typing.get_origin(source) or source)
+    built = _build(name, source, is_dataclass=is_dataclass)
     try:
-        return loads(dumps(found))  # type: ignore[no-any-return]
+        text = json.dumps(built, default=_lazy_text)
     except (TypeError, ValueError) as error:
-        raise ConfigurationError(f"the schema of {name} is no JSON: {error}") from None
+        raise ConfigurationError(f"the schema of {name} is not valid JSON: {error}") from None
+    schema: Schema = json.loads(text)
+    has_nullable = '"nullable": true' in text
+    # Most schemas need no rewriting, so start-up does not pay for normalizing them.
+    if not (has_nullable or (is_dataclass and "$defs" in schema) or _URI_REFERENCE.search(text)):
+        return schema
+    try:
+        normalized = normalize(schema, strict=True)
+    except UnresolvedReference as error:
+        raise ConfigurationError(
+            f"the schema of {name} refers to {error}, which it does not contain; put it into $defs"
+        ) from None
+    except (AttributeError, ImportError, TypeError, ValueError):
+        compiled(name, schema)  # This raises a clearer error for a malformed schema or a missing package.
+        raise
+    if is_dataclass:
+        return inline_single_uses(normalized)
+    return normalized if has_nullable else schema
 
 
-def compiled(name: str, schema: Schema) -> "Validator":
-    """Return what checks data. Raises ConfigurationError for no schema, or when the package is lacking."""
+def _build(name: str, source: Any, *, is_dataclass: bool) -> Schema:
+    if isinstance(source, Mapping):
+        return dict(source)
+    if is_dataclass:
+        return dataclass_schema(type(source) if dataclasses.is_dataclass(type(source)) else source)
+    if hasattr(source, "model_json_schema"):
+        return dict(source.model_json_schema(mode="serialization"))
+    if hasattr(source, "to_representation"):
+        from .serializers import serializer_schema
+
+        return serializer_schema(source)
+    raise ConfigurationError(
+        f"the schema of {name} must be a JSON Schema, a dataclass, a DRF serializer or a pydantic model"
+    )
+
+
+def _lazy_text(value: object) -> str:
+    if isinstance(value, Promise):
+        return str(value)
+    raise TypeError(f"it contains a value of type {type(value).__name__}")
+
+
+def compiled(name: str, schema: Schema) -> Validator:
+    """Return a validator. Raise ConfigurationError if the schema is invalid or the extra is missing."""
     try:
         from jsonschema_rs import Draft202012Validator
     except ImportError:
         raise ConfigurationError(
-            'event types with a schema need a package: pip install "django-webhooks-app[schemas]"'
+            f"event types with a schema require the schemas extra: {install_command('schemas')}"
         ) from None
     try:
-        return Draft202012Validator(dict(schema), retriever=_refuse)
+        return Draft202012Validator(dict(schema), retriever=_reject_retrieval)
     except ValueError as error:
-        told = str(error).splitlines()[0]
-        raise ConfigurationError(f"the schema of {name} is no JSON Schema: {told}") from None
+        reason = str(error).splitlines()[0]
+        raise ConfigurationError(f"the schema of {name} is not a valid JSON Schema: {reason}") from None
 
 
-class Fault(NamedTuple):
-    """Where data does not fit, as a JSON Pointer, and why: the rule's name, for a value may be personal."""
-
-    path: str
-    rule: str
-
-    def __str__(self) -> str:
-        return f"{self.path or 'the data'} breaks the rule {self.rule}"
-
-
-def first_fault(validator: "Validator", data: Any) -> Fault | None:
-    """Return the first fault of data; None if it fits."""
-    if validator.is_valid(data):
-        return None
-    error = next(iter(validator.iter_errors(data)))
-    return Fault("".join(f"/{step}" for step in error.instance_path), str(error.schema_path[-1]))
-
-
-def _refuse(uri: str) -> Any:
+def _reject_retrieval(uri: str) -> Any:
     raise ValueError("schemas are not fetched")
 
 
-def _references(schema: Any) -> Iterator[Any]:
-    if isinstance(schema, Mapping):
-        for name, value in schema.items():
-            if name in ("$ref", "$dynamicRef") and isinstance(value, str):
-                yield value
-            yield from _references(value)
-    elif isinstance(schema, list | tuple):
-        for value in schema:
-            yield from _references(value)
+class Fault(NamedTuple):
+    """A validation error. It never contains a value from the data, which may be personal."""
+
+    # A JSON Pointer to the invalid value.
+    path: str
+    # The schema keyword that failed.
+    rule: str
+    # The name of the missing property, if that is the error.
+    missing: str | None = None
+
+    @property
+    def detail(self) -> str:
+        """The keyword, followed by the name of the missing property if there is one."""
+        return self.rule if self.missing is None else f'{self.rule} (the field "{self.missing}" is missing)'
+
+    def __str__(self) -> str:
+        return f"{self.path or 'the data'} breaks the rule {self.detail}"
+
+
+def first_fault(validator: Validator, data: Any) -> Fault | None:
+    """Return the first validation error in the data, or None if the data is valid."""
+    if validator.is_valid(data):
+        return None
+    error = _most_specific(next(iter(validator.iter_errors(data))))
+    path = "".join("/" + str(step).replace("~", "~0").replace("/", "~1") for step in error.instance_path)
+    return Fault(path, _keyword(error), getattr(error.kind, "property", None))
+
+
+def _keyword(error: Any) -> str:
+    return str(error.schema_path[-1]) if error.schema_path else "false"
+
+
+def _most_specific(error: Any) -> Any:
+    """Descend into a union if only one branch has the value's type, as with an optional object."""
+    while _keyword(error) in UNIONS:
+        branches = [
+            errors
+            for errors in getattr(error.kind, "context", ())
+            if not any(
+                _keyword(each) == "type" and each.instance_path == error.instance_path for each in errors
+            )
+        ]
+        if len(branches) != 1 or not branches[0]:
+            break
+        error = branches[0][0]
+    return error
 
 
 def has_path(schema: Schema, path: str) -> bool:
-    """Whether data of a schema may have this path: names joined by full stops, lists passed through."""
-    return _has(schema, path.split("."), schema, depth=0)
-
-
-def _has(schema: Any, steps: Sequence[str], root: Schema, *, depth: int) -> bool:
-    if not isinstance(schema, Mapping) or depth > 50:
-        return False
-    if not steps:
-        return True
-    choices: list[tuple[Any, Sequence[str]]] = [(schema.get("properties", {}).get(steps[0]), steps[1:])]
-    choices += [(schema.get("items"), steps), (_referred(schema.get("$ref"), root), steps)]
-    choices += [(each, steps) for word in CHOICES for each in schema.get(word, ())]
-    return any(_has(inner, rest, root, depth=depth + 1) for inner, rest in choices)
-
-
-def _referred(reference: Any, root: Schema) -> Any:
-    found: Any = root if isinstance(reference, str) else None
-    for step in (reference or "").removeprefix("#").split("/")[1:]:
-        found = found.get(step) if isinstance(found, Mapping) else None
-    return found
+    """Return whether the schema declares a property at a dotted path. Paths pass through lists."""
+    return contains_path(normalize(schema), path)
 
 
 def inlined(schema: Schema) -> dict[str, Any]:
-    """Return a schema without references, to stand in another document; what contains itself ends open."""
-    found: dict[str, Any] = _inlined(schema, schema, ())
-    found.pop("$defs", None)
-    return found
-
-
-def _inlined(value: Any, root: Schema, within: tuple[str, ...]) -> Any:
-    if isinstance(value, list):
-        return [_inlined(each, root, within) for each in value]
-    if not isinstance(value, Mapping):
-        return value
-    reference = value.get("$ref")
-    if isinstance(reference, str):
-        if reference in within:
-            return {}
-        rest = {name: each for name, each in value.items() if name != "$ref"}
-        return {**_inlined(_referred(reference, root) or {}, root, (*within, reference)), **rest}
-    return {name: _inlined(each, root, within) for name, each in value.items()}
+    """Return the normalized schema with the definitions that it uses only once inlined."""
+    return inline_single_uses(normalize(schema))
 
 
 def promised(schema: Schema, personal: Sequence[str]) -> dict[str, Any]:
-    """Return what every receiver may rely on: personal fields may be missing. It has no references."""
-    found = inlined(schema)
-    for path in personal:
-        _make_optional(found, path.split("."))
-    return found
-
-
-def _make_optional(schema: Any, steps: Sequence[str]) -> None:
-    if not isinstance(schema, dict):
-        return
-    name, *rest = steps
-    if not rest and name in schema.get("required", ()):
-        schema["required"] = [each for each in schema["required"] if each != name]
-    if rest:
-        _make_optional(schema.get("properties", {}).get(name), rest)
-    for inner in (schema.get("items"), *(each for word in CHOICES for each in schema.get(word, ()))):
-        _make_optional(inner, steps)
-
-
-def _of_type(source: Any) -> Schema:
-    """Return the schema of a Python type, as annotations spell it."""
-    if source in _SCALARS:
-        return _SCALARS[source]
-    for fits, make in _MADE:
-        if fits(source):
-            return make(source)
-    raise ConfigurationError(f"no schema can be made of {source!r}; write one by hand")
-
-
-def _of_dataclass(source: Any) -> Schema:
-    hints, fields = typing.get_type_hints(source), dataclasses.fields(source)
-    required = [
-        each.name
-        for each in fields
-        if each.default is dataclasses.MISSING and each.default_factory is dataclasses.MISSING
-    ]
-    properties = {each.name: _of_type(hints[each.name]) for each in fields}
-    return {"type": "object", "properties": properties, "required": required}
-
-
-def _of_union(source: Any) -> Schema:
-    return {"anyOf": [_of_type(each) for each in typing.get_args(source)]}
-
-
-def _of_list(source: Any) -> Schema:
-    inner = [each for each in typing.get_args(source) if each is not ...]
-    return {"type": "array", "items": _of_type(inner[0]) if inner else {}}
-
-
-def _of_mapping(source: Any) -> Schema:
-    return {"type": "object", "additionalProperties": _of_type((*typing.get_args(source), Any, Any)[1])}
-
-
-_MADE: Final[Sequence[tuple[Callable[[Any], bool], Callable[[Any], Schema]]]] = (
-    (dataclasses.is_dataclass, _of_dataclass),
-    (lambda source: typing.get_origin(source) in (typing.Union, types.UnionType), _of_union),
-    (
-        lambda source: typing.get_origin(source) is typing.Literal,
-        lambda source: {"enum": [*typing.get_args(source)]},
-    ),
-    (lambda source: (typing.get_origin(source) or source) in (list, tuple, Sequence), _of_list),
-    (lambda source: (typing.get_origin(source) or source) in (dict, Mapping), _of_mapping),
-    (
-        lambda source: isinstance(source, enum.EnumMeta),
-        lambda source: {"enum": [each.value for each in source]},
-    ),
-)
-
-
-def _of_serializer(source: Any) -> Schema:
-    """Return the schema of a DRF serializer, as drf-spectacular sees it."""
-    from drf_spectacular.openapi import AutoSchema
-    from drf_spectacular.plumbing import ComponentRegistry
-    from drf_spectacular.settings import patched_settings
-    from rest_framework.views import APIView
-
-    maker, view = AutoSchema(), APIView()
-    view.request = view.format_kwarg = None
-    maker.registry, maker.method, maker.path = ComponentRegistry(), "GET", "/"
-    maker._view = view
-    with patched_settings({"OAS_VERSION": "3.1.0"}):
-        component = maker.resolve_serializer(source() if isinstance(source, type) else source, "response")
-        found = maker.registry.build({})["schemas"]
-    text = dumps(found).replace('"#/components/schemas/', '"#/$defs/')
-    definitions = loads(text, object_hook=_without_marks)
-    return {**definitions.pop(component.name), **({"$defs": definitions} if definitions else {})}
-
-
-def _without_marks(value: dict[str, Any]) -> dict[str, Any]:
-    return {name: each for name, each in value.items() if name != "x-spec-enum-id"}
+    """Return the schema to publish. Personal fields are optional, because most endpoints do not get them."""
+    return inline_single_uses(make_optional(normalize(schema), personal)) if personal else inlined(schema)

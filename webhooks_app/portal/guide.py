@@ -12,6 +12,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints, withheld
 from ..actions.deliveries.attempt import send_test
 from ..api.views.catalogue import groups_of
+from ..core.trimming import trim
 from ..event_types import event_types, subscribed
 from ..pages import texts
 from .forms import MANY
@@ -24,10 +25,13 @@ MOST_WEBHOOKS: Final = 50
 @page
 def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the event types with their fields, an example, and the webhooks that get them."""
-    term = request.GET.get("q", "").strip().lower()
+    term = trim(request.GET.get("q", "")).lower()
+    selected = request.GET.get("type", "")
     hidden = withheld(actor)
     types = tuple(each for each in event_types() if each.name not in hidden)
     found = tuple(each for each in types if term in f"{each.name} {each.title} {each.description}".lower())
+    if selected:
+        found = tuple(each for each in types if each.name == selected)
     webhooks = [
         (row.public_id, texts.names(row)[1], {each.name for each in subscribed(row.events)})
         for row in visible_endpoints(actor).order_by("-pk")[:MOST_WEBHOOKS]
@@ -36,7 +40,13 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     for each in (each for group in groups for each in group["types"]):
         each["webhooks"] = [name for _, name, wanted in webhooks if each["type"].name in wanted]
     return render(
-        request, "events", groups=groups, term=term, has_search=len(types) >= MANY, webhooks=webhooks
+        request,
+        "events",
+        groups=groups,
+        term=term,
+        selected=selected,
+        has_search=len(types) >= MANY,
+        webhooks=webhooks,
     )
 
 

@@ -1,11 +1,10 @@
-"""/v1/openapi.json and /v1/docs/: the API described, for programs and for people; open to everybody.
+"""The public OpenAPI document (/v1/openapi.json) and reference page (/v1/docs/).
 
-Anybody may ask as often as they like, so a process renders both once and keeps the bytes. The place where the
-host mounts the API is put in last: under a pattern there are as many as a stranger likes.
+These URLs need no login, so each process renders them once. The API's mount path is substituted
+afterwards, because a URL pattern can match any number of paths.
 """
 
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import cache, lru_cache
 from json import dumps
 from pathlib import Path
@@ -16,7 +15,6 @@ from django.template.backends.django import DjangoTemplates
 from django.templatetags.static import static
 from django.utils.encoding import escape_uri_path
 from django.utils.html import escape
-from django.utils.safestring import SafeString, mark_safe
 from rest_framework.request import Request
 
 from ...event_types import EventType, event_types
@@ -26,6 +24,7 @@ from ..exceptions import MEDIA_TYPE
 from ..parsers import MEDIA_TYPE as JSON
 from ..renderers import ApiRenderer, digest, is_unchanged
 from ..schema import document
+from ..schema_tables import field_row, field_rows, prose
 from .base import BaseView
 
 # Stands for that place until then.
@@ -34,11 +33,11 @@ _OPENAPI: Final = "/v1/openapi.json"
 _DOCS: Final = "/v1/docs/"
 CATALOGUE_PAGE: Final = "/v1/docs/events/"
 
-# Objects nested deeper than this are told by their type alone.
-_DEPTH: Final = 4
-
 Types = tuple[EventType, ...]
-Schema = Mapping[str, Any]
+
+
+# Hashing a large document would cost more than the rest of the request.
+_cached_digest = lru_cache(maxsize=8)(digest)
 
 
 class PublicView(BaseView):
@@ -47,7 +46,7 @@ class PublicView(BaseView):
     def respond(self, content: bytes, content_type: str) -> HttpResponse:
         """Return the content, unless the caller has it already."""
         self.headers["Cache-Control"] = "public, max-age=300"
-        self.headers["ETag"] = f'"{digest(content)}"'
+        self.headers["ETag"] = f'"{_cached_digest(content)}"'
         if is_unchanged(self.request._request, self.headers["ETag"]):
             return HttpResponseNotModified()
         return HttpResponse(content, content_type=content_type)
@@ -58,9 +57,7 @@ class OpenApi(PublicView):
 
     def get(self, request: Request) -> HttpResponse:
         """Return it, with the place where this host mounts the API."""
-        place = _place(request, _OPENAPI)
-        content = _openapi(event_types(), has_place=bool(place)).replace(_PLACE.encode(), place.encode())
-        return self.respond(content, "application/json")
+        return self.respond(_mounted_openapi(event_types(), _place(request, _OPENAPI)), "application/json")
 
 
 class Docs(PublicView):
@@ -68,7 +65,7 @@ class Docs(PublicView):
 
     def get(self, request: Request) -> HttpResponse:
         """Return the page."""
-        page = _page(event_types(), static("webhooks_app/docs.css"))
+        page = _page(static("webhooks_app/docs.css"))
         content = page.replace(_PLACE.encode(), escape(_place(request, _DOCS)).encode())
         return self.respond(content, "text/html; charset=utf-8")
 
@@ -78,14 +75,19 @@ def _place(request: Request, path: str) -> str:
 
 
 @lru_cache(maxsize=2)
+def _mounted_openapi(types: Types, place: str) -> bytes:
+    return _openapi(types, has_place=bool(place)).replace(_PLACE.encode(), place.encode())
+
+
+@lru_cache(maxsize=2)
 def _openapi(types: Types, *, has_place: bool) -> bytes:
     rendered: bytes = ApiRenderer().render(_document(types, has_place=has_place))
     return rendered
 
 
 @lru_cache(maxsize=2)
-def _page(types: Types, style_sheet: str) -> bytes:
-    document = _document(types, has_place=True)
+def _page(style_sheet: str) -> bytes:
+    document = _document((), has_place=True)
     context = {
         "info": document["info"],
         "sections": Reference(document).sections(),
@@ -99,7 +101,10 @@ def _page(types: Types, style_sheet: str) -> bytes:
 
 def _document(types: Types, *, has_place: bool) -> dict[str, Any]:
     servers = {"servers": [{"url": _PLACE}]} if has_place else {}
-    return {**document(), **servers, "webhooks": event_hooks(types)}
+    base = document()
+    schemas = dict(base["components"]["schemas"])
+    hooks = event_hooks(types, schemas)
+    return {**base, **servers, "components": {**base["components"], "schemas": schemas}, "webhooks": hooks}
 
 
 @cache
@@ -138,10 +143,16 @@ class Reference:
             "summary": operation["summary"],
             "description": prose(operation["description"]),
             "parameters": [
-                self._row(each["name"], each, required=each.get("required", False), schema=each["schema"])
+                field_row(
+                    each["name"],
+                    each["schema"],
+                    self._document,
+                    required=each.get("required", False),
+                    description=each.get("description", ""),
+                )
                 for each in operation.get("parameters", [])
             ],
-            "body": list(self.rows(body.get("schema", {}))),
+            "body": field_rows(body.get("schema", {}), self._document),
             "example": dumps(example, indent=2, ensure_ascii=False) if example else "",
             "responses": [
                 {
@@ -151,52 +162,9 @@ class Reference:
                         row
                         for kind, media in each.get("content", {}).items()
                         if kind != MEDIA_TYPE
-                        for row in self.rows(media["schema"])
+                        for row in field_rows(media["schema"], self._document)
                     ],
                 }
                 for status, each in operation["responses"].items()
             ],
         }
-
-    def rows(self, schema: Schema, prefix: str = "", depth: int = 0) -> Iterator[dict[str, Any]]:
-        """Yield the members of an object, and those of the objects in it."""
-        resolved = self._resolve(schema)
-        required = resolved.get("required", [])
-        for name, member in resolved.get("properties", {}).items():
-            inner = self._resolve(member)
-            yield self._row(prefix + name, {**inner, **member}, required=name in required, schema=member)
-            inner, mark = (inner["items"], "[]") if "items" in inner else (inner, "")
-            if depth + 1 < _DEPTH:
-                yield from self.rows(inner, f"{prefix}{name}{mark}.", depth + 1)
-
-    def _row(self, name: str, told: Schema, *, required: bool, schema: Schema) -> dict[str, Any]:
-        description = prose(told.get("description", ""))
-        return {"name": name, "type": self._type(schema), "required": required, "description": description}
-
-    def _resolve(self, schema: Schema) -> Schema:
-        """Return the object schema behind a reference, alone or beside null."""
-        if "$ref" in schema:
-            found: Schema = self._document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
-            return self._resolve(found) if "oneOf" in found else found
-        for choice in (*schema.get("allOf", ()), *schema.get("oneOf", ())):
-            if choice.get("type") != "null":
-                return self._resolve(choice)
-        return schema
-
-    def _type(self, schema: Schema) -> str:
-        resolved = self._resolve(schema)
-        kinds = resolved.get("type", "any")
-        named = [kinds] if isinstance(kinds, str) else list(kinds)
-        if {"type": "null"} in schema.get("oneOf", ()):
-            named.append("null")
-        if "items" in resolved:
-            named[0] = f"array of {self._type(resolved['items'])}"
-        if resolved.get("format") == "date-time":
-            named[0] = "time"
-        choices = [str(choice) for choice in resolved.get("enum", ()) if choice is not None]
-        return " | ".join(named) + (f": {', '.join(choices)}" if choices else "")
-
-
-def prose(text: str) -> SafeString:
-    """Return text as HTML, what stands between backticks as code."""
-    return mark_safe(re.sub("`(.*?)`", r"<code>\1</code>", escape(text)))  # noqa: S308 - escaped

@@ -1,6 +1,5 @@
 """/v1/events and /v1/event-types: what happened."""
 
-import json
 from typing import Any, Final
 
 from django.db.models import QuerySet
@@ -17,7 +16,9 @@ from ...actions.access.visible import (
     visible_events,
 )
 from ...actions.deliveries.evidence import evidence_of
+from ...core.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
+from ...core.json_numbers import loads_exact
 from ...db.keyset import look_at_most
 from ...event_types import event_types
 from ...exceptions import NotFound
@@ -32,7 +33,6 @@ from ..serializers import events as shapes
 from ..throttling import BODY_BYTES, EVENTS, CallerThrottle
 from .base import ApiViewSet
 
-ENVELOPE_ROOM: Final = 64 * 1024
 BATCH_LIMIT: Final = 5 * 1024 * 1024
 # Columns that the outbox and the index of events have alike.
 _SAME: Final = (
@@ -46,10 +46,10 @@ class EventViewSet(ApiViewSet):
     """Events, and the way in for new ones."""
 
     def body_limit(self) -> int:
-        """Return the limit of an envelope, and room for what surrounds the data; of a batch its own."""
-        if self.action == "batch" or cloudevents.is_batch(self.request.META):
-            return BATCH_LIMIT
-        return conf.current().MAX_BODY_BYTES + ENVELOPE_ROOM
+        """Return the largest accepted body, with room for the escapes that JSON libraries write."""
+        single = max_input_bytes(conf.current().MAX_BODY_BYTES)
+        is_batch = self.action == "batch" or cloudevents.is_batch(self.request.META)
+        return max(BATCH_LIMIT, single) if is_batch else single
 
     @Operation("listEvents", staff=("view_event",), query=shapes.EventQuery, response=shapes.Event)
     def list(self, request: Request) -> Response:
@@ -149,7 +149,7 @@ class EventViewSet(ApiViewSet):
         event, body = find_event(self.actor, id)
         if more := len(body or b"") // BODY_BYTES:
             CallerThrottle().count(self.request, self, more)
-        return self.respond(event, data=json.loads(body)["data"] if body else None)
+        return self.respond(event, data=loads_exact(body)["data"] if body else None)
 
     @Operation(
         "getEventEvidence", staff=("view_event",), response=shapes.Evidence, errors=("event_not_found",)

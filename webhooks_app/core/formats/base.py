@@ -11,7 +11,7 @@ _TEXT: Final = rb'"(?:[^"\\]|\\.)*"'
 # The beginning of every envelope, as `core.envelope` writes it. Parsed as JSON it would take four times as
 # long.
 _HEAD: Final = re.compile(
-    rb'\{"id":"([\w-]+)","type":"([\w.]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
+    rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
     rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":' % ((_TEXT,) * 3),
     re.DOTALL,
 )

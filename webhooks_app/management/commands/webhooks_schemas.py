@@ -36,16 +36,20 @@ class Command(BaseCommand):
             self.stdout.write(f"Wrote {len(present)} schemas to {file}. Commit it.")
             return
         try:
-            known = loads(file.read_text("utf-8"))
+            known = loads(file.read_bytes())
         except FileNotFoundError:
             raise CommandError(f"{file} does not exist. Write it with: webhooks_schemas lock") from None
+        except OSError as error:
+            raise CommandError(f"{file} cannot be read: {error.strerror}") from None
         except ValueError:
-            raise CommandError(f"{file} is no JSON. Write it anew with: webhooks_schemas lock") from None
+            raise CommandError(
+                f"{file} is not valid JSON. Write it again with: webhooks_schemas lock"
+            ) from None
         try:
             faults = list(_faults(known, present))
         except (AttributeError, KeyError, TypeError):
             raise CommandError(
-                f"{file} holds no schemas. Write it anew with: webhooks_schemas lock"
+                f"{file} holds no schemas. Write it again with: webhooks_schemas lock"
             ) from None
         if faults:
             raise CommandError("\n".join([BROKEN, *(f"  {fault}" for fault in faults), FIX]))

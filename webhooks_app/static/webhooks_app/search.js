@@ -1,5 +1,5 @@
 // Shows the events whose text contains what was typed.
-const field = document.getElementById("search");
+const field = document.querySelector("input[type=search]");
 field.parentElement.hidden = false;
 field.addEventListener("input", () => {
   const sought = field.value.trim().toLowerCase();

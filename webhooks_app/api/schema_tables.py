@@ -1,0 +1,117 @@
+"""Describe the fields of a JSON Schema as table rows for the documentation pages."""
+
+import json
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.utils.html import escape
+from django.utils.safestring import SafeString, mark_safe
+
+from ..core.schema_refs import CHOICES, UNIONS, Schema, alternatives, declared_types
+from ..core.schema_variants import listed_values, type_of
+
+Row = dict[str, Any]
+
+_MAX_DEPTH: Final = 4
+_MAX_VALUES: Final = 50
+# Nested objects are expanded level by level while the table stays within this many rows.
+_MAX_ROWS: Final = 300
+
+
+def field_rows(schema: Any, root: Schema) -> list[Row]:
+    """Return a row for each field, with dotted names for nested fields.
+
+    `root` is the normalized schema or OpenAPI document that references point into. All top-level
+    fields are listed. An object is not expanded inside itself.
+    """
+    rows: dict[tuple[int, ...], Row] = {}
+    pending: list[tuple[Any, str, tuple[int, ...], frozenset[int]]] = [(schema, "", (), frozenset())]
+    for current, path, position, ancestors in pending:
+        if len(rows) >= _MAX_ROWS or len(position) >= _MAX_DEPTH:
+            break
+        parts = list(alternatives(current, root))
+        if not any("properties" in part for part in parts) and (items := _items(parts)):
+            current, path = {"anyOf": items}, f"{path}[]"
+            parts = list(alternatives(current, root))
+        objects = [part for part in parts if "properties" in part]
+        fields = _fields(objects)
+        if position and (ancestors.issuperset(map(id, objects)) or len(rows) + len(fields) > _MAX_ROWS):
+            continue
+        required, inside = _required(current, root), ancestors.union(map(id, objects))
+        for index, (name, schemas) in enumerate(fields.items()):
+            field, dotted = {"allOf": schemas}, f"{path}.{name}" if path else name
+            rows[(*position, index)] = field_row(dotted, field, root, required=name in required)
+            pending.append((field, dotted, (*position, index), inside))
+    return [rows[position] for position in sorted(rows)]
+
+
+def field_row(name: str, schema: Any, root: Schema, *, required: bool, description: str = "") -> Row:
+    """Return the row for one field or parameter."""
+    descriptions = (part["description"] for part in alternatives(schema, root) if "description" in part)
+    text = prose(description or next(descriptions, ""))
+    return {"name": name, "type": _type_label(schema, root), "required": required, "description": text}
+
+
+def _fields(objects: Sequence[Schema]) -> dict[str, list[Any]]:
+    fields: dict[str, list[Any]] = {}
+    for each in objects:
+        for name, schema in each["properties"].items():
+            if schema is not False:
+                fields.setdefault(name, []).append(schema)
+    return fields
+
+
+def _items(parts: Sequence[Schema]) -> list[Any]:
+    items = (item for part in parts for item in (*part.get("prefixItems", ()), part.get("items", False)))
+    return [item for item in items if item is not False]
+
+
+def _required(schema: Any, root: Schema) -> set[str]:
+    """Return the properties that are required directly or by every object in a union."""
+
+    def direct(node: Any) -> set[str]:
+        return {name for part in alternatives(node, root, ("allOf",)) for name in part.get("required", ())}
+
+    names = direct(schema)
+    for part in alternatives(schema, root, ("allOf",)):
+        for branches in (part[keyword] for keyword in UNIONS if keyword in part):
+            objects = [
+                direct(branch)
+                for branch in branches
+                if any(each.keys() & {"properties", "required"} for each in alternatives(branch, root))
+            ]
+            names |= set.intersection(*objects) if objects else set()
+    return names
+
+
+def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
+    parts = list(alternatives(schema, root))
+    labels, values = [], {}
+    for part in parts:
+        listed = listed_values(part) or {}
+        values |= listed
+        types = declared_types(part) or [type_of(value) for value in listed.values()]
+        if not types and not part.keys() & {"$ref", *CHOICES}:
+            types = ["object"] if "properties" in part else ["array"] if "items" in part else []
+        labels += [
+            "time" if (each, part.get("format")) == ("string", "date-time") else each for each in types
+        ]
+    labels = list(dict.fromkeys(labels))
+    if labels in ([], ["null"]) and (not labels or {} in parts):
+        return "any"
+    if "array" in labels and depth < _MAX_DEPTH and (items := _items(parts)):
+        labels[labels.index("array")] = f"array of {_type_label({'anyOf': items}, root, depth + 1)}"
+    choices = [
+        value if isinstance(value, str) and value else json.dumps(value, ensure_ascii=False)
+        for value in values.values()
+        if value is not None
+    ]
+    if len(choices) > _MAX_VALUES:
+        choices[_MAX_VALUES:] = ["…"]
+    return " | ".join(labels) + (f": {', '.join(choices)}" if choices else "")
+
+
+def prose(text: str) -> SafeString:
+    """Escape text for HTML and mark up the parts between backticks as code."""
+    return mark_safe(re.sub("`(.*?)`", r"<code>\1</code>", escape(text)))  # noqa: S308 - escaped

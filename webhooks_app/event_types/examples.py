@@ -1,0 +1,23 @@
+"""Convert the examples of event types to the JSON values that receivers get."""
+
+import json
+from typing import Any
+
+from django.core.serializers.json import DjangoJSONEncoder
+
+from ..core.structures import to_builtins
+
+
+def as_sent(value: Any) -> Any:
+    """Return `value` as a receiver parses it. Raise TypeError or ValueError if it has no JSON form."""
+    return json.loads(json.dumps(to_builtins(value), default=_encode, allow_nan=False))
+
+
+def _encode(value: object) -> Any:
+    try:
+        return DjangoJSONEncoder().default(value)
+    except TypeError:
+        # Examples may also contain the types that only DRF can write, such as sets.
+        from rest_framework.utils.encoders import JSONEncoder
+
+        return JSONEncoder().default(value)

@@ -1,0 +1,222 @@
+"""Build the JSON Schema of a DRF serializer's output.
+
+drf-spectacular describes input and output together, and guesses "string" for types that it cannot
+infer. Events are validated against the result, so this module corrects both.
+"""
+
+# mypy: disable-error-code="no-untyped-call"
+import json
+import re
+from decimal import Decimal
+from typing import Any, Final
+
+from django.core.validators import RegexValidator
+from drf_spectacular.drainage import GENERATOR_STATS, get_override, has_override
+from drf_spectacular.extensions import OpenApiSerializerFieldExtension
+from drf_spectacular.openapi import AutoSchema
+from drf_spectacular.plumbing import (
+    ComponentRegistry,
+    UnableToProceedError,
+    get_type_hints,
+    is_field,
+    is_serializer,
+    resolve_type_hint,
+)
+from rest_framework import serializers
+from rest_framework.settings import api_settings
+from rest_framework.utils.encoders import JSONEncoder
+from rest_framework.views import APIView
+
+from ..core.schema_refs import ANNOTATIONS, DEFS, ROOT, Schema, map_subschemas, unique_name, with_definitions
+from .examples import as_sent
+from .spectacular import isolated_settings
+
+_COMPONENTS: Final = "#/components/schemas/"
+_DECIMAL: Final = {"type": "string", "format": "decimal"}
+
+
+def serializer_schema(source: Any) -> Schema:
+    """Return the schema of `.data` for a serializer class or instance. It may contain `nullable`."""
+    inspector, view = _OutputSchema(), APIView()
+    view.request = view.format_kwarg = None
+    inspector.view = view
+    with isolated_settings({"OAS_VERSION": "3.0.3"}), GENERATOR_STATS.silence():
+        root = inspector._map_serializer_field(source() if isinstance(source, type) else source, "response")
+        definitions = inspector.registry.build({}).get("schemas", {})
+    root = root or {"type": "object"}
+    root_reference = root.get("$ref")
+    if root_reference:
+        root = definitions.pop(root_reference.removeprefix(_COMPONENTS))
+
+    def convert(node: Any) -> Any:
+        if not isinstance(node, dict):
+            return node
+        result = _to_json_schema(map_subschemas(node, convert))
+        if reference := result.get("$ref"):
+            result["$ref"] = ROOT if reference == root_reference else reference.replace(_COMPONENTS, DEFS)
+        return result
+
+    schema = with_definitions(convert(root), {name: convert(each) for name, each in definitions.items()})
+    return dict(json.loads(json.dumps(schema, cls=JSONEncoder)))
+
+
+def _to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
+    schema.pop("x-spec-enum-id", None)
+    # The branches can overlap. For example, "" is both blank and a string of format "email".
+    if "oneOf" in schema and "anyOf" not in schema:
+        schema["anyOf"] = schema.pop("oneOf")
+    for exclusive, inclusive in (("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")):
+        if isinstance(schema.get(exclusive), bool) and schema.pop(exclusive) and inclusive in schema:
+            schema[exclusive] = schema.pop(inclusive)
+    if "enum" in schema:
+        schema["enum"] = as_sent(schema["enum"])
+    return schema
+
+
+class _OutputSchema(AutoSchema):
+    def __init__(self) -> None:
+        super().__init__()
+        self.registry, self.method, self.path = ComponentRegistry(), "GET", "/"
+        self.names: dict[tuple[Any, ...], str] = {}
+
+    def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
+        """Keep serializers apart that share a name but not their class or fields."""
+        if not serializer.context:
+            serializer.context.update(request=None)
+        key = type(serializer), *getattr(serializer, "fields", ())
+        if key not in self.names:
+            name = super()._get_serializer_name(serializer, direction, bypass_extensions)
+            self.names[key] = unique_name(name, self.names.values())
+        return self.names[key]
+
+    def _map_basic_serializer(self, serializer: Any, direction: Any) -> Any:
+        schema = super()._map_basic_serializer(serializer, direction)
+        properties = schema.get("properties", {})
+        for name in properties:
+            field = serializer.fields[name]
+            properties[name] = _allow_empty_values(field, properties[name])
+            if name in schema.get("required", ()) and _can_be_omitted(field):
+                schema["required"].remove(name)
+        return schema
+
+    def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
+        if getattr(field, "write_only", False):
+            return None
+        if is_field(field) and not _has_declared_schema(field):
+            schema = _corrected_type(field)
+            if schema is not None:
+                return schema | self._get_serializer_field_meta(field, direction)
+        return super()._map_serializer_field(field, direction, bypass_extensions)
+
+    def _map_response_type_hint(self, method: Any) -> Any:
+        if get_override(method, "field"):
+            return super()._map_response_type_hint(method)
+        try:
+            hint = get_type_hints(method)["return"]
+            if not (is_serializer(hint) or is_field(hint) or isinstance(hint, dict)):
+                resolve_type_hint(hint)
+        except (KeyError, NameError, UnableToProceedError):
+            return {}
+        if _contains_decimal(hint):
+            return _decimals_as_strings(super()._map_response_type_hint(method))
+        return super()._map_response_type_hint(method)
+
+    def _insert_field_validators(self, field: Any, schema: Any) -> None:
+        super()._insert_field_validators(field, schema)
+        # A JSON Schema pattern has no flags and no inverse, and its \w matches only ASCII.
+        if any(
+            each.inverse_match or each.regex.flags & ~(re.UNICODE | re.ASCII) or r"\w" in each.regex.pattern
+            for each in field.validators
+            if isinstance(each, RegexValidator)
+        ):
+            for branch in schema.get("oneOf", [schema]):
+                branch.pop("pattern", None)
+
+
+def _contains_decimal(hint: Any) -> bool:
+    return hint is Decimal or any(map(_contains_decimal, getattr(hint, "__args__", ())))
+
+
+def _decimals_as_strings(schema: Any) -> Any:
+    """Allow a string wherever a number is declared, because `emit()` writes a Decimal as a string."""
+    if not isinstance(schema, dict):
+        return schema
+    result = map_subschemas(schema, _decimals_as_strings)
+    return result | {"type": ["number", "string"]} if result.get("type") == "number" else result
+
+
+def _has_declared_schema(field: Any) -> bool:
+    return has_override(field, "field") or OpenApiSerializerFieldExtension.get_match(field) is not None
+
+
+def _corrected_type(field: Any) -> dict[str, Any] | None:
+    """Return the schema of a field that drf-spectacular misjudges, or None for other fields."""
+    if not type(field).to_representation.__module__.startswith("rest_framework."):
+        return {}
+    if isinstance(field, serializers.ChoiceField):
+        return _unusual_choices(field)
+    if isinstance(field, serializers.DecimalField):
+        is_string = getattr(field, "coerce_to_string", api_settings.COERCE_DECIMAL_TO_STRING)
+        return None if is_string else dict(_DECIMAL)
+    if isinstance(field, getattr(serializers, "BigIntegerField", ())):
+        is_string = getattr(field, "coerce_to_string", api_settings.COERCE_BIGINT_TO_STRING)
+        return {"type": "string"} if is_string else None
+    if isinstance(field, serializers.UUIDField) and field.uuid_format == "int":
+        return {"type": "integer"}
+    inferred = (serializers.ReadOnlyField, serializers.PrimaryKeyRelatedField, serializers.SlugRelatedField)
+    if not isinstance(field, inferred) or getattr(field, "queryset", None) is not None:
+        return None
+    # The type of these fields comes from the model, which may not know their source.
+    owner = field.parent if isinstance(field.parent, serializers.ManyRelatedField) else field
+    return None if getattr(field, "pk_field", None) or _follow_source(owner) else {}
+
+
+def _unusual_choices(field: Any) -> dict[str, Any] | None:
+    """Return the schema of a choice field whose values are not all strings or all integers."""
+    if any(all(isinstance(value, kind) for value in field.choices) for kind in (str, int)):
+        return None
+    values = {"enum": list(field.choices)}
+    return (
+        {"type": "array", "items": values} if isinstance(field, serializers.MultipleChoiceField) else values
+    )
+
+
+def _follow_source(field: Any) -> list[Any]:
+    """Return the model field or attribute for each step of the source, or nothing if one is unknown."""
+    model = getattr(getattr(field.parent, "Meta", None), "model", None)
+    steps = []
+    for name in getattr(field, "source_attrs", ()):
+        if model is None or not hasattr(model, name):
+            return []
+        fields = {each.name: each for each in model._meta.get_fields()}
+        fields |= {each.attname: each for each in model._meta.concrete_fields}
+        steps.append(fields.get(name, name))
+        model = getattr(steps[-1], "related_model", None)
+    return steps
+
+
+def _is_nullable(model_field: Any) -> bool:
+    return getattr(model_field, "null", False) and not (model_field.one_to_many or model_field.many_to_many)
+
+
+def _can_be_omitted(field: Any) -> bool:
+    """Return whether DRF can skip the field because an object along its source is None."""
+    if field.required or field.allow_null or len(field.source_attrs) <= 1:
+        return False
+    steps = _follow_source(field)
+    return not steps or any(map(_is_nullable, steps[:-1]))
+
+
+def _allow_empty_values(field: Any, schema: dict[str, Any]) -> dict[str, Any]:
+    """Allow the None and "" that a model can hold, even if the serializer rejects them as input."""
+    steps = _follow_source(field)
+    is_blank = steps and getattr(steps[-1], "blank", False) and steps[-1].empty_strings_allowed
+    rejects_blank = schema.keys() & {"pattern", "minLength"} or "" not in schema.get("enum", [""])
+    if (is_blank or getattr(field, "allow_blank", False)) and rejects_blank:
+        outer = {key: value for key, value in schema.items() if key in ANNOTATIONS}
+        inner = {key: value for key, value in schema.items() if key not in ANNOTATIONS}
+        schema = outer | {"anyOf": [inner, {"type": "string", "maxLength": 0}]}
+    is_optional_file = isinstance(field, serializers.FileField) and not field.required
+    if is_optional_file or field.default is None or any(map(_is_nullable, steps)):
+        return schema | {"nullable": True}
+    return schema

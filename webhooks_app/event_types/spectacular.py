@@ -1,0 +1,44 @@
+"""Run drf-spectacular without the project's SPECTACULAR_SETTINGS."""
+
+import os
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from drf_spectacular.settings import IMPORT_STRINGS, SPECTACULAR_DEFAULTS, spectacular_settings
+from rest_framework.settings import perform_import
+
+_lock = threading.RLock()
+
+
+def _reset_lock() -> None:
+    """Replace the lock after a fork, because another thread may have held it."""
+    global _lock
+    _lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_reset_lock)
+
+
+@contextmanager
+def isolated_settings(overrides: Mapping[str, Any]) -> Iterator[None]:
+    """Apply drf-spectacular's defaults and `overrides` in the current thread.
+
+    The library's `patched_settings()` is not suitable. It imports the project's hooks, cannot be
+    nested, and also changes a schema that the project generates in another thread.
+    """
+    values, thread = {**SPECTACULAR_DEFAULTS, **overrides}, threading.get_ident()
+    with _lock:
+        original = type(spectacular_settings)
+
+        def get_setting(self: Any, name: str) -> Any:
+            if name in values and threading.get_ident() == thread:
+                return perform_import(values[name], name) if name in IMPORT_STRINGS else values[name]
+            return original.__getattribute__(self, name)
+
+        spectacular_settings.__class__ = type("Isolated", (original,), {"__getattribute__": get_setting})
+        try:
+            yield
+        finally:
+            spectacular_settings.__class__ = original

@@ -3,10 +3,12 @@
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from ...core.matching import EVERYTHING, OPERATIONAL
+from ...core.matching import EVERYTHING, OPERATIONAL, WILDCARDS
+from ...core.overrides import clamping_warnings
 from ...core.signing import Key
 from ...core.signing.keys import Secret
 from ...core.texts import say
+from ...destinations.policy import policy_of
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
 from ...tenancy import host
@@ -25,7 +27,13 @@ def about(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
         *about_ids("identity", endpoint.identity_ids),
         *about_tenant(alias, endpoint.tenant_id),
         *about_secret(key),
+        *about_policy(endpoint),
     )
+
+
+def about_policy(endpoint: Endpoint) -> list[str]:
+    """Return warnings about policy overrides that are clamped to a limit."""
+    return clamping_warnings(endpoint.policy_overrides, policy_of(endpoint))
 
 
 def about_ids(kind: str, ids: Sequence[str | None] | None) -> list[str]:
@@ -52,7 +60,7 @@ def _unknown_types(patterns: Sequence[str]) -> list[str]:
     for pattern in patterns:
         if len(told) == MOST:
             break
-        is_prefix = pattern.endswith("*")
+        is_prefix = pattern.endswith(WILDCARDS)
         if pattern == EVERYTHING or pattern in known:
             continue
         if is_prefix and any(name.startswith(pattern[:-1]) for name in known):

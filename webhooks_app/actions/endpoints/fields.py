@@ -61,8 +61,9 @@ def headers(endpoint_public_id: str, given: object, stored: Iterable[Stored] = (
 
     Raises Fault with a path such as `headers/0/value`; the message never holds a value.
     """
+    stored = list(stored)
     kept = _secrets(stored)
-    checked = check_custom_headers(_completed(given, kept))
+    checked = check_custom_headers(_completed(given, kept), names(stored))
     items: Sequence[Stored] = given  # type: ignore[assignment]
     return [
         _stored(endpoint_public_id, item, header, kept) for item, header in zip(items, checked, strict=True)

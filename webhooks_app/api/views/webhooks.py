@@ -16,7 +16,7 @@ from ...actions.access.visible import get_endpoint, visible_endpoints, withheld_
 from ...actions.deliveries.attempt import send_test
 from ...actions.deliveries.eligible import match_event
 from ...actions.deliveries.replay import replay
-from ...actions.endpoints.advice import about_events, about_ids
+from ...actions.endpoints.advice import about_events, about_ids, about_policy
 from ...actions.endpoints.keys import NewKeys, live_secrets
 from ...actions.endpoints.lifecycle import delete_endpoint, pause, resume
 from ...actions.endpoints.register import register_endpoint
@@ -108,6 +108,8 @@ class WebhookViewSet(ApiViewSet):
         self.headers["ETag"] = etag_of(endpoint)
         warnings = about_events(endpoint.events) if "events" in changes else []
         warnings += about_ids("identity", changes.get("identity_ids"))
+        if changes.keys() & {"policy", "policy_overrides"}:
+            warnings += about_policy(endpoint)
         return self.respond(endpoint, warnings=warnings)
 
     @Operation(

@@ -65,6 +65,8 @@ class _Comparison:
         self.shared: dict[tuple[str, frozenset[int]], Variant] = {}
 
     def run(self) -> list[str]:
+        if self._equivalent(self.old, self.new):
+            return []
         root = _Check()
         self._require(root, "", self.old, [self.new])
         while self.pending or self.failing:
@@ -194,12 +196,14 @@ class _Comparison:
 
     def _compare_extra_properties(self, check: _Check, old: Schema, new: Variant) -> None:
         patterns, extra = old.get("patternProperties", {}), old.get("additionalProperties", True)
-        new_patterns = {key: each[key] for each in new.get_all("patternProperties") for key in each}
-        new_extra = new.get_all("additionalProperties")
+        new_patterns = [pattern for each in new.get_all("patternProperties") for pattern in each]
         for pattern in dict.fromkeys([*patterns, *new_patterns]):
-            schemas = [new_patterns[pattern]] if pattern in new_patterns else new_extra
+            schemas = [
+                part.get("patternProperties", {}).get(pattern, part.get("additionalProperties", True))
+                for part in new.parts
+            ]
             self._require(check, ".*", patterns.get(pattern, extra), schemas)
-        self._require(check, ".*", extra, new_extra)
+        self._require(check, ".*", extra, new.get_all("additionalProperties"))
         if extra is True and "unevaluatedProperties" not in old and not patterns:
             return
         declared = set(old.get("properties", ()))
@@ -207,8 +211,11 @@ class _Comparison:
             extra = old.get("unevaluatedProperties", True)
             declared.update(*(each.properties for each in self._split([old], self.old)))
         for name in (name for name in new.properties if name not in declared):
-            for schema in [patterns[key] for key in patterns if _matches(key, name)] or [extra]:
-                self._require(check, f".{name}", schema, new.properties[name])
+            schemas = [schema for part in new.parts for schema in _property_schemas(part, name)]
+            for schema in _property_schemas(
+                {"patternProperties": patterns, "additionalProperties": extra}, name
+            ):
+                self._require(check, f".{name}", schema, schemas)
 
     def _compare_items(self, check: _Check, old: Schema, new: Variant) -> None:
         fixed = max(len(part.get("prefixItems", ())) for part in (old, *new.parts))
@@ -272,6 +279,16 @@ def _similarity(old: Variant, new: Variant) -> int:
     names = old.properties.keys() & new.properties.keys()
     values = (old.values or {}).keys() & (new.values or {}).keys()
     return len(values) + sum(1 + (old.properties[name] == new.properties[name]) for name in names)
+
+
+def _property_schemas(schema: Schema, name: str) -> list[Any]:
+    """Return the subschemas that apply to a property."""
+    found = [
+        child for pattern, child in schema.get("patternProperties", {}).items() if _matches(pattern, name)
+    ]
+    if name in schema.get("properties", ()):
+        found.append(schema["properties"][name])
+    return found or [schema.get("additionalProperties", True)]
 
 
 def _item(schema: Schema, index: int) -> Any:

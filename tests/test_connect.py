@@ -6,11 +6,10 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import Group
 from django.db import transaction
-from django.db.models.signals import post_save, pre_delete, pre_save
 from rest_framework import serializers
 
 from webhooks_app import connect, connect_model
-from webhooks_app.exceptions import ConfigurationError, OutboxError
+from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.models import OutboxEntry
 
 EVENTS = {"created": "group.created", "updated": "group.updated", "deleted": "group.deleted"}
@@ -26,9 +25,6 @@ class GroupSerializer(serializers.ModelSerializer):
 def _disconnect() -> Iterator[None]:
     yield
     connect._connected.clear()
-    for signal in (pre_save, post_save, pre_delete):
-        for name in ("before", "saved", "deleted"):
-            signal.disconnect(sender=Group, dispatch_uid=f"webhooks_app.auth.Group.{name}")
 
 
 def told() -> list[tuple[str, str | None, str | None]]:
@@ -69,13 +65,9 @@ def test_other_moments_and_mass_changes_tell_nothing() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_nothing_is_saved_that_could_not_be_told() -> None:
+def test_save_outside_atomic_block_emits_event() -> None:
     connect_model(Group, events=EVENTS, serializer=GroupSerializer)
-    with pytest.raises(OutboxError, match="atomic"):
-        Group.objects.create(name="acme")
-    assert not Group.objects.exists()
-    with transaction.atomic():
-        group = Group.objects.create(name="acme")
+    group = Group.objects.create(name="acme")
     group.delete()  # Django's own transaction
     assert [name for name, *_ in told()] == ["group.created", "group.deleted"]
 

@@ -79,7 +79,7 @@ def emit(
         "expires_at": expires_at,
         "environment": environment,
     }
-    return _record([prepare(values, using)], using)[0]
+    return record_drafts([prepare(values, using)], using)[0]
 
 
 _KEYS = signature(emit).parameters.keys() - {"using"}
@@ -97,7 +97,7 @@ def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) 
     """
     days, now = _days(using), timezone.now()
     drafts = [_draft_item(place, item, days, now) for place, item in enumerate(events)]
-    return _record(drafts, using) if drafts else []
+    return record_drafts(drafts, using) if drafts else []
 
 
 async def aemit(
@@ -191,7 +191,8 @@ def _outbox_alias(using: str | None) -> str:
     return alias
 
 
-def _record(drafts: list[Draft], using: str | None) -> list[EventRef]:
+def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
+    """Write validated drafts to the outbox, and wake the workers when the transaction commits."""
     settings, alias = current(), _outbox_alias(using)
     is_atomic = connections[alias].in_atomic_block
     if settings.REQUIRE_ATOMIC and not is_atomic:

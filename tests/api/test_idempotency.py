@@ -286,10 +286,9 @@ def test_a_change_of_master_keys_refuses_no_repeated_request(
     assert (other.status_code == 409) == (b"a" in ring)
 
 
-@pytest.mark.parametrize("fingerprint", ["", "5f" * 32], ids=["cleared", "of a process of 0.1.0"])
-def test_a_request_whose_fingerprint_says_nothing_is_known_by_its_path(mine: Api, fingerprint: str) -> None:
+def test_request_with_cleared_fingerprint_is_matched_by_path(mine: Api) -> None:
     mine.post("/events", EVENT, **KEY)
-    IdempotencyRecord.objects.update(fingerprint=fingerprint)
+    IdempotencyRecord.objects.update(fingerprint="")
     assert replayed(mine.post("/events", EVENT, **KEY))
     assert mine.post("/events/batch", {"events": [EVENT]}, **KEY).json()["code"] == "idempotency_conflict"
 

@@ -79,7 +79,7 @@ class Draft:
     def sequence_owner(self, settings: Settings) -> SequenceOwner | None:
         """Return the counter that numbers this event, or None if the event is not numbered."""
         owner = self.owner
-        if owner is None and self.subject is not None:
+        if owner is None and self.subject is not None and settings.SUBJECT_SEQUENCES:
             owner = subject_owner(self.subject, self.environment)
         return None if owner is None else SequenceOwner((self.tenant_id or "", *owner), self.owner_kinds)
 

@@ -1,0 +1,159 @@
+"""An event ID suppresses only repeats within its own tenant and environment."""
+
+import hashlib
+import json
+import threading
+from datetime import timedelta
+from functools import partial
+from io import StringIO
+from typing import Any
+
+import pytest
+from django.core.management import call_command
+from django.db import transaction
+from django.db.models import F
+
+from tests.actions.builders import make_endpoint
+from tests.api.conftest import api, tenants
+from tests.conformance.consumer import Consumer
+from tests.patience import PATIENCE
+from tests.pipeline.conftest import Clock
+from tests.pipeline.driving import committed, committed_in_both, in_threads, run_path
+from webhooks_app import events
+from webhooks_app.core.ids import tenant_event_id
+from webhooks_app.models import Event, IdempotencyRecord, OutboxEntry, Tenant
+
+__all__ = ["api", "tenants"]
+
+EVENT = {"type": "order.paid", "data": {}, "event_id": "1001"}
+SCOPES = [{"tenant": "a"}, {"tenant": "b"}, {"tenant": "a", "environment": "test"}, {"tenant": None}]
+KEY = {"HTTP_IDEMPOTENCY_KEY": "key-1"}
+
+
+def record(**values: Any) -> events.EventRef:
+    with transaction.atomic(using=values.get("using")):
+        return events.emit(**{**EVENT, **values})
+
+
+def received(consumer: Consumer) -> dict[str, str]:
+    """Return the tenant of each delivered event by its webhook-id."""
+    bodies = {request.headers["webhook-id"]: json.loads(request.body) for request in consumer.requests}
+    assert [body["id"] for body in bodies.values()] == [
+        each.headers["webhook-id"] for each in consumer.requests
+    ]
+    return {event_id: body["tenant_id"] for event_id, body in bodies.items()}
+
+
+@pytest.fixture
+def _endpoints(db: None, consumer: Consumer) -> None:
+    for tenant in "ab":
+        make_endpoint(url=consumer.url, tenant_id=tenant)
+
+
+@pytest.mark.usefixtures("_endpoints")
+@pytest.mark.parametrize("in_one_batch", [False, True])
+def test_same_id_in_another_scope_is_another_event(consumer: Consumer, in_one_batch: bool):
+    items = [{**EVENT, **scope} for scope in SCOPES * 2]
+    refs = events.emit_many(items) if in_one_batch else [record(**item) for item in items]
+    ids = [ref.id for ref in refs]
+    assert [ref.created for ref in refs] == [True] * 4 + [False] * 4
+    assert (ids[:4], len(set(ids))) == (ids[4:], 4)
+    run_path()
+    assert received(consumer) == {"1001": "a", ids[1]: "b"}
+
+
+def test_derived_id_that_is_also_taken(db: None):
+    record(tenant="a")
+    with transaction.atomic():
+        derived = record(tenant="b").id
+        transaction.set_rollback(True)
+    record(tenant="c", event_id=derived)
+    first, repeat = record(tenant="b"), record(tenant="b")
+    assert (first.created, repeat.created, repeat.id) == (True, False, first.id)
+    assert OutboxEntry.objects.count() == 3
+
+
+def test_repeat_is_recognized_after_the_other_tenants_event_is_pruned(db: None, clock: Clock):
+    Tenant.objects.create(id="a", retention_days=1)
+    record(tenant="a")
+    first = record(tenant="b")
+    run_path()
+    clock.ahead += timedelta(days=3)
+    call_command("webhooks_prune", stdout=StringIO())
+    assert not Event.objects.filter(public_id="1001").exists()
+    assert record(tenant="b") == events.EventRef(first.id, None, False)
+
+
+@committed
+@pytest.mark.usefixtures("_endpoints")
+def test_erased_event_suppresses_only_its_own_repeats(consumer: Consumer):
+    record(tenant="a", owner=("order", 7))
+    call_command("webhooks_erase", "--tenant", "a", "--yes", stdout=StringIO())
+    assert record(tenant="a", owner=("order", 7)) == events.EventRef("1001", 1, False)
+    other = record(tenant="b")
+    assert received(consumer) == {"1001": "a", other.id: "b"}
+    assert record(tenant="a", owner=("order", 7), event_id=None).sequence == 2
+
+
+@committed_in_both
+@pytest.mark.usefixtures("_endpoints")
+@pytest.mark.parametrize("aliases", [("default", "second"), ("second", "default")])
+def test_collision_between_outbox_databases(product: Any, consumer: Consumer, aliases: tuple[str, str]):
+    product(OUTBOX_DATABASES=["default", "second"])
+    record(tenant="a", using=aliases[0])
+    record(tenant="b", using=aliases[1])
+    repeat = record(tenant="b", using=aliases[1])
+    assert not repeat.created
+    assert received(consumer) == {"1001": "a", repeat.id: "b"}
+
+
+@committed
+@pytest.mark.pg
+def test_concurrent_transactions_create_one_event_per_scope():
+    barrier = threading.Barrier(2 * len(SCOPES), timeout=PATIENCE)
+
+    def run(scope: dict[str, Any]) -> events.EventRef:
+        with transaction.atomic():
+            barrier.wait()
+            return record(**scope)
+
+    refs = in_threads(*[partial(run, scope) for scope in SCOPES * 2])
+    assert [ref.id for ref in refs[:4]] == [ref.id for ref in refs[4:]]
+    assert sum(ref.created for ref in refs) == OutboxEntry.objects.count() == 4
+
+
+def test_duplicate_of_another_type_is_logged(db: None, caplog: Any):
+    record()
+    assert not record(type="order.reused").created
+    assert "order.reused was ignored as a duplicate of event 1001" in caplog.text
+
+
+def test_test_event_from_0_1_suppresses_only_test_repeats(api: Any):
+    old = record(tenant="a", environment="test", event_id=tenant_event_id("a", "1001"))
+    assert [api().post("/events", EVENT).json()["created"] for _ in range(2)] == [True, False]
+    repeat = api(environment="test").post("/events", EVENT).json()
+    assert (repeat["id"], repeat["created"]) == (old.id, False)
+
+
+@pytest.mark.parametrize("is_from_0_1", [False, True])
+def test_partner_shares_only_ids_from_0_1_with_the_tenant(api: Any, is_from_0_1: bool):
+    first = api().post("/events", EVENT).json()
+    if is_from_0_1:
+        OutboxEntry.objects.update(recorded_at=F("recorded_at") - timedelta(days=20))
+    second = api("partner:p").post("/events", {**EVENT, "tenant_id": "a"}).json()
+    assert (second["id"] == first["id"], second["created"]) == (is_from_0_1, not is_from_0_1)
+
+
+@pytest.mark.parametrize("is_from_0_1", [False, True])
+def test_idempotency_key_detects_another_body_for_30_days(api: Any, clock: Clock, is_from_0_1: bool):
+    client = api()
+    client.post("/events", EVENT, **KEY)
+    if is_from_0_1:
+        request = json.dumps(
+            ["POST", "/webhooks/v1/events", "", EVENT], sort_keys=True, separators=(",", ":")
+        )
+        IdempotencyRecord.objects.update(fingerprint=hashlib.sha256(request.encode()).hexdigest())
+    clock.ahead += timedelta(days=29)
+    call_command("webhooks_prune", stdout=StringIO())
+    assert client.post("/events", EVENT, **KEY)["Idempotency-Replayed"] == "true"
+    assert client.post("/events", {**EVENT, "event_id": "2"}, **KEY).json()["code"] == "idempotency_conflict"

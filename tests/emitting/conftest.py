@@ -1,0 +1,31 @@
+"""Fixtures for the tests of emitting."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.db import connection
+
+from tests.emitting.models import registry
+from webhooks_app.connect import bindings
+from webhooks_app.pipeline import emit
+
+
+@pytest.fixture(autouse=True)
+def _reset_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(emit, "_warned", set())
+    yield
+    bindings.registry.clear()
+
+
+@pytest.fixture
+def tables(transactional_db: Any) -> Iterator[None]:
+    """Create the tables of `tests.emitting.models`."""
+    models = [model for model in registry.get_models() if not model._meta.proxy]
+    with connection.schema_editor() as editor:
+        for model in models:
+            editor.create_model(model)
+    yield
+    with connection.schema_editor() as editor:
+        for model in reversed(models):
+            editor.delete_model(model)

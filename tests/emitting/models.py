@@ -1,0 +1,53 @@
+"""Models with every kind of relation and inheritance, in a registry that other tests do not see."""
+
+from django.apps.registry import Apps
+from django.db import models
+
+registry = Apps(["tests.emitting"])
+
+
+class Base(models.Model):
+    name = models.CharField(max_length=40, default="")
+
+    class Meta:
+        abstract = True
+        app_label = "emitting"
+        apps = registry
+
+
+class Tag(Base):
+    pass
+
+
+class Order(Base):
+    total = models.IntegerField(default=0)
+    tags = models.ManyToManyField(Tag, related_name="orders")
+    labels = models.ManyToManyField(Tag, through="Label", related_name="+")
+    similar = models.ManyToManyField("self")
+
+
+class Label(Base):
+    order = models.ForeignKey(Order, models.CASCADE, related_name="+")
+    tag = models.ForeignKey(Tag, models.CASCADE, related_name="+")
+
+
+class Line(Base):
+    order = models.ForeignKey(Order, models.CASCADE, related_name="lines", related_query_name="line")
+
+
+class Option(Base):
+    line = models.ForeignKey(Line, models.CASCADE)
+
+
+class Invoice(Base):
+    order = models.OneToOneField(Order, models.CASCADE)
+
+
+class Gift(Order):
+    class Meta(Base.Meta):
+        pass
+
+
+class RushOrder(Order):
+    class Meta(Base.Meta):
+        proxy = True

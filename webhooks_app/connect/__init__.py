@@ -1,0 +1,83 @@
+"""Emit events automatically when the rows of a model change."""
+
+from collections.abc import Callable, Mapping, Sequence
+from inspect import signature
+from operator import attrgetter
+from typing import Any
+
+from django.db.models import Model
+
+from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, OWN
+from ..events import emit
+from ..exceptions import ConfigurationError
+from . import receivers, relations
+from .bindings import ACTIONS, Binding
+from .bindings import registry as _connected
+
+__all__ = ["connect_model"]
+
+Value = str | Callable[[Any], Any]
+_ARGUMENTS = signature(emit).parameters.keys() - {"type", "data", "using"}
+
+
+def connect_model(
+    model: type[Model],
+    *,
+    events: Mapping[str, str],
+    serializer: Callable[[Any], Any],
+    related: Sequence[str] = (),
+    **values: Value,
+) -> None:
+    """Emit an event whenever a row of `model` is created, updated or deleted.
+
+    The event is stored in the transaction of the change. A save outside `transaction.atomic()` gets its own
+    transaction. Proxies, child models and many-to-many fields are included. `QuerySet.update()`,
+    `bulk_create()`, `bulk_update()` and raw SQL emit nothing.
+
+    Args:
+        events: The event type for each of "created", "updated" and "deleted" that should emit one.
+        serializer: A DRF serializer class, or a function that takes the instance and returns the data.
+        related: Accessor names of relations whose rows are part of the data, such as "lines" or
+            "lines__options". A change to such a row counts as an update.
+        values: Further arguments of `emit()`, such as `tenant` and `owner`. Each is an attribute path
+            ("customer.organization_id") or a function that takes the instance.
+
+    Raises:
+        ConfigurationError: An argument is invalid, or the model is already connected to different events.
+    """
+    _validate(model, events, values)
+    watches = relations.watches_for(model, related)
+    if existing := _connected.get(model):
+        if (existing.events, existing.related) != (events, frozenset(related)):
+            raise ConfigurationError(
+                f"{model.__name__} is already connected. List all its events and relations in one call."
+            )
+        return
+    getters = {name: attrgetter(value) if isinstance(value, str) else value for name, value in values.items()}
+    binding = Binding(model, dict(events), _as_function(serializer), getters, frozenset(related))
+    _connected[model] = binding
+    receivers.watch_model(binding)
+    if binding.has_snapshots:
+        receivers.watch_relations(binding, watches)
+        relations.watch_many_to_many(model, lambda found: receivers.watch_relations(binding, found))
+
+
+def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:
+    if not events or not set(events) <= set(ACTIONS):
+        raise ConfigurationError(f"The events of {model.__name__} must use the keys {', '.join(ACTIONS)}.")
+    for name in events.values():
+        if not EVENT_TYPE.fullmatch(name):
+            raise ConfigurationError(f"The event type {name!r} {EVENT_TYPE_RULE}.")
+        if name.startswith(OWN):
+            raise ConfigurationError(f"The event type {name!r} uses the reserved prefix {OWN!r}.")
+    if unknown := values.keys() - _ARGUMENTS:
+        raise ConfigurationError(
+            f"connect_model() has no argument {min(unknown)!r}. "
+            f"It passes these to emit(): {', '.join(sorted(_ARGUMENTS))}."
+        )
+
+
+def _as_function(serializer: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    if hasattr(serializer, "to_representation"):
+        return lambda instance: serializer(instance).data
+    return serializer

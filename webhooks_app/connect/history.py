@@ -1,0 +1,73 @@
+"""Remember values until the current transaction ends or their savepoint is rolled back.
+
+Django has no transaction-local storage, but it discards `on_commit()` callbacks on every kind of rollback.
+Each value is therefore paired with a callback and counts for as long as the connection holds that callback.
+"""
+
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
+
+from django.db import connections
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class _Entry(Generic[T]):
+    value: T
+    callback: Callable[[], None]
+    # The index of the callback. A rollback only removes callbacks from the end of the list.
+    index: int
+
+    def is_rolled_back(self, connection: Any) -> bool:
+        registered = connection.run_on_commit[self.index : self.index + 1]
+        return not any(callback is self.callback for _, callback, *_ in registered)
+
+
+@dataclass(frozen=True)
+class _State(Generic[T]):
+    block: object
+    entries: dict[Hashable, list[_Entry[T]]] = field(default_factory=dict)
+
+
+class TransactionHistory(Generic[T]):
+    """A list of values for each key, local to the current transaction of a database connection."""
+
+    def __init__(self) -> None:
+        self._states: WeakKeyDictionary[Any, _State[T]] = WeakKeyDictionary()
+
+    def add(self, using: str, key: Hashable, value: T) -> None:
+        """Append a value. Outside a transaction, this has no effect."""
+        connection = connections[using]
+        if state := self._state(connection):
+            entry = _Entry(value, lambda: state.entries.clear(), len(connection.run_on_commit))
+            state.entries.setdefault(key, []).append(entry)
+            connection.on_commit(entry.callback)
+
+    def newest_first(self, using: str, key: Hashable) -> list[T]:
+        """Return the values of `key` that have not been rolled back."""
+        connection = connections[using]
+        state = self._state(connection)
+        entries = state.entries.get(key, []) if state else []
+        return [entry.value for entry in reversed(entries) if not entry.is_rolled_back(connection)]
+
+    def _state(self, connection: Any) -> _State[T] | None:
+        block = _outermost_block(connection)
+        if block is None:
+            return None
+        if connection not in self._states or self._states[connection].block != block:
+            self._states[connection] = _State(block)
+        return self._states[connection]
+
+
+def _outermost_block(connection: Any) -> object:
+    """Identify the outermost atomic block. Those of `TestCase` are skipped, so tests behave like production.
+
+    The savepoints distinguish the calls of a decorated function, which all use one `Atomic` instance.
+    """
+    for depth, block in enumerate(connection.atomic_blocks):
+        if not getattr(block, "_from_testcase", False):
+            return block, connection.savepoint_ids[:depth]
+    return None

@@ -1,0 +1,58 @@
+"""Attach code to a model and all its subclasses, including those that are defined later."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import wraps
+from typing import Any
+
+from django.db import router
+from django.db.models import Model
+from django.db.models.signals import ModelSignal, class_prepared
+from django.dispatch import receiver
+
+from ..pipeline.sequences import with_subclasses
+
+# Takes the wrapped model, the instance and the database alias.
+Context = Callable[[type[Model], Model, str], AbstractContextManager[None]]
+
+_listeners: list[tuple[type[Model], ModelSignal, Callable[..., None]]] = []
+_wrapped: set[tuple[type[Model], str]] = set()
+
+
+def listen(model: type[Model], signal: ModelSignal, function: Callable[..., None]) -> None:
+    """Connect `function` to `signal` for `model` and its subclasses. Connecting it twice has no effect.
+
+    A receiver for all senders would be simpler, but it would disable fast deletes for every model.
+    """
+    _listeners.append((model, signal, function))
+    for sender in with_subclasses(model):
+        signal.connect(function, sender=sender)
+
+
+@receiver(class_prepared)
+def _connect_subclass(sender: type[Model], **_: Any) -> None:
+    for model, signal, function in _listeners:
+        if issubclass(sender, model):
+            signal.connect(function, sender=sender)
+
+
+def wrap(model: type[Model], name: str, context: Context) -> None:
+    """Run the method `name` of `model` inside `context`, except for raw saves.
+
+    Signals cannot give a save a transaction, because Django sends none when the save fails.
+    """
+    if (model, name) in _wrapped:
+        return
+    _wrapped.add((model, name))
+    own_method = vars(model).get(name)
+
+    @wraps(getattr(model, name))
+    def wrapper(self: Any, *args: Any, **kwargs: Any) -> Any:
+        # An inherited method is looked up on each call, because the parent can be wrapped later.
+        method = own_method.__get__(self) if own_method else getattr(super(model, self), name)
+        if kwargs.get("raw"):
+            return method(*args, **kwargs)
+        with context(model, self, kwargs.get("using") or router.db_for_write(type(self), instance=self)):
+            return method(*args, **kwargs)
+
+    setattr(model, name, wrapper)

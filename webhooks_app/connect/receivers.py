@@ -1,0 +1,184 @@
+"""Detect changes to connected rows and their relations."""
+
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from django.db import connections, transaction
+from django.db.models import Model, Q
+from django.db.models.signals import m2m_changed, post_delete, post_save, pre_delete
+
+from . import hooks
+from .bindings import CREATED, UPDATED, Binding, bindings_for, registry, watches_on
+from .recording import record_deletion, record_related_change, record_save
+from .relations import LinkWatch, RowWatch, Watch, concrete
+
+# Keys in the instance's `_state`, which carry information from one signal to the next.
+_IS_FIXTURE = "webhooks_is_fixture"
+_AFFECTED_BY_DELETE = "webhooks_affected_by_delete"
+_AFFECTED_BY_UNLINK = "webhooks_affected_by_unlink"
+
+
+class _Row(NamedTuple):
+    """A connected row whose relations change, and the project's instance of it if that is known."""
+
+    model: type[Model]
+    pk: Any
+    instance: Model | None = None
+
+
+@dataclass(frozen=True)
+class _Save:
+    """A save in progress, and the related changes that wait for its event."""
+
+    instance: Model
+    using: str
+    postponed: list[_Row] = field(default_factory=list)
+
+    def writes(self, row: _Row, using: str) -> bool:
+        is_same_table = using == self.using and isinstance(self.instance, concrete(row.model))
+        return is_same_table and registry[row.model].pk_of(self.instance) == row.pk
+
+
+_saves: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
+
+
+def watch_model(binding: Binding) -> None:
+    """Start detecting saves and deletions of the connected model."""
+    hooks.listen(concrete(binding.model), pre_delete, _on_pre_delete)
+    if binding.has_snapshots:
+        hooks.wrap(binding.model, "save_base", _writing)
+        hooks.listen(binding.model, post_save, _on_post_save)
+
+
+def watch_relations(binding: Binding, watches: Iterable[Watch]) -> None:
+    """Start detecting changes to relations of the connected model."""
+    for watch in watches:
+        if watch in binding.watches:
+            continue
+        binding.watches.append(watch)
+        if isinstance(watch, LinkWatch):
+            m2m_changed.connect(_on_m2m_changed, sender=watch.model)
+            hooks.listen(watch.field.model, post_save, _mark_fixture)
+        if watch.includes_saves:
+            hooks.wrap(watch.model, "save_base", _writing)
+        if watch.model._meta.auto_created:
+            # Admin inlines delete these links directly, and Django sends no signals for them.
+            hooks.wrap(watch.model, "delete", _writing)
+        else:
+            hooks.listen(watch.model, pre_delete, _on_related_pre_delete)
+            hooks.listen(watch.model, post_delete, _on_related_post_delete)
+
+
+@contextmanager
+def _writing(model: type[Model], instance: Model, using: str) -> Iterator[None]:
+    """Run a write in a transaction, and report it to the rows that were or now are related to `instance`."""
+    watches = [(binding, watch) for binding, watch in watches_on(model) if watch.includes_saves]
+    needs_transaction = (watches or model in registry) and not connections[using].in_atomic_block
+    with transaction.atomic(using=using) if needs_transaction else nullcontext():
+        before = _affected_rows(watches, instance, using)
+        save = _Save(instance, using)
+        token = _saves.set((*_saves.get(), save))
+        try:
+            yield
+        finally:
+            _saves.reset(token)
+        _report([*before, *_affected_rows(watches, instance, using), *save.postponed], using)
+
+
+def _on_post_save(instance: Model, using: str, *, created: bool, raw: bool = False, **details: Any) -> None:
+    if not raw:
+        is_partial = details.get("update_fields") is not None
+        record_save(instance, CREATED if created else UPDATED, using, is_partial=is_partial)
+
+
+def _on_pre_delete(instance: Model, using: str, **_: Any) -> None:
+    record_deletion(instance, using)
+
+
+def _mark_fixture(instance: Model, *, raw: bool = False, **_: Any) -> None:
+    """Remember a raw save, because `loaddata` sets many-to-many fields like ordinary code."""
+    vars(instance._state)[_IS_FIXTURE] = raw
+
+
+def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
+    watches = [
+        (binding, watch)
+        for binding, watch in watches_on(concrete(type(instance)))
+        if isinstance(watch, RowWatch) or watch.includes_saves
+    ]
+    vars(instance._state)[_AFFECTED_BY_DELETE] = _affected_rows(watches, instance, using)
+
+
+def _on_related_post_delete(instance: Model, using: str, **_: Any) -> None:
+    _report(vars(instance._state).pop(_AFFECTED_BY_DELETE, ()), using)
+
+
+def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: str, **details: Any) -> None:
+    state, keys = vars(instance._state), details["pk_set"]
+    if action == "pre_add" or state.get(_IS_FIXTURE) or (keys is not None and not keys):
+        return
+    if action in ("post_remove", "post_clear"):
+        _report(state.pop(f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}", ()), using)
+        return
+    rows: list[_Row] = []
+    for binding, watch in watches_on(sender):
+        if not isinstance(watch, LinkWatch):
+            continue
+        is_source = details["reverse"] == watch.reverse
+        is_symmetrical = getattr(watch.field.remote_field, "symmetrical", False)
+        if is_source:
+            rows += _source_rows(binding, watch, instance, using)
+        if is_symmetrical and action == "post_add" and sender._meta.auto_created:
+            _add_mirror_links(watch, instance, keys, using)
+        if is_symmetrical or not is_source:
+            rows += _lock(binding, watch.linked_to(instance, keys), using)
+    if action == "post_add":
+        _report(rows, using)
+    else:
+        state[f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"] = rows
+
+
+def _source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:
+    if watch.prefix:
+        return _lock(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
+    if binding not in bindings_for(instance._meta.model):
+        return []
+    return _lock(binding, Q(pk=binding.pk_of(instance)), using, instance)
+
+
+def _add_mirror_links(watch: LinkWatch, instance: Model, keys: Collection[Any], using: str) -> None:
+    """Insert the reverse links of a symmetrical relation, which Django adds only after its last signal."""
+    source, target = watch.ends
+    links = [watch.model(**{f"{source}_id": key, target: instance}) for key in keys]
+    watch.model._base_manager.using(using).bulk_create(links, ignore_conflicts=True)
+
+
+def _affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Model, using: str) -> list[_Row]:
+    rows: list[_Row] = []
+    for binding, watch in watches:
+        if (pk := getattr(instance, watch.model._meta.pk.attname)) is not None:
+            rows += _lock(binding, watch.affected_by(pk), using)
+    return rows
+
+
+def _lock(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
+    """Lock and return the matching rows, so that the later of two concurrent events includes both changes."""
+    model = binding.model
+    # Without an instance, only the default manager says which rows a proxy stands for.
+    manager = model._default_manager if model._meta.proxy and instance is None else model._base_manager
+    rows = model._base_manager.using(using).filter(pk__in=manager.filter(condition).values("pk"))
+    if connections[using].features.has_select_for_no_key_update:
+        rows = rows.select_for_update(no_key=True)
+    return [_Row(model, pk, instance) for pk in rows.order_by("pk").values_list("pk", flat=True)]
+
+
+def _report(rows: Iterable[_Row], using: str) -> None:
+    for row in {(row.model, row.pk): row for row in rows}.values():
+        # A post_save receiver of the project can change a relation before the "created" event exists.
+        if save := next((save for save in _saves.get() if save.writes(row, using)), None):
+            save.postponed.append(row)
+        else:
+            record_related_change(registry[row.model], row.pk, using, row.instance)

@@ -1,0 +1,182 @@
+"""Write the events of connected rows, and keep them current until their transaction commits.
+
+Django has no hook before a commit. An event is therefore written when its row is saved, and its data is
+replaced whenever a relation changes later in the same transaction. Workers only see the final version.
+"""
+
+import functools
+import logging
+from collections.abc import Hashable
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from django.db import connections, transaction
+from django.db.models import Model
+from django.utils.functional import cached_property
+
+from ..conf import current
+from ..core.json_numbers import loads_exact
+from ..events import prepare, record_drafts
+from ..ids import new_id
+from ..pipeline.emit import Draft, replace_data, serialize
+from ..pipeline.sequences import base_model
+from .bindings import DELETED, UPDATED, Binding, bindings_for
+from .history import TransactionHistory
+from .relations import concrete
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+OUTBOX_VENDORS: Final = ("postgresql", "sqlite")
+_PREFETCH_CACHE: Final = "_prefetched_objects_cache"
+
+
+@dataclass
+class _RowEvent:
+    """An event about a row that changed in the current transaction."""
+
+    binding: Binding
+    type: str
+    pk: Any
+    # Attributes that the project set on the instance, which the serializer can depend on.
+    attributes: dict[str, Any] = field(default_factory=dict)
+    event_id: str | None = None
+    # Whether an event that is written after the commit must be serialized again.
+    is_stale: bool = False
+
+    def load(self, using: str) -> Model | None:
+        """Read the row from the database. Return None if it no longer exists."""
+        instance = self.binding.model._base_manager.using(using).filter(pk=self.pk).first()
+        if instance is not None:
+            vars(instance).update(self.attributes)
+        return instance
+
+    def draft(self, instance: Model, using: str) -> Draft:
+        return prepare(self.binding.emit_arguments(self.type, instance), using)
+
+
+@dataclass(frozen=True)
+class _Deletion:
+    """A row that is deleted from `table`, and the type of the event about it, if any."""
+
+    table: type[Model]
+    type: str | None
+
+
+_history: TransactionHistory[_RowEvent | _Deletion] = TransactionHistory()
+
+
+def row_key(model: type[Model], pk: Any) -> Hashable:
+    """Return a key that identifies a row regardless of the class through which it was loaded."""
+    return base_model(model), model._meta.pk.to_python(pk)
+
+
+def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -> None:
+    """Emit the events of a saved instance. `is_partial` means that only some fields were written."""
+    by_type: dict[str, Binding] = {}
+    for binding in bindings_for(type(instance)):
+        if action in binding.events:
+            by_type.setdefault(binding.events[action], binding)
+    for event_type, binding in by_type.items():
+        event = _RowEvent(binding, event_type, binding.pk_of(instance), _custom_attributes(instance))
+        reload = is_partial or binding.related or type(instance) is not binding.model or _is_stale(instance)
+        loaded = event.load(using) if reload else None
+        _write(event, instance if loaded is None else loaded, using)
+        _history.add(using, row_key(binding.model, event.pk), event)
+
+
+def record_deletion(instance: Model, using: str) -> None:
+    """Emit the event of an instance that is about to be deleted. Django reports each table separately."""
+    table = concrete(type(instance))
+    binding = next((each for each in bindings_for(type(instance)) if concrete(each.model) is table), None)
+    event_type = binding.events.get(DELETED) if binding else None
+    key = row_key(table, instance.pk)
+    previous = next(iter(_history.newest_first(using, key)), None)
+    _history.add(using, key, _Deletion(table, event_type))
+    if binding is None or event_type is None:
+        return
+    if isinstance(previous, _Deletion) and previous.table is not table and previous.type == event_type:
+        return  # A child model and its parent are connected to the same event type.
+    event = _RowEvent(binding, event_type, instance.pk, _custom_attributes(instance))
+    loaded = None if type(instance) is binding.model else event.load(using)
+    _write(event, instance if loaded is None else loaded, using)
+
+
+def record_related_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
+    """Update the row's last event in this transaction, or emit an "updated" event if there is none."""
+    key = row_key(binding.model, pk)
+    last = next((each for each in _history.newest_first(using, key) if _covers(each, binding)), None)
+    if isinstance(last, _Deletion) or (last and _amend(last, using)) or UPDATED not in binding.events:
+        return
+    attributes = {} if instance is None else _custom_attributes(instance)
+    event = _RowEvent(binding, binding.events[UPDATED], pk, attributes)
+    if (loaded := event.load(using)) is not None:
+        _write(event, loaded, using)
+        _history.add(using, key, event)
+
+
+def _covers(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
+    if isinstance(entry, _Deletion):
+        return entry.table is concrete(binding.model)
+    return concrete(entry.binding.model) is concrete(binding.model) or entry.type in binding.events.values()
+
+
+def _write(event: _RowEvent, instance: Model, using: str) -> None:
+    draft = event.draft(instance, using)
+    if connections[using].vendor in OUTBOX_VENDORS:
+        (ref,) = record_drafts([draft], using)
+        # A duplicate refers to an earlier event, which must not be changed.
+        event.event_id = ref.id if ref.created else None
+        return
+    # Invalid data must fail the save, and later changes to the instance must not affect the event.
+    body = b"null".join(serialize(draft.event_id or new_id("evt"), draft, current()))
+    frozen = replace(draft, data=loads_exact(body)["data"])
+    transaction.on_commit(lambda: _write_after_commit(event, frozen, using), using=using)
+
+
+def _write_after_commit(event: _RowEvent, draft: Draft, using: str) -> None:
+    alias = current().DATABASE
+    try:
+        if event.is_stale and (loaded := event.load(using)) is not None:
+            draft = event.draft(loaded, using)
+        with transaction.atomic(using=alias):
+            record_drafts([draft], alias)
+    except Exception:  # Raising would skip the remaining callbacks, and the change is already committed.
+        logger.exception(
+            "The %s event for %s %s is lost. The change was committed, but writing to database %r failed.",
+            *(event.type, event.binding.model._meta.label, event.pk, alias),
+        )
+
+
+def _amend(event: _RowEvent, using: str) -> bool:
+    """Make the event show the row's current state. Return False if a new event is needed instead."""
+    if connections[using].vendor not in OUTBOX_VENDORS:
+        event.is_stale = True
+        return True
+    if event.event_id is None or (loaded := event.load(using)) is None:
+        return False
+    return replace_data(using, event.event_id, event.draft(loaded, using), current())
+
+
+def _is_stale(instance: Model) -> bool:
+    """Return whether the instance holds prefetched rows, cached properties or expressions such as F()."""
+    return any(
+        name == _PREFETCH_CACHE
+        or hasattr(type(value), "resolve_expression")
+        or isinstance(_class_attribute(instance, name), cached_property | functools.cached_property)
+        for name, value in vars(instance).items()
+    )
+
+
+def _custom_attributes(instance: Model) -> dict[str, Any]:
+    """Return the instance attributes that are neither fields nor caches."""
+    return {
+        name: value
+        for name, value in vars(instance).items()
+        if name not in ("_state", _PREFETCH_CACHE)
+        and not hasattr(_class_attribute(instance, name), "__get__")
+    }
+
+
+def _class_attribute(instance: Model, name: str) -> object:
+    """Look up `name` on the instance's class without invoking descriptors."""
+    return next((vars(cls)[name] for cls in type(instance).__mro__ if name in vars(cls)), None)

@@ -1,0 +1,116 @@
+"""Describe the relations of a connected model, and find the rows that a related change affects."""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from django.db.models import ForeignObjectRel, ManyToManyField, Model, Q
+from django.db.models.fields.related import lazy_related_operation
+
+from ..exceptions import ConfigurationError
+
+
+@dataclass(frozen=True)
+class RowWatch:
+    """A watch on the rows of a related model. `prefix` is the lookup that leads there, such as "lines__"."""
+
+    model: type[Model]
+    prefix: str
+    includes_saves: bool = True
+
+    def affected_by(self, pk: Any) -> Q:
+        """Return the filter for the connected rows that are currently related to the row `pk`."""
+        return Q(**{f"{self.prefix}pk": pk})
+
+
+@dataclass(frozen=True)
+class LinkWatch:
+    """A watch on the through model of a many-to-many field.
+
+    The source is the end of the relation that is closer to the connected model, and `prefix` leads to it.
+    `reverse` is true if `field` is declared on the other end, the target.
+    """
+
+    model: type[Model]
+    prefix: str
+    field: Any
+    reverse: bool = False
+
+    @property
+    def includes_saves(self) -> bool:
+        """Whether saved links can be traced. Fields such as django-taggit's only send `m2m_changed`."""
+        return isinstance(self.field, ManyToManyField)
+
+    @property
+    def ends(self) -> tuple[str, str]:
+        """The names of the through model's foreign keys to the source and the target."""
+        first, second = self.field.m2m_field_name(), self.field.m2m_reverse_field_name()
+        return (second, first) if self.reverse else (first, second)
+
+    def affected_by(self, pk: Any) -> Q:
+        """Return the filter for the connected rows that the link `pk` currently belongs to."""
+        return self._sources_of(Q(pk=pk))
+
+    def linked_to(self, instance: Model, source_keys: Collection[Any] | None) -> Q:
+        """Return the filter for the connected rows linked to the target `instance`, among `source_keys`."""
+        source, target = self.ends
+        among = {} if source_keys is None else {f"{source}__in": source_keys}
+        return self._sources_of(Q(**{target: instance}, **among))
+
+    def _sources_of(self, links: Q) -> Q:
+        sources = self.model._base_manager.filter(links).values(f"{self.ends[0]}__pk")
+        return Q(**{f"{self.prefix}pk__in": sources})
+
+
+Watch = RowWatch | LinkWatch
+
+
+def concrete(model: type[Model]) -> type[Model]:
+    """Return the model that owns the table of `model`."""
+    return model._meta.concrete_model or model
+
+
+def watch_many_to_many(model: type[Model], register: Callable[[list[Watch]], None]) -> None:
+    """Call `register` with the watches for each many-to-many field of `model`, once its models are loaded."""
+
+    def loaded(_: type[Model], target: type[Model], through: type[Model], field: Any) -> None:
+        # Deleting a target removes its links without sending m2m_changed.
+        targets = RowWatch(concrete(target), f"{field.name}__", includes_saves=False)
+        register([LinkWatch(through, "", field), targets])
+
+    for field in model._meta.many_to_many:
+        # Third-party fields can lack a through model.
+        if through := getattr(field.remote_field, "through", None):
+            lazy_related_operation(loaded, field.model, field.remote_field.model, through, field=field)
+
+
+def watches_for(model: type[Model], related: Sequence[str]) -> list[Watch]:
+    """Return the watches for the `related` argument. Raise ConfigurationError if it is invalid."""
+    if isinstance(related, str) or not all(isinstance(path, str) for path in related):
+        raise ConfigurationError('related must be a list of accessor names, such as ["lines"].')
+    if related and not model._meta.apps.models_ready:
+        raise ConfigurationError("Call connect_model() in AppConfig.ready() when you pass related.")
+    watches: list[Watch] = []
+    for path in related:
+        current, prefix = model, ""
+        for name in path.split("__"):
+            relation = _relation(current, name)
+            if relation.many_to_many:
+                reverse = isinstance(relation, ForeignObjectRel)
+                field = relation.field if reverse else relation
+                watches.append(LinkWatch(field.remote_field.through, prefix, field, reverse))
+            current, prefix = relation.related_model, f"{prefix}{relation.name}__"
+            watches.append(RowWatch(concrete(current), prefix))
+    return watches
+
+
+def _relation(model: type[Model], name: str) -> Any:
+    relations = {
+        str(field.get_accessor_name() if isinstance(field, ForeignObjectRel) else field.name): field
+        for field in model._meta.get_fields()
+        if field.related_model is not None
+    }
+    if name not in relations:
+        choices = ", ".join(sorted(relations)) or "none"
+        raise ConfigurationError(f"{model.__name__} has no relation {name!r}. Its relations are: {choices}.")
+    return relations[name]

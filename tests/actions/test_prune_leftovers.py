@@ -92,19 +92,6 @@ def test_the_audit_keeps_what_people_did_longer_than_what_the_sender_noted_of_he
     assert prune() == Pruned()
 
 
-def test_fingerprints_of_requests_go_after_a_day():
-    """An erased payload could be guessed by them."""
-    now = timezone.now()
-    common = {"caller": "c", "method": "POST", "path": "/", "fingerprint": "f"}
-    for hours in (1, 23, 25, 26, 700):
-        start = now - timedelta(hours=hours)
-        kept = {"started_at": start, "expires_at": start + IdempotencyRecord.KEPT}
-        IdempotencyRecord.objects.create(key=f"{hours}", **common, **kept)
-    assert prune(batch=2) == Pruned()
-    left = IdempotencyRecord.objects.exclude(fingerprint="").order_by("pk")
-    assert list(left.values_list("key", flat=True)) == ["1", "23"]
-
-
 def test_what_was_set_aside_goes_with_its_retention():
     for days in (29, 31, 32):
         event = make_event(age=days * DAY)

@@ -55,23 +55,6 @@ def prune_idempotency(sweep: Sweep) -> None:
     _delete(sweep, "idempotency", expired, by="expires_at")
 
 
-# So long a repeated request is compared with the first one: by a fingerprint one can guess what it said.
-COMPARED = timedelta(days=1)
-
-
-def forget_fingerprints(sweep: Sweep) -> None:
-    """Clear the fingerprints of older requests: newest first, up to those that are cleared already."""
-    records = IdempotencyRecord.objects.using(sweep.alias)
-    before = sweep.now - COMPARED + IdempotencyRecord.KEPT
-    while sweep.goes_on():
-        rows = records.filter(expires_at__lte=before).order_by("-expires_at").values_list("pk", "expires_at")
-        found = list(rows[: sweep.batch])
-        keys = [pk for pk, _ in found]
-        if not records.filter(pk__in=keys).exclude(fingerprint="").update(fingerprint=""):
-            return
-        before = found[-1][1]
-
-
 def prune_set_aside(sweep: Sweep) -> None:
     """Delete outbox entries that were set aside and are past their retention; nothing of them can be sent."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
@@ -222,7 +205,6 @@ _STEPS: tuple[Callable[[Sweep], None], ...] = (
     prune_endpoints,
     prune_set_aside,
     prune_idempotency,
-    forget_fingerprints,
     prune_jobs,
     prune_secrets,
     prune_received,

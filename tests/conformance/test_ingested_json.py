@@ -60,9 +60,7 @@ def test_deliveries_and_replays_keep_digits(
 
 def test_snapshot_payload_keeps_digits(mine: Api, consumer: Consumer):
     endpoint = make_endpoint(url=consumer.url, tenant_id="a", format="raw")
-    response = mine.patch(
-        f"/webhooks/{endpoint.public_id}", {"payload_mode": "snapshot", "payload_fields": ["n"]}
-    )
+    response = mine.patch(f"/webhooks/{endpoint.public_id}", {"payload_mode": "snapshot", "fields": ["n"]})
     assert response.status_code == 200, response.json()
     mine.post("/events", EVENT)
     run_path()

@@ -34,6 +34,7 @@ class Payment(pydantic.BaseModel):
     ("data", "expected"),
     [
         (Status.PAID, "paid"),
+        ({Status.PAID: 2}, {"paid": 2}),
         (Box([Box(Decimal("1.10")), Status.PAID]), {"content": [{"content": "1.10"}, "paid"]}),
         ({1: Payment(amount=Decimal("1.10"))}, {"1": {"totalAmount": "1.10", "status": "paid"}}),
     ],
@@ -49,6 +50,7 @@ def test_invalid_structures_are_rejected_with_the_cause(db: None):
     for data, message in [
         (Box([float("nan")]), "/data/content/0"),
         (cycle, "contains itself"),
+        ({Status.PAID: 1, "paid": 2}, "equals another key"),
         (Box, "no JSON form"),
         (Payment(amount=Decimal(1), status=object()), "pydantic"),
     ]:

@@ -11,7 +11,7 @@ from django.core import serializers
 from django.core.management import call_command
 from django.db import transaction
 from django.db.models import F
-from django.db.models.signals import pre_save
+from django.db.models.signals import m2m_changed, pre_save
 from django.test import Client
 from rest_framework.serializers import ModelSerializer
 
@@ -244,6 +244,16 @@ def test_proxy_defined_after_connecting(tables: None):
     assert events() == [("created", "a"), ("deleted", "a")]
 
 
+def test_signal_from_a_third_party_manager_outside_a_transaction(tags: list[Tag]):
+    order = Order.objects.create()
+    Label.objects.create(order=order, tag=tags[0])
+    connect(names("labels"))
+    m2m_changed.send(
+        Label, instance=order, action="post_add", reverse=False, pk_set={tags[0].pk}, using="default"
+    )
+    assert events() == [("updated", "a")]
+
+
 def test_fixtures_emit_nothing(db: None):
     connect(names("permissions"), Group)
     fields = {"name": "g", "permissions": [Permission.objects.earliest("pk").pk]}
@@ -257,7 +267,7 @@ def test_code_outside_the_project_can_save(transactional_db: None, client: Clien
     connect(lambda user: user.username, User)
     call_command("createsuperuser", "--noinput", username="root", email="root@example.com", verbosity=0)
     client.force_login(User.objects.get())
-    async_to_sync(User.objects.acreate)(username="async")
+    async_to_sync(User.objects.all().acreate)(username="async")
     assert events() == [("created", "root"), ("updated", "root"), ("created", "async")]
 
 

@@ -1,5 +1,6 @@
 """Emit events automatically when the rows of a model change."""
 
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from inspect import signature
 from operator import attrgetter
@@ -46,6 +47,11 @@ def connect_model(
         ConfigurationError: An argument is invalid, or the model is already connected to different events.
     """
     _validate(model, events, values)
+    if model._meta.abstract:
+        warnings.warn(
+            f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=2
+        )
+        return
     watches = relations.watches_for(model, related)
     if existing := _connected.get(model):
         if (existing.events, existing.related) != (events, frozenset(related)):

@@ -48,7 +48,7 @@ def bindings_for(model: type[Model]) -> list[Binding]:
     """Return the binding of the closest connected class for each table of `model`, child tables first."""
     by_table: dict[type[Model], Binding] = {}
     for cls in model.__mro__:
-        if cls in registry and not registry[cls].model._meta.abstract:
+        if cls in registry:
             by_table.setdefault(concrete(cls), registry[cls])
     return list(by_table.values())
 

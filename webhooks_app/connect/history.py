@@ -4,7 +4,7 @@ Django has no transaction-local storage, but it discards `on_commit()` callbacks
 Each value is therefore paired with a callback and counts for as long as the connection holds that callback.
 """
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
@@ -46,12 +46,12 @@ class TransactionHistory(Generic[T]):
             state.entries.setdefault(key, []).append(entry)
             connection.on_commit(entry.callback)
 
-    def newest_first(self, using: str, key: Hashable) -> list[T]:
+    def newest_first(self, using: str, key: Hashable) -> Iterator[T]:
         """Return the values of `key` that have not been rolled back."""
         connection = connections[using]
         state = self._state(connection)
         entries = state.entries.get(key, []) if state else []
-        return [entry.value for entry in reversed(entries) if not entry.is_rolled_back(connection)]
+        return (entry.value for entry in reversed(entries) if not entry.is_rolled_back(connection))
 
     def _state(self, connection: Any) -> _State[T] | None:
         block = _outermost_block(connection)

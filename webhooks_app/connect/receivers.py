@@ -107,7 +107,7 @@ def _on_related_pre_delete(instance: Model, using: str, **_: Any) -> None:
     watches = [
         (binding, watch)
         for binding, watch in watches_on(concrete(type(instance)))
-        if isinstance(watch, RowWatch) or watch.includes_saves
+        if isinstance(watch, RowWatch) or watch.is_standard
     ]
     vars(instance._state)[_AFFECTED_BY_DELETE] = _affected_rows(watches, instance, using)
 
@@ -120,25 +120,37 @@ def _on_m2m_changed(sender: type[Model], instance: Model, action: str, using: st
     state, keys = vars(instance._state), details["pk_set"]
     if action == "pre_add" or state.get(_IS_FIXTURE) or (keys is not None and not keys):
         return
-    if action in ("post_remove", "post_clear"):
-        _report(state.pop(f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}", ()), using)
-        return
+    # Django's managers send this signal inside a transaction, but third-party managers may not.
+    with nullcontext() if connections[using].in_atomic_block else transaction.atomic(using=using):
+        pending = f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"
+        if action in ("post_remove", "post_clear"):
+            _report(state.pop(pending, ()), using)
+            return
+        is_add = action == "post_add"
+        rows = _linked_rows(sender, instance, keys, using, reverse=details["reverse"], is_add=is_add)
+        if is_add:
+            _report(rows, using)
+        else:
+            state[pending] = rows
+
+
+def _linked_rows(
+    through: type[Model], instance: Model, keys: Any, using: str, *, reverse: bool, is_add: bool
+) -> list[_Row]:
+    """Return the connected rows that are affected by the existing links between `instance` and `keys`."""
     rows: list[_Row] = []
-    for binding, watch in watches_on(sender):
+    for binding, watch in watches_on(through):
         if not isinstance(watch, LinkWatch):
             continue
-        is_source = details["reverse"] == watch.reverse
-        is_symmetrical = getattr(watch.field.remote_field, "symmetrical", False)
-        if is_source:
+        is_source = reverse == watch.reverse
+        # Several models can share a generic through model.
+        if is_source and (watch.is_standard or isinstance(instance, watch.field.model)):
             rows += _source_rows(binding, watch, instance, using)
-        if is_symmetrical and action == "post_add" and sender._meta.auto_created:
-            _add_mirror_links(watch, instance, keys, using)
-        if is_symmetrical or not is_source:
+        if watch.is_standard and (not is_source or watch.field.remote_field.symmetrical):
+            if is_source and is_add and through._meta.auto_created:
+                _add_mirror_links(watch, instance, keys, using)
             rows += _lock(binding, watch.linked_to(instance, keys), using)
-    if action == "post_add":
-        _report(rows, using)
-    else:
-        state[f"{_AFFECTED_BY_UNLINK}:{sender._meta.label}"] = rows
+    return rows
 
 
 def _source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str) -> list[_Row]:

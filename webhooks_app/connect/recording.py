@@ -81,7 +81,8 @@ def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -
         reload = is_partial or binding.related or type(instance) is not binding.model or _is_stale(instance)
         loaded = event.load(using) if reload else None
         _write(event, instance if loaded is None else loaded, using)
-        _history.add(using, row_key(binding.model, event.pk), event)
+        if binding.watches:
+            _history.add(using, row_key(binding.model, event.pk), event)
 
 
 def record_deletion(instance: Model, using: str) -> None:
@@ -90,12 +91,12 @@ def record_deletion(instance: Model, using: str) -> None:
     binding = next((each for each in bindings_for(type(instance)) if concrete(each.model) is table), None)
     event_type = binding.events.get(DELETED) if binding else None
     key = row_key(table, instance.pk)
-    previous = next(iter(_history.newest_first(using, key)), None)
+    previous = next(_history.newest_first(using, key), None)
+    if isinstance(previous, _Deletion) and previous.table is not table and previous.type == event_type:
+        event_type = None  # A child model and its parent are connected to the same event type.
     _history.add(using, key, _Deletion(table, event_type))
     if binding is None or event_type is None:
         return
-    if isinstance(previous, _Deletion) and previous.table is not table and previous.type == event_type:
-        return  # A child model and its parent are connected to the same event type.
     event = _RowEvent(binding, event_type, instance.pk, _custom_attributes(instance))
     loaded = None if type(instance) is binding.model else event.load(using)
     _write(event, instance if loaded is None else loaded, using)

@@ -37,9 +37,14 @@ class LinkWatch:
     reverse: bool = False
 
     @property
-    def includes_saves(self) -> bool:
-        """Whether saved links can be traced. Fields such as django-taggit's only send `m2m_changed`."""
+    def is_standard(self) -> bool:
+        """Whether the through model has two foreign keys. With django-taggit, only the source is known."""
         return isinstance(self.field, ManyToManyField)
+
+    @property
+    def includes_saves(self) -> bool:
+        """Whether saving a row of the through model counts as a change."""
+        return self.is_standard
 
     @property
     def ends(self) -> tuple[str, str]:

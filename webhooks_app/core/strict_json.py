@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from .faults import Fault
 from .json_numbers import ExactEncoder, ExactNumber, NumberParser
-from .structures import is_structure, to_builtins
+from .structures import is_enum_key, is_structure, to_builtins
 from .untrusted import shown
 
 MAX_DEPTH: Final = 100
@@ -120,8 +120,8 @@ def _converted(value: object) -> Any:
         return to_builtins(value)
     except RecursionError:
         raise PayloadError("", f"contains itself or {_TOO_DEEP}") from None
-    except ValueError:  # The message from pydantic can include the data.
-        raise PayloadError("", "contains a pydantic model that cannot be serialized as JSON") from None
+    except Fault as fault:
+        raise PayloadError(fault.path, fault.message) from None
 
 
 def _encode(value: object, default: Default | None, outer: int) -> bytes:
@@ -253,6 +253,8 @@ def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
     written = set()
     for key in value:
         text = _key_text(key)
+        if text is None and is_enum_key(key):
+            raise _StructureFound
         fault = (
             "a key is neither text, a writable integer, a boolean nor null"
             if text is None

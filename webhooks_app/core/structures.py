@@ -2,7 +2,9 @@
 
 from dataclasses import fields, is_dataclass
 from enum import Enum
-from typing import Any
+from typing import Any, TypeGuard
+
+from .faults import Fault
 
 
 def is_structure(value: object) -> bool:
@@ -15,20 +17,35 @@ def to_builtins(value: Any) -> Any:
 
     Raises:
         RecursionError: The value contains itself or is nested too deeply.
-        ValueError: pydantic cannot serialize a model.
+        Fault: Two keys become equal, or pydantic cannot serialize a model.
     """
     if isinstance(value, Enum):
         return to_builtins(value.value)
     if isinstance(value, dict):
-        return {key: to_builtins(item) for key, item in value.items()}
+        converted = {_key(key): to_builtins(item) for key, item in value.items()}
+        if len(converted) < len(value):
+            raise Fault("", "contains an enum key whose value equals another key")
+        return converted
     if isinstance(value, list | tuple):
         return [to_builtins(item) for item in value]
     if _is_pydantic_model(value):
         # The model's JSON schema also uses aliases.
-        return value.model_dump(mode="json", by_alias=True)
+        try:
+            return value.model_dump(mode="json", by_alias=True)
+        except ValueError:  # The message from pydantic can include the data.
+            raise Fault("", "contains a pydantic model that cannot be serialized as JSON") from None
     if is_dataclass(type(value)):
         return {field.name: to_builtins(getattr(value, field.name)) for field in fields(value)}
     return value
+
+
+def is_enum_key(key: object) -> TypeGuard[Enum]:
+    """Return whether `key` is an enum member whose value can be a JSON key."""
+    return isinstance(key, Enum) and isinstance(key.value, str | int)
+
+
+def _key(key: object) -> object:
+    return key.value if is_enum_key(key) else key
 
 
 def _is_pydantic_model(value: object) -> bool:

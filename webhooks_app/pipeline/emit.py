@@ -352,13 +352,13 @@ def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
         return
     if is_strict:
         raise InvalidEvent(
-            f"{draft.path}/data{fault.path}", f"breaks the rule {fault.rule} in the schema of {draft.type}"
+            f"{draft.path}/data{fault.path}", f"breaks the rule {fault.detail} in the schema of {draft.type}"
         )
     # Names in the data may be a stranger's.
-    if _is_first_warning(f"{draft.type} {fault.rule}"):
+    if _is_first_warning(f"{draft.type} {fault.detail}"):
         where = shown(fault.path)
         logger.warning(
-            "an event of type %s breaks the rule %s of its schema at %s", draft.type, fault.rule, where
+            "an event of type %s breaks the rule %s of its schema at %s", draft.type, fault.detail, where
         )
 
 

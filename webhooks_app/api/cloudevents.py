@@ -45,7 +45,7 @@ class Attribute(Text):
     default_error_messages: ClassVar = {"pattern": "Must not contain control characters."}
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(**{"pattern": r"[^\x00-\x1f\x7f-\x9f]+", **options})
+        super().__init__(**{"pattern": r"[^\x00-\x1f\x7f-\x9f]+", "trim_whitespace": False, **options})
 
     def to_internal_value(self, data: Any) -> Any:
         """Return the string, or refuse."""

@@ -203,6 +203,8 @@ def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[Up
         updated = update_endpoint(actor, get(endpoint, actor=actor), _action_fields(actor, changes))
     if "event_types" in changes:
         _log_warnings(updated, advice.about_events(updated.events))
+    if changes.keys() & {"policy", "policy_overrides"}:
+        _log_warnings(updated, advice.about_policy(updated))
     return get(updated, actor=actor)
 
 

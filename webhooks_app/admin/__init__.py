@@ -1,6 +1,11 @@
-"""The staff's view in Django's admin: evidence to read, and endpoints to manage through `actions`."""
+"""The app's pages in the Django admin. Importing this package registers them on the default site."""
 
+from django.contrib import admin
+from django.db.models import Model
+
+from .. import models
 from . import api_keys, attempts, audit, deliveries, endpoints, events, inbound, jobs, tenants, topics
+from .base import WebhooksAdmin
 
 __all__ = [
     "api_keys",
@@ -11,6 +16,39 @@ __all__ = [
     "events",
     "inbound",
     "jobs",
+    "register",
     "tenants",
     "topics",
+    "unregister",
 ]
+
+_MODEL_ADMINS: dict[type[Model], type[WebhooksAdmin]] = {
+    models.ApiKey: api_keys.ApiKeyAdmin,
+    models.Attempt: attempts.AttemptAdmin,
+    models.AuditEntry: audit.AuditEntryAdmin,
+    models.Delivery: deliveries.DeliveryAdmin,
+    models.Endpoint: endpoints.EndpointAdmin,
+    models.Event: events.EventAdmin,
+    models.OutboxEntry: events.OutboxEntryAdmin,
+    models.InboundEvent: inbound.InboundEventAdmin,
+    models.Job: jobs.JobAdmin,
+    models.Partner: tenants.PartnerAdmin,
+    models.Tenant: tenants.TenantAdmin,
+    models.TopicSubscription: topics.TopicSubscriptionAdmin,
+    models.RefusedRecord: topics.RefusedRecordAdmin,
+}
+
+
+def register(site: admin.AdminSite) -> None:
+    """Register all of the app's models on `site`. A model that is already registered keeps its class."""
+    for model, model_admin in _MODEL_ADMINS.items():
+        if not site.is_registered(model):
+            site.register(model, model_admin)
+
+
+def unregister(site: admin.AdminSite) -> None:
+    """Remove all of the app's models from `site`."""
+    site.unregister([model for model in _MODEL_ADMINS if site.is_registered(model)])
+
+
+register(admin.site)

@@ -14,7 +14,7 @@ from ..actions.access.api_keys import create_api_key, revoke_api_key
 from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
-from ..pages.forms import refuse
+from ..pages.forms import SplitMomentField, refuse
 from .base import EvidenceAdmin, WebhooksAdmin, run_for_each, selected, staff_actor
 from .forms import ActionForm
 from .pages import change_form, secret_page
@@ -29,7 +29,7 @@ class CreateForm(ActionForm):
     scope_id = forms.CharField(required=False, empty_value=None, help_text="Id of the tenant or partner.")
     environment = forms.ChoiceField(choices=Endpoint.Environment.choices)
     permissions = forms.MultipleChoiceField(widget=forms.CheckboxSelectMultiple)
-    expires_at = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
+    expires_at = SplitMomentField(required=False, widget=AdminSplitDateTime)
 
     class Meta:
         model = ApiKey
@@ -45,7 +45,6 @@ class CreateForm(ActionForm):
             field.help_text = f"You can only grant what you are allowed to do: {'; '.join(refused)}."
 
 
-@admin.register(ApiKey)
 class ApiKeyAdmin(EvidenceAdmin):
     """Callers of the REST API."""
 

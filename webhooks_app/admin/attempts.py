@@ -16,7 +16,6 @@ from .base import EvidenceAdmin, recent_filter
 MAX_DELIVERIES = 1_000
 
 
-@admin.register(Attempt)
 class AttemptAdmin(EvidenceAdmin):
     """One request."""
 
@@ -77,12 +76,16 @@ class AttemptAdmin(EvidenceAdmin):
     def delivery_link(self, attempt: Attempt) -> str:
         """Return a link to the delivery; tests have none."""
         delivery = attempt.delivery
-        return display.link("delivery", delivery.pk, delivery.public_id) if delivery else texts.NOTHING
+        return (
+            display.link(self.admin_site, "delivery", delivery.pk, delivery.public_id)
+            if delivery
+            else texts.NOTHING
+        )
 
     @admin.display(description="event")
     def event_link(self, attempt: Attempt) -> str:
         """Return a link to the event."""
-        return display.search_link("event", attempt.event_id, attempt.event_id)
+        return display.search_link(self.admin_site, "event", attempt.event_id, attempt.event_id)
 
     @admin.display(description="result")
     def answer(self, attempt: Attempt) -> str:

@@ -8,6 +8,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from ..core.ids import parse_id
+from ..core.trimming import trim
 from ..core.untrusted import printable
 from ..models import AuditEntry, Endpoint
 from ..pages import texts
@@ -18,7 +19,6 @@ STAFF = "staff"
 TARGETS = {"whk": "webhook", "key": "api_key"}
 
 
-@admin.register(AuditEntry)
 class AuditEntryAdmin(EvidenceAdmin):
     """One action."""
 
@@ -51,7 +51,7 @@ class AuditEntryAdmin(EvidenceAdmin):
         names = {str(key): str(user) for key, user in users.items()}
         for row in changelist.result_list:
             row.name = names.get(row.actor_id) if row.actor_kind == STAFF else None
-        term = changelist.query.strip()
+        term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             endpoints = Endpoint.objects.using(self.alias(request)).select_related("state")
             changelist.about = endpoints.filter(public_id=term).first()

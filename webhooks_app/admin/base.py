@@ -23,6 +23,7 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from .. import conf
 from ..actions.access.actor import APP, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as actor_of
+from ..core.trimming import trim
 from ..core.untrusted import printable
 from ..exceptions import ActionError
 from ..models import Attempt
@@ -296,7 +297,7 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
         """Search by `search`, which never finds a row twice."""
-        term = search_term.strip()
+        term = trim(search_term)
         return (self.search(queryset, term) if term else queryset), False
 
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
@@ -346,4 +347,8 @@ class EvidenceAdmin(WebhooksAdmin):
     def endpoint_link(self, row: Any) -> str:
         """Return a link to the row's endpoint, unless it has none or that has been pruned."""
         endpoint = getattr(row, "endpoint", None)
-        return display.link("endpoint", endpoint.pk, endpoint.public_id) if endpoint else texts.NOTHING
+        return (
+            display.link(self.admin_site, "endpoint", endpoint.pk, endpoint.public_id)
+            if endpoint
+            else texts.NOTHING
+        )

@@ -21,12 +21,13 @@ from ..actions.jobs.bulk_retry import STATUSES, bulk_retry, retryable
 from ..actions.jobs.job import MAX_TOTAL
 from ..core.ids import parse_delivery_id, parse_id
 from ..core.states import ERRORS
+from ..core.trimming import trim
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event
 from ..pages import texts
 from ..pages.deliveries import ANSWERS
-from ..pages.forms import MomentField
+from ..pages.forms import MomentField, TrimMixin
 from ..tenancy import name_owners
 from . import display
 from .base import EvidenceAdmin, may_read_events, run_for_each, selected, staff_actor
@@ -52,7 +53,7 @@ ENDS = {
 }
 
 
-class RetryForm(forms.Form):
+class RetryForm(TrimMixin, forms.Form):
     """The deliveries to retry; the times are in the time zone that the page names."""
 
     webhook_id = forms.CharField(
@@ -80,7 +81,7 @@ def _selection(actor: Actor, values: dict[str, Any]) -> dict[str, Any]:
     """Return a RetryForm's values as the arguments of the action."""
     chosen = {name: value or None for name, value in values.items()}
     public_id = chosen.pop("webhook_id")
-    return {**chosen, "endpoint": public_id and get_endpoint(actor, public_id.strip())}
+    return {**chosen, "endpoint": public_id and get_endpoint(actor, public_id)}
 
 
 RETRY = Action(
@@ -94,7 +95,6 @@ RETRY = Action(
 )
 
 
-@admin.register(Delivery)
 class DeliveryAdmin(EvidenceAdmin):
     """One event for one endpoint."""
 
@@ -121,7 +121,7 @@ class DeliveryAdmin(EvidenceAdmin):
         self, request: HttpRequest, queryset: QuerySet[Delivery], search_term: str
     ) -> tuple[QuerySet[Delivery], bool]:
         """Search by ids, and by what events are about for those who may see that."""
-        term = search_term.strip()
+        term = trim(search_term)
         is_id = parse_delivery_id(term) is not None or parse_id("whk", term) is not None
         if not term or is_id or not may_read_events(request):
             return super().get_search_results(request, queryset, search_term)
@@ -146,7 +146,7 @@ class DeliveryAdmin(EvidenceAdmin):
         """
         if request.resolver_match and request.resolver_match.url_name == "autocomplete":
             return ("-pk",)
-        if parse_id("whk", request.GET.get("q", "").strip()) is not None:
+        if parse_id("whk", trim(request.GET.get("q", ""))) is not None:
             return ("-event_id", "-pk")
         return ("-finished_at", "-pk") if time_column(request) == "finished_at" else ("-pk",)
 
@@ -158,7 +158,7 @@ class DeliveryAdmin(EvidenceAdmin):
         found = getattr(request, "found_events", 0)
         if found >= OF_EACH:  # there may be more
             changelist.looked_through = found
-        term = changelist.query.strip()
+        term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.about = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
             name_owners([changelist.about] if changelist.about else [])
@@ -167,12 +167,14 @@ class DeliveryAdmin(EvidenceAdmin):
     @admin.display(description="event")
     def event_link(self, delivery: Delivery) -> str:
         """Return a link to the event."""
-        return display.link("event", delivery.event_id, str(delivery.event))
+        return display.link(self.admin_site, "event", delivery.event_id, str(delivery.event))
 
     @admin.display(description="evidence")
     def attempts_link(self, delivery: Delivery) -> str:
         """Return a link to the attempts."""
-        return display.search_link("attempt", delivery.public_id, "attempts of this delivery")
+        return display.search_link(
+            self.admin_site, "attempt", delivery.public_id, "attempts of this delivery"
+        )
 
     # --- actions
 
@@ -227,7 +229,7 @@ def _retry_filters(request: HttpRequest) -> dict[str, Any]:
     """Return the list's filters for a RetryForm; warn of those that it lacks, lest too much be retried."""
     if request.method == "POST":
         return {}
-    query, state = request.GET.get("q", "").strip(), request.GET.get("state", "")
+    query, state = trim(request.GET.get("q", "")), request.GET.get("state", "")
     initial: dict[str, Any] = {}
     if (error := request.GET.get("last_error")) in ERRORS:
         initial["error"] = error

@@ -3,6 +3,9 @@
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.contrib import admin
+from django.contrib.admin.sites import AdminSite, all_sites
+from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.html import format_html
 from django.utils.http import urlencode
@@ -12,21 +15,35 @@ from ..models import Attempt, Endpoint
 from ..pages import texts
 
 
-def recover_url(endpoint: Endpoint, now: datetime) -> str:
+def current_site(request: HttpRequest) -> AdminSite:
+    """Return the admin site that serves the request."""
+    view = request.resolver_match.func if request.resolver_match else None
+    site: AdminSite | None = getattr(getattr(view, "model_admin", view), "admin_site", None)
+    # A view that the project added to its site identifies the site only by name.
+    name = getattr(request, "current_app", None)
+    return site or next((each for each in all_sites if each.name == name), admin.site)
+
+
+def admin_url(site: AdminSite, name: str, *args: Any) -> str:
+    """Return the path of a page such as "endpoint_change" on the given site."""
+    return reverse(f"admin:webhooks_app_{name}", args=args, current_app=site.name)
+
+
+def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime) -> str:
     """Return where to recover what a webhook has missed in the last day, since it was made at most."""
     since = texts.moment(max(now - timedelta(days=1), endpoint.created_at), seconds=True)
-    url = reverse("admin:webhooks_app_endpoint_verb", args=[endpoint.pk, "recover"])
+    url = admin_url(site, "endpoint_verb", endpoint.pk, "recover")
     return f"{url}?{urlencode({'since': since})}"
 
 
-def link(name: str, pk: Any, text: str) -> SafeString:
+def link(site: AdminSite, name: str, pk: Any, text: str) -> SafeString:
     """Return a link to the page of an object; `name` is the model's."""
-    return format_html('<a href="{}">{}</a>', reverse(f"admin:webhooks_app_{name}_change", args=[pk]), text)
+    return format_html('<a href="{}">{}</a>', admin_url(site, f"{name}_change", pk), text)
 
 
-def search_link(name: str, term: str, text: str) -> SafeString:
+def search_link(site: AdminSite, name: str, term: str, text: str) -> SafeString:
     """Return a link to the list of a model, searched for `term`."""
-    url = reverse(f"admin:webhooks_app_{name}_changelist")
+    url = admin_url(site, f"{name}_changelist")
     return format_html('<a href="{}?{}">{}</a>', url, urlencode({"q": term}), text)
 
 

@@ -5,7 +5,6 @@ from typing import Any
 
 from django import forms
 from django.http import HttpRequest, HttpResponse
-from django.utils.html import format_html
 from django.utils.http import urlencode
 
 from .. import conf
@@ -24,14 +23,14 @@ from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import texts
 from ..pages.deliveries import ANSWERS
-from ..pages.forms import MomentField, refuse
+from ..pages.forms import MomentField, TrimMixin, refuse
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .forms import SigningField
 from .pages import Action, Offer, render
 
 
-class RotateForm(forms.Form):
+class RotateForm(TrimMixin, forms.Form):
     """When the present secret ends."""
 
     overlap_hours = forms.IntegerField(
@@ -43,7 +42,7 @@ class RotateForm(forms.Form):
     signing = SigningField("The signature schemes from now on. None chosen: the present ones.")
 
 
-class RecoverForm(forms.Form):
+class RecoverForm(TrimMixin, forms.Form):
     """A window of events; its times are in the time zone that the page names."""
 
     since = MomentField(help_text="Events that occurred from then on.")
@@ -98,8 +97,7 @@ def _cancel_open(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> st
 
 def _enable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     enable(actor, endpoint)
-    url = display.recover_url(endpoint, transactions.db_now(conf.current().DATABASE))
-    return format_html('The webhook is on. You can also <a href="{}">recover what it missed</a>.', url)
+    return "The webhook is on."
 
 
 def _disable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
@@ -129,7 +127,11 @@ def _ignore(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
 
 ACTIONS = {
     "enable": Action(
-        title="Turn on", text="Events are sent to this webhook again.", button="Turn on", run=_enable
+        title="Turn on",
+        text="Events are sent to this webhook again.",
+        button="Turn on",
+        run=_enable,
+        suggests_recovery=True,
     ),
     "disable": Action(
         title="Turn off",
@@ -224,11 +226,12 @@ def missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -
     window = {name: request.GET[name] for name in form.fields if request.GET.get(name)}
     rows = [
         {
-            "event": display.link("event", each.event.pk, each.event.type),
+            "event": display.link(page.admin_site, "event", each.event.pk, each.event.type),
             "about": printable((may_read_events(request) and each.event.subject) or each.event.public_id),
             "tenant": printable(each.event.tenant_id or texts.NOTHING),
             "occurred": texts.moment(each.event.occurred_at, seconds=True),
-            "delivery": each.delivery and display.link("delivery", each.delivery.pk, "Failed"),
+            "delivery": each.delivery
+            and display.link(page.admin_site, "delivery", each.delivery.pk, "Failed"),
             "answer": ANSWERS.get(each.delivery.last_error, "") if each.delivery else "",
         }
         for each in found.rows

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from typing import Any
 
 from django.contrib import admin
-from django.urls import reverse
 from django.utils.html import format_html, format_html_join
 
 from .. import conf
@@ -53,6 +52,8 @@ def attach_health(endpoints: Iterable[Any]) -> None:
 class EndpointColumns:
     """Columns and read-only fields of EndpointAdmin."""
 
+    admin_site: admin.AdminSite
+
     @admin.display(description="status")
     def situation(self, endpoint: Any) -> str:
         """Return whether it receives events, and if not, why and since when."""
@@ -76,9 +77,12 @@ class EndpointColumns:
     def links(self, endpoint: Endpoint) -> str:
         """Return links to what belongs to the endpoint."""
         names = {"delivery": "deliveries", "attempt": "attempts", "auditentry": "audit"}
-        links = [display.search_link(name, endpoint.public_id, text) for name, text in names.items()]
+        links = [
+            display.search_link(self.admin_site, name, endpoint.public_id, text)
+            for name, text in names.items()
+        ]
         if endpoint.deleted_at is None:
-            url = reverse("admin:webhooks_app_endpoint_missed", args=[endpoint.pk])
+            url = display.admin_url(self.admin_site, "endpoint_missed", endpoint.pk)
             links.append(format_html('<a href="{}">missed events</a>', url))
         return format_html_join(" · ", "{}", ((each,) for each in links))
 

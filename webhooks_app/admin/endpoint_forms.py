@@ -86,7 +86,10 @@ class EndpointForm(ActionForm):
         "that sends receipts.",
     )
     expires_at = MomentField(
-        required=False, label="Expires", help_text="The webhook is turned off then, unless this is changed."
+        required=False,
+        allow_age=False,
+        label="Expires",
+        help_text="The webhook is turned off then, unless this is changed.",
     )
     policy = forms.ChoiceField(choices=lambda: [(name, name) for name in conf.policies()])
     policy_overrides = JsonField(
@@ -179,7 +182,9 @@ class UpdateForm(EndpointForm):
         for name in self.changes().keys() - {"retarget_pending"}:
             seen = self.data.get(self.add_initial_prefix(name))
             field = self.fields[name]
-            if field.has_changed(self.get_initial_for_field(field, name), seen):
+            stored = self.get_initial_for_field(field, name)
+            # The field strips `seen`, so a stored value with outer whitespace would always look changed.
+            if stored != seen and field.has_changed(stored, seen):
                 self.add_error(name, "Somebody changed this after you opened the page. Reload it first.")
         return self.cleaned_data
 

@@ -109,7 +109,6 @@ def switch(description: str, verb: Callable[[Actor, Endpoint], object]) -> Any:
     return run
 
 
-@admin.register(Endpoint)
 class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     """Where consumers receive events."""
 

@@ -48,7 +48,6 @@ def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
     return rows.filter(pk__in=found)
 
 
-@admin.register(Event)
 class EventAdmin(EvidenceAdmin):
     """One event, with the body that every attempt sends."""
 
@@ -102,12 +101,16 @@ class EventAdmin(EvidenceAdmin):
         """Return a link to the event that it copies, unless that has been pruned."""
         events = Event.objects.using(conf.current().DATABASE).only("public_id")
         original = events.filter(pk=event.replay_of).first() if event.replay_of else None
-        return display.link("event", original.pk, original.public_id) if original else texts.NOTHING
+        return (
+            display.link(self.admin_site, "event", original.pk, original.public_id)
+            if original
+            else texts.NOTHING
+        )
 
     @admin.display(description="deliveries")
     def deliveries_link(self, event: Event) -> str:
         """Return a link to the event's deliveries."""
-        return display.search_link("delivery", event.public_id, "deliveries of this event")
+        return display.search_link(self.admin_site, "delivery", event.public_id, "deliveries of this event")
 
     @admin.display(description="body")
     def body_shown(self, event: Event) -> str:
@@ -142,7 +145,6 @@ class ProgressFilter(ConditionFilter):
     }
 
 
-@admin.register(OutboxEntry)
 class OutboxEntryAdmin(EvidenceAdmin):
     """One emitted event that waits for the fan-out, has been dispatched, or was set aside after failures."""
 

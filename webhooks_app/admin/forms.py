@@ -11,13 +11,15 @@ from django.forms.fields import InvalidJSONInput
 
 from .. import conf
 from ..core.strict_json import PayloadError, encode, loads
+from ..core.trimming import trim
+from ..pages.forms import TrimMixin
 from ..tenancy import find_tenants, names_of
 
 # Browsers offer those that fit what one types; of more, one types the id.
 MOST_OFFERED = 500
 
 
-class ActionForm(forms.ModelForm):  # type: ignore[type-arg]
+class ActionForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
     """Shows the fields of a model, and leaves saving them to an action."""
 
     def _post_clean(self) -> None:
@@ -63,7 +65,7 @@ class LinesField(forms.CharField):
     def to_python(self, value: Any) -> list[str]:  # type: ignore[override]
         """Return the lines that are not blank."""
         lines = value if isinstance(value, list) else (value or "").splitlines()
-        return [line.strip() for line in lines if line.strip()]
+        return [trim(line) for line in lines if trim(line)]
 
     def prepare_value(self, value: Any) -> Any:
         """Return the lines as one text."""

@@ -6,36 +6,37 @@ Django looks the template of an app's page up by the app's name.
 from typing import Any
 
 from django.apps import apps
-from django.contrib.admin import site
+from django.contrib.admin import AdminSite
 from django.http import HttpRequest
 from django.template.context import RequestContext
-from django.urls import reverse
 from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
 from ..ops.overview import Overview, overview
 from ..pages.webhook import OUTCOMES, chart_of_day, delivered_percentage
+from . import display
 
 
 def at_all(context: RequestContext) -> dict[str, Any]:
     """Return what the overview shows: what is broken, how the last day went, what is under way."""
+    site = display.current_site(context["request"])
     found = overview(conf.current().DATABASE)
     return {
         **_shared(context, found),
         "overview": found,
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
-        "tables": _tables(context["request"]),
-        "search": _search(context["request"]),
+        "tables": _tables(site, context["request"]),
+        "search": _search(site, context["request"]),
     }
 
 
-def _search(request: HttpRequest) -> str:
+def _search(site: AdminSite, request: HttpRequest) -> str:
     """Return the list that finds what customers say on the phone, "" for those who may not see it."""
-    url = reverse("admin:webhooks_app_delivery_changelist")
+    url = display.admin_url(site, "delivery_changelist")
     return url if request.user.has_perm("webhooks_app.view_delivery") else ""
 
 
-def _tables(request: HttpRequest) -> list[tuple[str, str]]:
+def _tables(site: AdminSite, request: HttpRequest) -> list[tuple[str, str]]:
     """Return names and URLs of all lists that the person may see, also of those that no menu shows."""
     models = [
         model for model in apps.get_app_config("webhooks_app").get_models() if site.is_registered(model)
@@ -43,7 +44,7 @@ def _tables(request: HttpRequest) -> list[tuple[str, str]]:
     return [
         (
             str(model._meta.verbose_name_plural),
-            reverse(f"admin:webhooks_app_{model._meta.model_name}_changelist"),
+            display.admin_url(site, f"{model._meta.model_name}_changelist"),
         )
         for model in models
         if site.get_model_admin(model).has_view_permission(request)

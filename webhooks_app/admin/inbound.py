@@ -30,7 +30,6 @@ class ProviderFilter(RecentFilter):
         return [(name, name) for name in sorted({*expected, *handled_providers()})]
 
 
-@admin.register(InboundEvent)
 class InboundEventAdmin(EvidenceAdmin):
     """One event of a provider, and how far its handlers are."""
 

@@ -16,7 +16,6 @@ from .base import EvidenceAdmin, named_endpoint, recent_filter, run_for_each, se
 MAX_CANCELLED = 100
 
 
-@admin.register(Job)
 class JobAdmin(EvidenceAdmin):
     """One piece of background work."""
 

@@ -12,14 +12,17 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.template.response import TemplateResponse
 from django.urls import reverse
+from django.utils import timezone
 from django.utils.cache import add_never_cache_headers
+from django.utils.html import format_html
 
 from ..actions.access.actor import Actor
 from ..actions.endpoints.keys import NewKeys
 from ..exceptions import ActionError
-from ..models import Attempt, Job
+from ..models import Attempt, Endpoint, Job
 from ..pages import texts
 from ..pages.forms import refuse
+from . import display
 from .base import WebhooksAdmin, staff_actor, tell_attempt
 from .forms import ActionForm
 
@@ -54,6 +57,8 @@ class Action:
     count: Callable[[Actor, Any, dict[str, Any]], int] | None = None
     offers: Callable[[Actor, Any], list[Offer]] | None = None
     leads_to_overview: bool = False
+    # Whether the success message links to the endpoint's recovery page.
+    suggests_recovery: bool = False
 
 
 def action_page(
@@ -71,9 +76,9 @@ def action_page(
         initial: values of the form.
     """
     place, keys = ("changelist", []) if obj is None else ("change", [obj.pk])
-    back = reverse(f"admin:webhooks_app_{page.opts.model_name}_{place}", args=keys)
+    back = display.admin_url(page.admin_site, f"{page.opts.model_name}_{place}", *keys)
     if action.leads_to_overview:
-        back = reverse("admin:app_list", args=[page.opts.app_label])
+        back = reverse("admin:app_list", args=[page.opts.app_label], current_app=page.admin_site.name)
     form = action.form(request.POST if request.method == "POST" else None, initial=initial)
     text, button, counted = action.text, action.button, False
     if action.count:
@@ -91,7 +96,8 @@ def action_page(
                     page.log_change(request, obj, action.title)
                 if isinstance(result, NewKeys):
                     return keys_page(page, request, obj, result)
-                return redirect(_tell(request, result) or back)
+                result = _with_recovery_link(page, obj, result) if action.suggests_recovery else result
+                return redirect(_tell(page, request, result) or back)
         except ActionError as error:
             refuse(form, error)
     offers = action.offers(staff_actor(request), obj) if action.offers and request.method == "GET" else []
@@ -106,17 +112,22 @@ def action_page(
     return render(page, request, "action", obj, form=form, confirmed=CONFIRMED, offers=offers, **words)
 
 
-def _tell(request: HttpRequest, result: str | Job | Attempt) -> str | None:
+def _tell(page: WebhooksAdmin, request: HttpRequest, result: str | Job | Attempt) -> str | None:
     """Say what came of an action; return the URL where one can watch it go on."""
     if isinstance(result, Job):
         messages.success(request, "It has begun. You may leave this page, it goes on.")
         may_see = request.user.has_perm("webhooks_app.view_job")
-        return reverse("admin:webhooks_app_job_change", args=[result.pk]) if may_see else None
+        return display.admin_url(page.admin_site, "job_change", result.pk) if may_see else None
     if isinstance(result, Attempt):
         tell_attempt(request, "Test", result)
     else:
         messages.success(request, result)
     return None
+
+
+def _with_recovery_link(page: WebhooksAdmin, endpoint: Endpoint, message: object) -> str:
+    url = display.recover_url(page.admin_site, endpoint, timezone.now())
+    return format_html('{} You can also <a href="{}">recover what it missed</a>.', message, url)
 
 
 def keys_page(page: WebhooksAdmin, request: HttpRequest, obj: Any, keys: NewKeys) -> HttpResponse:
@@ -154,6 +165,7 @@ def render(
         "subtitle": obj and texts.called(obj),
         "media": page.media,
     }
+    request.current_app = page.admin_site.name
     return TemplateResponse(request, f"admin/webhooks_app/{template}.html", {**common, **context})
 
 

@@ -18,6 +18,7 @@ from ..actions.access.quotas import quotas
 from ..actions.endpoints.lifecycle import disable_left
 from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
+from ..pages.forms import SplitMomentField, TrimMixin
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor, starting_with
 
@@ -25,8 +26,11 @@ from .base import WebhooksAdmin, may_read_events, staff_actor, starting_with
 MOST_TOLD = 20
 
 
-class OwnerForm(forms.ModelForm):  # type: ignore[type-arg]
+class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
     """A row with a typed id; Django looks for duplicates in the default database only."""
+
+    class Meta:
+        field_classes = {"suspended_at": SplitMomentField}
 
     def clean_id(self) -> str:
         """Refuse an id that the delivery database already has."""
@@ -77,7 +81,7 @@ class OwnerAdmin(WebhooksAdmin):
             for rows in (keys, webhooks, tenants)
             for row in rows[:MOST_TOLD]
         ]
-        return [display.link(str(row._meta.model_name), row.pk, text) for row, text in found]
+        return [display.link(self.admin_site, str(row._meta.model_name), row.pk, text) for row, text in found]
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         """Delete the row."""
@@ -114,7 +118,6 @@ class OwnerAdmin(WebhooksAdmin):
         return f"{row.quota.used:.0%} of {filesizeformat(row.quota.limit)}" if row.quota else texts.NOTHING
 
 
-@admin.register(Partner)
 class PartnerAdmin(OwnerAdmin):
     """Organisations that own tenants."""
 
@@ -133,7 +136,6 @@ class PartnerWidget(ForeignKeyRawIdWidget):
         return typed.replace("\x00", "\ufffd") if isinstance(typed, str) else typed
 
 
-@admin.register(Tenant)
 class TenantAdmin(OwnerAdmin):
     """Customers of the host."""
 

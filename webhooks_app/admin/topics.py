@@ -5,7 +5,6 @@ from typing import Any
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
-from django.urls import reverse
 from django.utils.html import format_html
 
 from .. import conf
@@ -13,6 +12,7 @@ from ..actions.access.actor import APP
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
 from ..sources.topics.subscriptions import delete_subscription, pause, resume
+from . import display
 from .base import EvidenceAdmin, run_for_each, selected
 
 MAX_SELECTED = 100
@@ -30,7 +30,6 @@ class TopicsAdmin(EvidenceAdmin):
         return any(request.user.has_perm(f"{APP}.{verb}_endpoint") for verb in ("view", "change"))
 
 
-@admin.register(TopicSubscription)
 class TopicSubscriptionAdmin(TopicsAdmin):
     """One topic."""
 
@@ -51,7 +50,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
     @admin.display(description="refused")
     def refused_link(self, subscription: TopicSubscription) -> str:
         """Return how many records were refused, with a link to those that are kept."""
-        place = reverse("admin:webhooks_app_refusedrecord_changelist")
+        place = display.admin_url(self.admin_site, "refusedrecord_changelist")
         return format_html('<a href="{}?q={}">{}</a>', place, subscription.public_id, subscription.refused)
 
     @admin.action(description="Pause", permissions=["manage"])
@@ -70,7 +69,6 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         run_for_each(request, selected(request, queryset, MAX_SELECTED), delete_subscription)
 
 
-@admin.register(RefusedRecord)
 class RefusedRecordAdmin(TopicsAdmin):
     """One record that could not become an event."""
 

@@ -5,8 +5,8 @@ Its page has tabs, each a link: the settings are a form, deliveries and changes 
 
 from typing import Any
 
+from django.contrib.admin import AdminSite
 from django.template.context import RequestContext
-from django.urls import reverse
 from django.utils.http import urlencode
 from django.utils.timezone import get_current_timezone_name, localtime
 
@@ -18,7 +18,7 @@ from ..models import Endpoint
 from ..ops.health import situation_of
 from ..ops.report import PERIODS, Report, report
 from ..pages import texts
-from ..pages.webhook import WHY_OFF, about, answers, figures
+from ..pages.webhook import WHY_OFF, about, answers, figures, why_waiting
 from ..tenancy import name_owners
 from . import display
 from .base import staff_actor
@@ -35,37 +35,37 @@ def at_heading(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[st
         "owner": owner,
         "name": name,
         "situation": situation_of(endpoint).value,
-        "tabs": _tabs(staff_actor(context["request"]), endpoint),
+        "tabs": _tabs(display.current_site(context["request"]), staff_actor(context["request"]), endpoint),
         "tab": tab,
     }
 
 
-def _tabs(actor: Actor, endpoint: Endpoint) -> dict[str, str]:
+def _tabs(site: AdminSite, actor: Actor, endpoint: Endpoint) -> dict[str, str]:
     """Return the tabs that the person may open, and their URLs; a deleted webhook does nothing any more."""
-    page = reverse("admin:webhooks_app_endpoint_change", args=[endpoint.pk])
+    page = display.admin_url(site, "endpoint_change", endpoint.pk)
     tabs = {
         "Overview": page if endpoint.deleted_at is None else "",
-        "Deliveries": _list_url(actor, "delivery", endpoint),
+        "Deliveries": _list_url(site, actor, "delivery", endpoint),
         "Settings": f"{page}?tab=settings",
-        "Changes": _list_url(actor, "auditentry", endpoint),
+        "Changes": _list_url(site, actor, "auditentry", endpoint),
     }
     return {name: url for name, url in tabs.items() if url}
 
 
-def _list_url(actor: Actor, model: str, endpoint: Endpoint) -> str:
+def _list_url(site: AdminSite, actor: Actor, model: str, endpoint: Endpoint) -> str:
     """Return the URL of what a list has of a webhook, "" for those who may not see it."""
-    url = reverse(f"admin:webhooks_app_{model}_changelist")
+    url = display.admin_url(site, f"{model}_changelist")
     return "" if missing(actor, [f"view_{model}"]) else f"{url}?{urlencode({'q': endpoint.public_id})}"
 
 
 def at_webhook(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
     """Return what the overview of a webhook shows."""
     request, zone = context["request"], get_current_timezone_name()
-    actor = staff_actor(request)
+    actor, site = staff_actor(request), display.current_site(request)
     heading = at_heading(context, endpoint, "Overview")  # first: it names the owner, whom causes speak of
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
     found = report(conf.current().DATABASE, endpoint, period)
-    deliveries = _list_url(actor, "delivery", endpoint)
+    deliveries = _list_url(site, actor, "delivery", endpoint)
     return {
         **heading,
         **figures(found, period),
@@ -73,6 +73,7 @@ def at_webhook(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
         "now": found.now,
         "state": endpoint.state,
         "why_off": WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
+        "why_waiting": why_waiting(endpoint, found),
         "periods": PERIODS,
         "period": period,
         "answers": answers(found.answers),
@@ -81,7 +82,7 @@ def at_webhook(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries,
         "undelivered": rows_of(request, found.undelivered) if deliveries else [],
-        "recover": display.recover_url(endpoint, found.now),
+        "recover": display.recover_url(site, endpoint, found.now),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
         "may_resend": not missing(actor, RESEND),
         "here": request.get_full_path(),

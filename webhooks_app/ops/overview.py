@@ -191,7 +191,12 @@ class Glance:
 
 
 def glances(
-    alias: str, endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their"
+    alias: str,
+    endpoints: Sequence[Endpoint],
+    now: datetime,
+    *,
+    whose: str = "Their",
+    include_ignored: bool = False,
 ) -> list[Glance]:
     """Summarize a page of endpoints in a fixed number of queries. Causes come from error codes only."""
     keys = [endpoint.pk for endpoint in endpoints]
@@ -200,7 +205,7 @@ def glances(
     for each in statistics(counted, span="hour", by=["webhook"]) if keys else []:
         hours.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=keys)
-    counts = undelivered(alias, keys, now - DAY)
+    counts = undelivered(alias, keys, now - DAY, include_ignored=include_ignored)
     name_owners(endpoints)
     found = []
     for endpoint in endpoints:
@@ -226,21 +231,24 @@ _UNDELIVERED: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
  WHERE d.endpoint_id = s.endpoint_id AND d.state IN ({", ".join(f"'{state}'" for state in sorted(DEAD))})
  ORDER BY d.event_id DESC LIMIT {MOST_COUNTED}) AS newest
  WHERE state <> '{CANCELLED}' AND first_delivered_at IS NULL AND finished_at >= %s
- AND (s.ignored_at IS NULL OR finished_at > s.ignored_at)),
+ AND (%s OR s.ignored_at IS NULL OR finished_at > s.ignored_at)),
 (SELECT count(*) FROM (SELECT priority FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state = '{PENDING}'
  ORDER BY priority, due_at, id LIMIT {MOST_COUNTED}) AS open)
 FROM webhooks_app_endpointstate s WHERE {{ids}}"""
 
 
-def undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> dict[int, Undelivered]:
-    """Count what failed for good since then and was not delivered later, and what is open.
+def undelivered(
+    alias: str, endpoint_ids: Sequence[int], since: datetime, *, include_ignored: bool = False
+) -> dict[int, Undelivered]:
+    """Count each endpoint's pending deliveries and its unrecovered failures after `since`.
 
-    MOST_COUNTED of each webhook's newest are looked at.
+    Each count stops at MOST_COUNTED. The portal passes `include_ignored`, because an operator's
+    "Ignore" must not hide missing events from the customer.
     """
     with reading(alias) as tx:
         condition, ids = tx.dialect.among("s.endpoint_id", endpoint_ids)
-        tx.execute(_UNDELIVERED.format(ids=condition), [tx.dialect.time(since), *ids])
+        tx.execute(_UNDELIVERED.format(ids=condition), [tx.dialect.time(since), include_ignored, *ids])
         return {key: Undelivered(*counts) for key, *counts in tx.rows()}
 
 

@@ -79,7 +79,7 @@ class Report:
     answers: Sequence[Figures]
 
 
-def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
+def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
     """Collect the report for an endpoint. Call `name_owners()` on the endpoint first."""
     now = transactions.db_now(alias)
     cause = told = None
@@ -87,7 +87,7 @@ def report(alias: str, endpoint: Endpoint, period: Period) -> Report:
         failure, host = latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
         cause = cause_of(failure, whose=whose(endpoint), host=host)
         told = cause_of(failure, whose="Your", host=host)
-    counts = undelivered(alias, [endpoint.pk], now - DAY)[endpoint.pk]
+    counts = undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
     spans, answers = _counted(alias, endpoint.pk, period, now)
     since = period.moments(now)[0]
     failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])

@@ -1,11 +1,18 @@
 """Forms whose values go to an action, which validates them and names the fields that it refuses."""
 
-from datetime import UTC
+from contextlib import suppress
+from copy import copy
+from datetime import datetime
 from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
+from django.utils import timezone
+from django.utils.text import capfirst
 
+from ..core.faults import Fault
+from ..core.times import parse_time
+from ..core.trimming import trim
 from ..exceptions import ActionError, InvalidRequest
 from .texts import translated
 
@@ -23,15 +30,55 @@ def refuse(form: forms.BaseForm, error: ActionError, *, told: str = "") -> None:
         form.add_error(name if name in form.fields else None, f"{rest}: {message}" if rest else message)
 
 
+class TrimMixin(forms.BaseForm):
+    """Trims the input of a form as the API does. Fields with `strip=False` are not trimmed."""
+
+    def full_clean(self) -> None:
+        """Trim the submitted values, then validate them."""
+        data: Any = copy(self.data)
+        for name, field in self.fields.items():
+            key = self.add_prefix(name)
+            is_text = isinstance(field.widget, forms.widgets.Input | forms.Textarea)
+            if is_text and getattr(field, "strip", True) and isinstance(data.get(key), str):
+                data[key] = trim(data[key])
+        self.data = data
+        super().full_clean()
+
+
+def _parse_time(text: str, now: datetime | None = None) -> datetime:
+    try:
+        return parse_time(text, now=now, default_zone=timezone.get_current_timezone())
+    except Fault as fault:
+        summary = forms.DateTimeField.default_error_messages["invalid"]
+        raise ValidationError(f"{summary} {capfirst(translated(fault.message))}.", code="invalid") from None
+
+
 class MomentField(forms.DateTimeField):
-    """A time that browsers let one pick; it may also be typed as on the page."""
+    """A time in any format that the API accepts. Without an offset, the current time zone applies."""
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local", "step": 1}, format="%Y-%m-%dT%H:%M:%S")
 
-    def clean(self, value: Any) -> Any:
-        """Return the time. Raises ValidationError for one that is none in UTC, which databases go by."""
-        found = super().clean(value)
-        try:
-            return found and found.astimezone(UTC)
-        except OverflowError:
-            raise ValidationError(self.error_messages["invalid"], code="invalid") from None
+    def __init__(self, *, allow_age: bool = True, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        # An age such as "7d" lies in the past, so it is not valid for an expiry time.
+        self.allow_age = allow_age
+
+    def to_python(self, value: Any) -> datetime | None:
+        """Return the time in UTC, or None for empty input."""
+        text = trim(str(value or ""))
+        return _parse_time(text, timezone.now() if self.allow_age else None) if text else None
+
+
+class SplitMomentField(forms.SplitDateTimeField):
+    """The admin's date and time inputs. A complete timestamp can be pasted into the date input."""
+
+    def clean(self, value: Any) -> datetime | None:
+        """Return the time in UTC, or None for empty input."""
+        parts = [trim(part or "") for part in value or ()]
+        if not any(parts):
+            return super().clean(parts)  # type: ignore[no-any-return]
+        # The admin's calendar and clock fill in the formats of the active language.
+        for index, field in enumerate(self.fields):
+            with suppress(ValidationError):
+                parts[index] = str(field.to_python(parts[index]) or "")
+        return _parse_time(" ".join(parts))

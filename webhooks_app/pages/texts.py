@@ -13,6 +13,7 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import get_language_bidi, gettext
 
+from ..core.json_numbers import ExactEncoder, loads_exact
 from ..core.texts import Text
 from ..core.untrusted import printable
 from ..models import Endpoint
@@ -68,7 +69,7 @@ def pretty(text: bytes | memoryview | None) -> SafeString | str:
     if text and (len(text) > MAX_TEXT or _depth(bytes(text)) > MAX_DEPTH):
         return pre(text)
     try:
-        return pre_json(json.loads(bytes(text or b"")))
+        return pre_json(loads_exact(bytes(text or b"")))
     except (ValueError, RecursionError):
         return pre(text)
 
@@ -98,7 +99,7 @@ def said(body: bytes | memoryview | None) -> str:
 
 def pre_json(value: Any) -> SafeString | str:
     """Return a JSON value as an escaped, indented block."""
-    return pre(json.dumps(value, indent=2, ensure_ascii=False))
+    return pre(json.dumps(value, indent=2, ensure_ascii=False, cls=ExactEncoder))
 
 
 def moment(at: datetime | None, *, seconds: bool = False) -> str:

@@ -22,11 +22,13 @@ from ..core.untrusted import printable
 from ..destinations.policy import policy_of
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
+from ..ops.health import Health
 from ..ops.overview import DAY, Glance, Overview, glances
 from ..ops.report import Period, Report
 from ..ops.statistics import Figures, total
 from . import texts
 from .charts import Chart, chart, curves
+from .deliveries import why_held
 from .texts import isolated, translated
 
 # Of more event types than one reads at a glance, the first are shown.
@@ -45,6 +47,28 @@ WHY_OFF: Final[Mapping[str, str | Promise]] = {
     _REASON.EXPIRED: _("because its time is over"),
     _REASON.PARTNER_CHANGED: _("because its tenant left the partner that chose the URL"),
 }
+_RATE_LIMITS: Final = {
+    "webhook": _("This webhook has reached its rate limit."),
+    "tenant": _("The account has reached the rate limit that all of its webhooks share."),
+    "host": _("The rate limit for requests to this host has been reached."),
+    "unproven": _("A lower rate limit applies until the first delivery to this URL succeeds."),
+}
+
+
+def why_waiting(endpoint: Endpoint, found: Report) -> str:
+    """Return why pending deliveries are held back, or "" if they are not or another banner says so."""
+    if not found.waiting or not endpoint.state.enabled or endpoint.state.paused:
+        return ""
+    if held := why_held(endpoint.state):
+        return held
+    health = Health(conf.current().DATABASE, endpoint, found.now)
+    if health.hold_until:
+        until = texts.moment(health.hold_until, seconds=True)
+        return gettext("The receiving server asked for a pause until {time}.").format(time=isolated(until))
+    if health.limited_by:
+        outlook = gettext("The events are sent automatically as the limit allows.")
+        return f"{_RATE_LIMITS[health.limited_by]} {outlook}"
+    return ""
 
 
 def figures(found: Report, period: Period) -> dict[str, Any]:
@@ -183,9 +207,11 @@ class Row:
     failed: int
 
 
-def rows_of(endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their") -> list[Row]:
+def rows_of(
+    endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their", include_ignored: bool = False
+) -> list[Row]:
     """Return what a list shows of these webhooks; `whose` servers they are."""
-    found = glances(conf.current().DATABASE, endpoints, now, whose=whose)
+    found = glances(conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored)
     moments = _hours(now)
     return [
         Row(each, chart([("", *counts) for counts in _by_hour(each, moments)]), *_counts(each.day))

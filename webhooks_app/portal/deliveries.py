@@ -8,7 +8,6 @@ from typing import Final
 from django.db.models import QuerySet, prefetch_related_objects
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.http import urlencode
 
@@ -38,6 +37,7 @@ from ..models import Attempt, Delivery, Endpoint, Event
 from ..pages import texts
 from ..pages.deliveries import LOOKS, STATES, answer_of, condition_of, last_attempts, state_of, why_held
 from ..pages.tries import request_of, try_of
+from ..routing import reverse_url
 from .once import once
 from .page import page, render
 
@@ -149,7 +149,7 @@ def _replay(request: HttpRequest, actor: Actor) -> HttpResponse:
             events = [row.event.public_id for row in chosen if row.endpoint_id == endpoint.pk]
             queued += replay(actor, endpoint, event_ids=events).queued
     done = "replayed" if queued == len(ids) else "partly"
-    return redirect(f"{reverse('webhooks_portal:deliveries')}?done={done}")
+    return redirect(f"{reverse_url('webhooks_portal:deliveries', request=request)}?done={done}")
 
 
 @page
@@ -183,7 +183,7 @@ def send_again(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Send one delivery once, now, and show what came of it."""
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
-    delivery, place = get_delivery(actor, id), reverse("webhooks_portal:delivery", args=[id])
+    delivery, place = get_delivery(actor, id), reverse_url("webhooks_portal:delivery", [id], request=request)
     try:
         with once(request, actor):
             attempt = resend(actor, delivery)

@@ -2,12 +2,12 @@
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
-from django.urls import reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
 from ..actions.access.portal_links import LONGEST, enter
 from ..exceptions import PermissionDenied
+from ..routing import reverse_url
 from .embedding import COOKIE, known_language
 from .page import finish, portal_view, refusal
 
@@ -22,13 +22,13 @@ def use_link(request: HttpRequest, token: str) -> HttpResponse:
         return finish(refusal(request, PermissionDenied("the link was used", code="link_used")))
     if language := known_language(request.GET.get("lang", "")):
         secret += f".{language}"
-    response = finish(redirect("webhooks_portal:webhooks"))
+    response = finish(redirect(reverse_url("webhooks_portal:webhooks", request=request)))
     is_secure = request.is_secure()
     response.set_cookie(
         COOKIE,
         secret,
         max_age=LONGEST,
-        path=reverse("webhooks_portal:webhooks"),
+        path=reverse_url("webhooks_portal:webhooks", request=request),
         secure=is_secure,
         httponly=True,
         samesite="None" if is_secure else "Lax",

@@ -13,9 +13,10 @@ from ..actions.access.visible import withheld
 from ..actions.endpoints.authentication import MAX_KEY, MAX_TEXT, readable
 from ..conf import current
 from ..core.matching import EVERYTHING
+from ..core.trimming import trim
 from ..event_types import event_types
 from ..models import Endpoint
-from ..pages.forms import MomentField
+from ..pages.forms import MomentField, TrimMixin
 from .typed import typed
 
 # From so many event types on a search helps.
@@ -45,10 +46,10 @@ class _Events(forms.Widget):
 
     def value_from_datadict(self, data: Any, files: Any, name: str) -> list[str]:
         typed = data.get(f"{name}_typed", "").replace(",", " ").split()
-        return [*data.getlist(name), *typed]
+        return [*data.getlist(name), *filter(None, map(trim, typed))]
 
 
-class AddForm(forms.Form):
+class AddForm(TrimMixin, forms.Form):
     """A new webhook."""
 
     url = forms.CharField(max_length=2048)
@@ -119,7 +120,7 @@ class SettingsForm(AddForm):
         return changed
 
 
-class SinceForm(forms.Form):
+class SinceForm(TrimMixin, forms.Form):
     """How far back."""
 
     since = MomentField()

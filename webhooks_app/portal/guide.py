@@ -15,6 +15,7 @@ from ..api.views.catalogue import groups_of
 from ..core.trimming import trim
 from ..event_types import event_types, subscribed
 from ..pages import texts
+from ..routing import reverse_url
 from .forms import MANY
 from .page import page, portal_view, render
 
@@ -57,7 +58,7 @@ def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
         return HttpResponseNotAllowed(["POST"])
     endpoint = get_endpoint(actor, request.POST.get("webhook", ""))
     attempt = send_test(actor, endpoint, event_type=request.POST.get("event_type", ""))
-    return redirect("webhooks_portal:tested", attempt.public_id)
+    return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
 
 
 @page

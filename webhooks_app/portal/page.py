@@ -1,11 +1,13 @@
 """What all pages have in common: who visits, what may be done, and how a refusal is told."""
 
+import logging
 from collections.abc import Callable
 from functools import wraps
 from secrets import token_urlsafe
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from django.conf import settings
 from django.contrib.auth.decorators import login_not_required
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
@@ -16,6 +18,7 @@ from django.utils.translation import get_language_info, pgettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
+from django.views.decorators.debug import sensitive_post_parameters, sensitive_variables
 
 from .. import conf
 from ..actions.access.actor import (
@@ -33,6 +36,8 @@ from ..ops.doctor.flow import check_tick
 from . import embedding
 from .refusals import words_for
 from .typed import log_in, typed_texts
+
+logger = logging.getLogger("webhooks_app.portal")
 
 View = Callable[..., HttpResponse]
 
@@ -76,7 +81,9 @@ def portal_view(view: View) -> View:
 
     The portal authenticates visitors itself, because a portal link has no Django user. Actions
     manage their own transactions, so that no row stays locked during an outgoing request.
+    Django's error reports omit the view's form data and variables, which can contain secrets.
     """
+    view = sensitive_variables()(sensitive_post_parameters()(view))
     for alias in connections:
         view = transaction.non_atomic_requests(using=alias)(view)
     return login_not_required(view)
@@ -89,7 +96,7 @@ def page(view: View) -> View:
     def answer(request: HttpRequest, actor: Actor | None, *args: Any, **kwargs: Any) -> HttpResponse:
         try:
             if actor is None or actor.scope == "platform":
-                raise PermissionDenied("this account has no webhooks of its own", code="no_customer")
+                return _no_customer(request, actor)
             require(actor, WEBHOOKS_READ)
             request.buttons = _buttons(actor)  # type: ignore[attr-defined]
             _count(request, actor)
@@ -114,6 +121,24 @@ def page(view: View) -> View:
         return finish(csrf_protect(answer)(request, actor, *args, **kwargs))
 
     return portal_view(visited)
+
+
+def _no_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
+    """Reject a user without a tenant or partner. Developers and staff also see which setting applies."""
+    message, fix = words_for(PermissionDenied("this account has no webhooks of its own", code="no_customer"))
+    if conf.current().ACTOR_RESOLVER is None:
+        hint = (
+            'WEBHOOKS["ACTOR_RESOLVER"] is not set. Set it to the dotted path of a function that takes '
+            "the request and returns the user's webhooks_app.Actor, or open the portal with a portal link."
+        )
+        logger.warning("The portal rejected a logged-in user. %s", hint)
+    else:
+        hint = (
+            f'WEBHOOKS["ACTOR_RESOLVER"] returned {"a platform actor" if actor else "None"} for this user. '
+            'The portal requires an Actor with the scope "tenant" or "partner".'
+        )
+    show_hint = settings.DEBUG or getattr(getattr(request, "user", None), "is_staff", False)
+    return render(request, "problem", status=403, message=message, fix=hint if show_hint else fix)
 
 
 def finish(response: HttpResponse) -> HttpResponse:

@@ -19,6 +19,7 @@ from ..ops.recovered import recovered
 from ..pages import texts
 from ..pages.deliveries import answer_of, last_attempts
 from ..pages.forms import refuse
+from ..routing import reverse_url
 from .deliveries import readable_events
 from .forms import SinceForm
 from .once import once
@@ -39,7 +40,7 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             if "confirmed" in request.POST:
                 with once(request, actor):
                     job = recover(actor, endpoint, since=since)
-                return redirect("webhooks_portal:recovery", job.public_id)
+                return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
             total = recoverable(actor, endpoint, since=since)
         except ActionError as error:
             refuse(form, error, told=" ".join(words_for(error)))
@@ -101,7 +102,7 @@ def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     job = get_job(actor, id)
     if request.method == "POST":
         cancel_job(actor, job)
-        return redirect("webhooks_portal:recovery", id)
+        return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
     name = texts.names(job.endpoint)[1] if job.endpoint else ""
     found = recovered(conf.current().DATABASE, job)
     return render(request, "recovery", job=job, name=name, recovered=found)

@@ -4,8 +4,9 @@ from typing import Final
 
 from django.contrib.auth.views import redirect_to_login
 from django.http import HttpRequest, HttpResponse, QueryDict
-from django.urls import reverse
 from django.views.decorators.csrf import csrf_protect
+
+from ..routing import reverse_url
 
 KEY: Final = "webhooks_portal_typed"
 # Some keep sessions in a cookie.
@@ -21,7 +22,7 @@ def log_in(request: HttpRequest) -> HttpResponse:
         return redirect_to_login(request.get_full_path())
     place = request.resolver_match
     if place is None or place.url_name not in _FORMS:
-        return redirect_to_login(reverse("webhooks_portal:webhooks"))
+        return redirect_to_login(reverse_url("webhooks_portal:webhooks", request=request))
     answer: HttpResponse = csrf_protect(_keep)(request)
     return answer
 

@@ -6,7 +6,6 @@ from typing import Any, Final
 from django.db.models import Case, When
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
@@ -26,7 +25,8 @@ from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, report
 from ..pages import texts
 from ..pages.forms import refuse
-from ..pages.webhook import WHY_OFF, about, answers, figures, rows_of
+from ..pages.webhook import WHY_OFF, about, answers, figures, rows_of, why_waiting
+from ..routing import reverse_url
 from ..tenancy import name_owners
 from .deliveries import rows_of as deliveries_of
 from .forms import SettingsForm
@@ -45,7 +45,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     number = _number(request.GET.get("page"))
     found = list(rows[(number - 1) * AT_ONCE : number * AT_ONCE + 1])
     now = timezone.now()
-    shown = rows_of(found[:AT_ONCE], now, whose="Your")
+    shown = rows_of(found[:AT_ONCE], now, whose="Your", include_ignored=True)
     worst = next((row.glance for row in shown if row.glance.cause), None)
     return render(
         request,
@@ -84,7 +84,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show how a webhook does."""
     endpoint = get_endpoint(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    found = report(conf.current().DATABASE, endpoint, period)
+    found = report(conf.current().DATABASE, endpoint, period, include_ignored=True)
     return render(
         request,
         "webhook",
@@ -95,6 +95,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         state=endpoint.state,
         needs_test=is_unproven(endpoint.state),
         why_off=WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
+        why_waiting=why_waiting(endpoint, found),
         periods=PERIODS,
         period=period,
         answers=answers(found.answers, whose="Your"),
@@ -119,7 +120,7 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             else:
                 refuse(form, error, told=" ".join(words_for(error)))
         else:
-            return redirect(f"{reverse('webhooks_portal:settings', args=[id])}?done=saved")
+            return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
     context = {
         **heading(endpoint, "Settings"),
         "advice": about_events(endpoint.events),
@@ -170,12 +171,12 @@ def act(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpResponse:
         return HttpResponseNotAllowed(["POST"])
     if verb in _TESTS:
         attempt = send_test(actor, endpoint, forged=verb == "forged-test")
-        return redirect("webhooks_portal:tested", attempt.public_id)
+        return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
     run, done = _SWITCHES[verb]
     run(actor, endpoint)
     place = (
-        reverse("webhooks_portal:webhooks")
+        reverse_url("webhooks_portal:webhooks", request=request)
         if verb == "delete"
-        else reverse("webhooks_portal:webhook", args=[id])
+        else reverse_url("webhooks_portal:webhook", [id], request=request)
     )
     return redirect(f"{place}?done={done}")

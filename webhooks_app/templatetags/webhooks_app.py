@@ -19,6 +19,7 @@ from ..core.causes import cause_of
 from ..core.states import AttemptResult
 from ..core.untrusted import printable
 from ..models import Delivery, Endpoint
+from ..routing import reverse_url
 
 register = template.Library()
 
@@ -139,12 +140,18 @@ def translated(text: str) -> str:
     return translated(text)
 
 
-@register.simple_tag
-def recover_url(endpoint: Endpoint, now: datetime) -> str:
-    """Return the address of the page that recovers what a webhook has missed in the last day."""
-    from ..admin.display import recover_url
+@register.simple_tag(takes_context=True)
+def portal_url(context: template.Context, name: str, *args: Any) -> str:
+    """Return the path of a portal page, whichever namespace the project includes the portal under."""
+    return reverse_url(f"webhooks_portal:{name}", args, request=getattr(context, "request", None))
 
-    return recover_url(endpoint, now)
+
+@register.simple_tag(takes_context=True)
+def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> str:
+    """Return the address of the page that recovers what a webhook has missed in the last day."""
+    from ..admin.display import current_site, recover_url
+
+    return recover_url(current_site(context.request), endpoint, now)
 
 
 @register.filter

@@ -1,0 +1,86 @@
+"""Admin and portal forms trim values and parse times as the API does."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+from django.test import Client
+
+from tests.admin import rows
+from tests.admin.pages import fields_of, list_url, listed, settings_url, verb_url
+from tests.admin.test_failure_reporting import customer
+from tests.portal.conftest import visitor
+from webhooks_app.models import Endpoint, Tenant
+
+__all__ = ["customer", "visitor"]
+
+pytestmark = pytest.mark.django_db
+
+NOON = datetime(2026, 10, 1, 12, tzinfo=UTC)
+
+
+@pytest.fixture(autouse=True)
+def _time_zone(settings: Any) -> None:
+    settings.TIME_ZONE = "Europe/Berlin"
+
+
+def pasted(text: str) -> str:
+    return f"\ufeff {text}\u200b\xa0\u200e"
+
+
+def recovery_forms(boss: Client, customer: Client, since: str) -> list[Any]:
+    endpoint = rows.endpoint()
+    pages = (boss, verb_url(endpoint.pk, "recover")), (customer, f"/portal/{endpoint.public_id}/recover/")
+    return [client.post(url, {"since": since}).context["form"] for client, url in pages]
+
+
+@pytest.mark.parametrize(
+    "since", [pasted("2026-10-01T14:00"), "2026-10-01 12:00 UTC", "Thu, 01 Oct 2026 12:00:00 GMT"]
+)
+def test_time_formats(boss: Client, customer: Client, since: str) -> None:
+    for form in recovery_forms(boss, customer, since):
+        assert form.fields["since"].clean(form["since"].data) == NOON
+
+
+@pytest.mark.parametrize(
+    ("since", "cause"),
+    [
+        ("2026-10-01 12:00 CST", "abbreviation"),
+        ("2026-10-25 02:30", "daylight saving"),
+        ("2026-02-30", "out of range"),
+    ],
+)
+def test_time_errors_name_the_cause(boss: Client, customer: Client, since: str, cause: str) -> None:
+    for form in recovery_forms(boss, customer, since):
+        assert cause in form.errors["since"][0]
+
+
+@pytest.mark.parametrize(("date", "time"), [(pasted("2026-10-01T12:00:00Z"), ""), ("01.10.2026", "14:00")])
+def test_split_time_inputs(boss: Client, settings: Any, date: str, time: str) -> None:
+    settings.LANGUAGE_CODE = "de"
+    boss.post(
+        f"{list_url('tenant')}add/", {"id": pasted("acme"), "suspended_at_0": date, "suspended_at_1": time}
+    )
+    assert Tenant.objects.get(id="acme").suspended_at == NOON
+
+
+def test_new_endpoints_are_trimmed(boss: Client, customer: Client) -> None:
+    url, events = f"{list_url('endpoint')}add/", f"{pasted('order.paid')}\n{pasted('order.sent')}"
+    data = {"url": pasted(rows.URL), "description": pasted("Orders")}
+    boss.post(url, fields_of(boss.get(url).content.decode(), **data, events=events, tenant_id=pasted("acme")))
+    customer.post("/portal/add/", {**data, "events_typed": events})
+    stored = Endpoint.objects.values_list("url", "description", "events", "tenant_id")
+    assert list(stored) == [(rows.URL, "Orders", ["order.paid", "order.sent"], "acme")] * 2
+
+
+def test_search_terms_are_trimmed(boss: Client) -> None:
+    delivery = rows.delivery(rows.endpoint())
+    assert listed(boss, "endpoint", q=pasted(delivery.endpoint.public_id)) == [delivery.endpoint_id]
+    assert listed(boss, "delivery", q=pasted(delivery.public_id)) == [delivery.pk]
+
+
+def test_stored_value_with_outer_whitespace_can_be_edited(boss: Client) -> None:
+    url = settings_url(rows.endpoint().pk)
+    Endpoint.objects.update(description=" Orders ")
+    boss.post(url, fields_of(boss.get(url).content.decode(), description="Invoices"))
+    assert Endpoint.objects.get().description == "Invoices"

@@ -91,6 +91,8 @@ def test_counters_are_used_after_the_rows_were_pruned(boss: Client, settings: An
     Delivery.objects.all().delete()
     Statistic.objects.update(at=timezone.now() - timedelta(days=10))
     assert "of all Failed 2" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
+    Statistic.objects.update(count=0, latency=Statistic.NO_REQUEST, expired=3, cancelled=1)
+    assert "of all Failed 3" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
 
 
 def test_share_does_not_round_a_failure_away(boss: Client) -> None:

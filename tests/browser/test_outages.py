@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from tests.api.rows import subscription
 from tests.browser.eyes import Eyes
-from tests.browser.operator import NAME, PASSWORD, Operator
+from tests.browser.operator import Operator
 from tests.browser.scene import BROKEN, OPERATOR, WELL, Scene
 from tests.browser.test_portal import Customer
 from tests.e2e.receiver import Reply
@@ -23,14 +23,11 @@ def test_overview_shows_every_kind_of_outage(scene: Scene, eyes: Eyes, operator:
         scene.orders(tenant, 1, 2, 3)
     subscription()
     TopicSubscription.objects.update(error="connect")
-    page = eyes.page
-    page.goto("/admin/webhooks_app/")
-    page.get_by_label("Username").fill(NAME)
-    page.locator("#id_password").fill(PASSWORD)
-    page.get_by_role("button", name="Log in").click()
+    operator.opens_the_overview()
+    operator.logs_in()
     operator.reads("6 of 8 webhooks are failing", "the address is gone", "The topic cannot be read")
     eyes.look("outage-overview")
-    page.get_by_role("link", name="Show all 7").click()
+    operator.opens("Show all 7")
     operator.reads("Needs attention 7")
     eyes.look("outage-list")
 

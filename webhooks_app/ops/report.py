@@ -13,7 +13,7 @@ from ..core.states import PENDING
 from ..core.texts import say
 from ..db import transactions
 from ..db.transactions import reading
-from ..models import Delivery, Endpoint
+from ..models import Delivery, Endpoint, Statistic
 from .failures import FAILED_STATES, count_failures, count_recovered
 from .health import whose
 from .overview import DAY, undelivered
@@ -108,7 +108,8 @@ def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: b
 _COUNTED: Final = """FROM webhooks_app_statistic
 WHERE endpoint_id = %s AND (endpoint_id, at) BETWEEN (%s, %s) AND (%s, %s)"""
 _SPANS: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %s) / %s, outcome, latency,
-CAST(sum(count) AS bigint) {_COUNTED} AND count > 0 GROUP BY 1, outcome, latency"""
+CAST(sum(CASE WHEN latency = {Statistic.NO_REQUEST} THEN {" + ".join(FAILED_STATES)} ELSE count END)
+AS bigint) {_COUNTED} GROUP BY 1, outcome, latency"""
 _ANSWERS: Final = f"""SELECT http_status, error,
 CAST(sum(count) AS bigint) {_COUNTED} AND count > 0
 GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MOST_ANSWERS}"""
@@ -128,7 +129,8 @@ def _counted(
         tx.execute(_SPANS.format(seconds=tx.dialect.epoch("at")), [*numbers, *within])
         for place, outcome, latency, count in tx.rows():
             spans[place].outcomes[outcome] += count
-            spans[place].times[latency] += count
+            if latency != Statistic.NO_REQUEST:
+                spans[place].times[latency] += count
         tx.execute(_ANSWERS, within)
         for status, error, count in tx.rows():
             answers.append(Figures(None, http_status=status or None, error=error or None))

@@ -367,7 +367,7 @@ def test_a_failure_after_a_change_is_not_done_again(api: Callable[..., Api], mon
     def fail(*_: object, **__: object) -> None:
         raise OperationalError("connection refused")
 
-    monkeypatch.setattr(webhooks, "reverse", fail)
+    monkeypatch.setattr(webhooks, "reverse_url", fail)
     first = mine.post("/webhooks", WEBHOOK, **KEY)
     assert (first.status_code, first.json()["retryable"]) == (503, True)
     assert Endpoint.objects.count() == 1

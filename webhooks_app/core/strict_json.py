@@ -138,7 +138,7 @@ def _encode(value: object, default: Default | None, outer: int) -> bytes:
     return _encoder(default, ExactEncoder).encode(value).encode() if doubt else body
 
 
-def rewritten(value: object, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:
+def rewritten(value: object, encoder: Callable[..., json.JSONEncoder] = json.JSONEncoder) -> bytes:
     """Return compact JSON for a value parsed from the output of `encode()`, without validating it again."""
     return _encoder(None, encoder).encode(value).encode()
 
@@ -151,7 +151,9 @@ def _dump(value: object, default: Default | None) -> bytes | None:
 
 
 @lru_cache(maxsize=8)
-def _encoder(default: Default | None, cls: type[json.JSONEncoder] = json.JSONEncoder) -> json.JSONEncoder:
+def _encoder(
+    default: Default | None, cls: Callable[..., json.JSONEncoder] = json.JSONEncoder
+) -> json.JSONEncoder:
     return cls(
         separators=(",", ":"),
         ensure_ascii=False,

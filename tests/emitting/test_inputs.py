@@ -1,5 +1,6 @@
 """Python objects as data, IDs with whitespace, and async callers."""
 
+import gc
 import json
 from dataclasses import dataclass
 from decimal import Decimal
@@ -79,3 +80,4 @@ def test_async_functions_commit_their_own_transaction(transactional_db: None):
 
     assert [ref.sequence for ref in async_to_sync(view)()] == [1, 2, 3]
     assert OutboxEntry.objects.filter(tenant_id="acme").count() == 3
+    gc.collect()  # The tracebacks keep asgiref's event loop thread alive.

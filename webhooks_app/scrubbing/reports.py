@@ -1,10 +1,13 @@
 """Remove secrets from serialized Sentry events, logs and spans."""
 
+import re
 import sys
 from collections.abc import Callable, Iterable
+from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from django.http import HttpRequest
 from django.urls import get_script_prefix, resolve
 
 from ..core.masking import FILTERED, mask_credentials, mask_tokens
@@ -23,6 +26,8 @@ _FRAMEWORKS: Final = sys.stdlib_module_names | {"asgiref", "django", "rest_frame
 # Providers authenticate with headers of any name, so only headers that are known to be harmless are kept.
 _SAFE_HEADERS: Final = frozenset({"accept", "content-length", "content-type", "host", "user-agent"})
 _HEADER_ATTRIBUTE: Final = "http.request.header."
+# Django attaches the request to its log records, and a request's repr() includes the query string.
+_REQUEST_REPR: Final = re.compile(r"""(Request: [A-Z]+ ['"](/[^\s?]*)\?)[^\s>]*[^\s>'"]""")
 _PORTAL_COOKIE: Final = "webhooks_portal"
 
 
@@ -32,11 +37,11 @@ def scrub_event(event: Report) -> Report:
     An event that does not involve the app only loses recognizable tokens and the parameters of queries on
     the app's tables.
     """
-    event = _map_strings(event, mask_tokens)
+    event = _map_strings(event, _mask_text)
     exceptions = _values(event, "exception")
     traces = (each.get("stacktrace") or {} for each in (event, *exceptions, *_values(event, "threads")))
     stacks = [trace.get("frames") or [] for trace in traces]
-    modules = {frame.get("module") or "" for frames in stacks for frame in frames}
+    modules = {frame.get("module") or "" for frames in stacks for frame in frames} | _running_modules()
     request = event.get("request") or {}
     is_app_request = _is_app_url(request.get("url"))
 
@@ -58,7 +63,7 @@ def scrub_event(event: Report) -> Report:
 
 def scrub_telemetry(item: Report) -> Report:
     """Return a log record or a streamed span without the app's secrets."""
-    item = _map_strings(item, mask_tokens)
+    item = _map_strings(item, _mask_text)
     attributes = item.get("attributes") or {}
     if _is_app_module(attributes.get("logger.name")):
         _mask_fields(item, ("body", "attributes"))
@@ -71,10 +76,25 @@ def scrub_telemetry(item: Report) -> Report:
     return item
 
 
+def _mask_text(text: str) -> str:
+    """Mask recognizable tokens, and the query string in the repr() of a request to the app."""
+    text = _REQUEST_REPR.sub(lambda match: match[1] + FILTERED if _is_app_url(match[2]) else match[0], text)
+    return mask_tokens(text)
+
+
+def _running_modules() -> set[str]:
+    """Return the modules on the stack of the thread that is reporting the event.
+
+    If a library logs an exception that it caught itself, the traceback does not show that the app called it.
+    """
+    names = {str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(sys._getframe())}
+    return {name for name in names if not name.startswith(f"{_APP}.scrubbing")}
+
+
 def _scrub_frames(frames: list[Report], *, keep_callers: bool) -> None:
     """Filter the local variables of a stack, optionally except those of the code that called the app.
 
-    A stack without any of the app's frames belongs to a chained exception, and is filtered completely.
+    A stack without any of the app's frames belongs to code that the app called, and is filtered completely.
     """
     first = next((index for index, frame in enumerate(frames) if _is_app_module(frame.get("module"))), 0)
     for index, frame in enumerate(frames):
@@ -127,6 +147,8 @@ def _map_strings(value: Any, mask: Callable[[str], str]) -> Any:
     """Return a copy of a JSON-like value with every string masked and the portal's cookie filtered."""
     if isinstance(value, str):
         return mask(value)
+    if isinstance(value, HttpRequest):  # The attributes of log records are not serialized yet.
+        return mask(repr(value))
     if isinstance(value, dict):
         return {key: FILTERED if key == _PORTAL_COOKIE else _map_strings(value[key], mask) for key in value}
     if isinstance(value, list):

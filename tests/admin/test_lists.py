@@ -34,7 +34,7 @@ MODELS = [
 # their states, and last attempts; events the time, attempts their endpoints. Endpoints fetch the time, their
 # last day, what failed, and how many do how; tenants and partners the time and their storage quotas.
 QUERIES = dict.fromkeys(MODELS, 4) | {
-    "endpoint": 9,
+    "endpoint": 10,
     "event": 5,
     "delivery": 9,
     "attempt": 5,

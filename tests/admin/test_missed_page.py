@@ -169,5 +169,5 @@ def test_a_page_costs_the_same_for_one_event_and_for_many(
         died(row)
         missed_event()
     boss.get(url)
-    with django_assert_max_num_queries(12):
+    with django_assert_max_num_queries(14):  # Two save and restore the test transaction's timeouts.
         boss.get(url)

@@ -10,6 +10,7 @@ from tests.admin import rows
 from tests.admin.pages import fields_of, list_url, listed, settings_url, verb_url
 from tests.admin.test_failure_reporting import customer
 from tests.portal.conftest import visitor
+from webhooks_app import event_types
 from webhooks_app.models import Endpoint, Tenant
 
 __all__ = ["customer", "visitor"]
@@ -84,3 +85,17 @@ def test_stored_value_with_outer_whitespace_can_be_edited(boss: Client) -> None:
     Endpoint.objects.update(description=" Orders ")
     boss.post(url, fields_of(boss.get(url).content.decode(), description="Invoices"))
     assert Endpoint.objects.get().description == "Invoices"
+
+
+@pytest.mark.parametrize("term", ["order.*", "order.paid, order.sent"])
+def test_search_accepts_patterns_and_lists_of_types(boss: Client, term: str) -> None:
+    paid, sent, _ = (rows.event(type=name) for name in ("order.paid", "order.sent", "user.created"))
+    assert listed(boss, "event", q=term) == [sent.pk, paid.pk]
+
+
+def test_portal_groups_types_with_any_separator(customer: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(event_types, "_types", {})
+    for name in ("orders/create", "orders2.paid", "orders:update"):
+        event_types.event_type(name)
+    groups = customer.get("/portal/add/").context["form"].groups
+    assert [(title, len(types)) for title, types in groups] == [("Orders", 2), ("Orders2", 1)]

@@ -196,12 +196,13 @@ def test_pages_ask_little_and_weigh_little(jo: Client, settings: Any) -> None:
     for number in range(60):
         rows.endpoint(tenant_id="acme", description=f"Number {number}")
     static = sum(len(gzip.compress(path.read_bytes())) for path in (ROOT_OF_APP / "static").rglob("*.*"))
+    transaction_control = ("SAVEPOINT", "RELEASE", "SET ", "SELECT current_setting", "SELECT set_config")
     heaviest: dict[str, tuple[int, int]] = {}
     for endpoint in all_states():
         for name, path in paths(endpoint).items():
             with CaptureQueriesContext(connection) as queries:
                 page = jo.get(path)
-            asked = [each for each in queries if not each["sql"].startswith(("SAVEPOINT", "RELEASE", "SET "))]
+            asked = [each for each in queries if not each["sql"].startswith(transaction_control)]
             weight = static + len(gzip.compress(page.content))
             heaviest[name] = max(heaviest.get(name, (0, 0)), (len(asked), weight))
     assert {name: each for name, each in heaviest.items() if each[0] > 15 or each[1] > 60_000} == {}

@@ -9,6 +9,7 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.retention.erase_outbox import release_entries
+from ..core.trimming import trim
 from ..core.untrusted import printable
 from ..db import transactions
 from ..db.keyset import newest_of_each
@@ -21,8 +22,17 @@ from .base import RECENT, ConditionFilter, EvidenceAdmin, staff_actor, starting_
 
 OWNERS = {"tenant:": "tenant_id", "partner:": "partner_id"}
 MAX_RELEASED = 1_000
+MAX_SEARCHED_TYPES = 100
 # Customers that a name finds, and events that a search finds in each of its ways.
 MOST_TENANTS, OF_EACH = 10, 250
+
+
+def _matching_types(term: str) -> Q:
+    """Match an event type, a pattern such as `order.*`, or a comma-separated list of them."""
+    condition = Q()
+    for name in map(trim, term.split(",", MAX_SEARCHED_TYPES)):
+        condition |= Q(type__startswith=name[:-1]) if name.endswith("*") else Q(type=name)
+    return condition
 
 
 def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
@@ -32,7 +42,7 @@ def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
     customer or order must not hide it. "Order 4711" finds the subject 4711 as well.
     """
     edge = next(iter(rows.order_by("-pk").values_list("pk", flat=True)[RECENT - 1 : RECENT]), 0)
-    typed = rows.filter(type=term, pk__gte=edge).order_by("-pk")
+    typed = rows.filter(_matching_types(term), pk__gte=edge).order_by("-pk")
     called = rows.filter(starting_with("public_id", term)).order_by("-public_id")  # as their index has them
     found = {pk for kind in (typed, called) for pk in kind.values_list("pk", flat=True)[:OF_EACH]}
     # Of each label the exact one first: an id that begins alike may be a busier customer's.

@@ -140,9 +140,13 @@ def _counted(
 
 def _newest(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:
     """Return what waits for a retry, and what has failed for good; each kind has an index of its own."""
-    rows = endpoint.deliveries.using(alias).select_related("event").defer("event__body")
-    lost = rows.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
-    retrying = rows.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
-    ended = [row for row in lost[:MOST_UNDELIVERED] if row.finished_at and row.finished_at >= since]
-    found = [*ended, *retrying[:MOST_UNDELIVERED]]
+    own = endpoint.deliveries.using(alias)
+    rows = Delivery.objects.using(alias).select_related("event").defer("event__body")
+    lost = own.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
+    retrying = own.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
+    ended = rows.filter(pk__in=lost.values("pk")[:MOST_UNDELIVERED])
+    both = ended.union(rows.filter(pk__in=retrying.values("pk")[:MOST_UNDELIVERED]), all=True)
+    found = [row for row in both if row.state == PENDING or (row.finished_at and row.finished_at >= since)]
+    for row in found:
+        row.endpoint = endpoint
     return sorted(found, key=lambda each: each.event_id, reverse=True)[:MOST_UNDELIVERED]

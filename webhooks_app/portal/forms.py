@@ -1,7 +1,6 @@
 """What a customer enters: an address, and what to be told about."""
 
 from collections.abc import Collection
-from itertools import groupby
 from typing import Any, Final
 
 from django import forms
@@ -14,6 +13,7 @@ from ..actions.endpoints.authentication import MAX_KEY, MAX_TEXT, readable
 from ..conf import current
 from ..core.matching import EVERYTHING
 from ..core.trimming import trim
+from ..core.type_names import group_title
 from ..event_types import event_types
 from ..models import Endpoint
 from ..pages.forms import MomentField, TrimMixin
@@ -28,9 +28,10 @@ def choices(chosen: list[str], hidden: Collection[str]) -> list[tuple[str, list[
     types = [(each.name, each.title or each.description) for each in event_types() if each.name not in hidden]
     known = {name for name, _ in types}
     others = [(name, "") for name in chosen if name not in known and name != EVERYTHING]
-    grouped = groupby(types, key=lambda each: each[0].partition(".")[0])
-    groups = [(name.replace("_", " ").capitalize(), list(members)) for name, members in grouped]
-    return [*groups, *([(gettext("Others"), others)] if others else [])]
+    groups: dict[str, list[tuple[str, str]]] = {}
+    for name, title in types:
+        groups.setdefault(group_title(name), []).append((name, title))
+    return [*groups.items(), *([(gettext("Others"), others)] if others else [])]
 
 
 class EventsField(forms.Field):

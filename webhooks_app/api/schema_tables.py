@@ -87,7 +87,8 @@ def _required(schema: Any, root: Schema) -> set[str]:
 
 def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
     parts = list(alternatives(schema, root))
-    labels, values = [], {}
+    labels: list[str] = []
+    values: dict[str, Any] = {}
     for part in parts:
         listed = listed_values(part) or {}
         values |= listed

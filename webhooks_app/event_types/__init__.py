@@ -15,7 +15,7 @@ from ..exceptions import ConfigurationError
 from .examples import as_sent
 from .schemas import Fault, Schema, Validator, compiled, first_fault, has_path, promised, schema_of
 
-logger = logging.getLogger("webhooks_app")
+logger = logging.getLogger("webhooks_app.pipeline")
 
 PREFIX = ".*"
 MAX_VERSION = 1_000

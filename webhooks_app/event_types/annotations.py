@@ -111,7 +111,7 @@ class _Builder:
             return {"anyOf": [self.convert(argument) for argument in arguments]}
         if origin is typing.Literal or isinstance(origin, enum.EnumMeta):
             is_flag = isinstance(origin, type) and issubclass(origin, enum.Flag)
-            return {"type": "integer"} if is_flag else {"enum": as_sent(list(arguments or origin))}
+            return {"type": "integer"} if is_flag else {"enum": as_sent(list(arguments or annotation))}
         markers = ("__dataclass_fields__", "__required_keys__", "_fields", "model_json_schema", "__value__")
         if any(hasattr(origin, marker) for marker in markers):
             if annotation not in self.references:

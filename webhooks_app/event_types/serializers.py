@@ -124,10 +124,10 @@ class _OutputSchema(AutoSchema):
     def _insert_field_validators(self, field: Any, schema: Any) -> None:
         super()._insert_field_validators(field, schema)
         # A JSON Schema pattern has no flags and no inverse, and its \w matches only ASCII.
+        regexes: list[Any] = [each for each in field.validators if isinstance(each, RegexValidator)]
         if any(
             each.inverse_match or each.regex.flags & ~(re.UNICODE | re.ASCII) or r"\w" in each.regex.pattern
-            for each in field.validators
-            if isinstance(each, RegexValidator)
+            for each in regexes
         ):
             for branch in schema.get("oneOf", [schema]):
                 branch.pop("pattern", None)

@@ -55,7 +55,14 @@ STEPS = (
     Step(
         "OpenAPI schema",
         [
-            *("python", "-m", "django", "spectacular", "--urlconf", "webhooks_app.api.urls"),
+            *(
+                "python",
+                "-m",
+                "django",
+                "spectacular",
+                "--generator-class",
+                "webhooks_app.api.schema.Generator",
+            ),
             *("--validate", "--fail-on-warn", "--file", os.devnull),
         ],
         TESTS,

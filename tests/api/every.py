@@ -43,9 +43,15 @@ class Call:
         return self.path.split("/")[1]
 
 
+def authenticated_paths() -> dict[str, Any]:
+    """Return the paths of the OpenAPI document that require an API key."""
+    paths = document()["paths"].items()
+    return {path: methods for path, methods in paths if all("security" in each for each in methods.values())}
+
+
 def calls() -> Iterator[Call]:
     """Yield every operation, one with several kinds of bodies once for each."""
-    for path, methods in document()["paths"].items():
+    for path, methods in authenticated_paths().items():
         for method, operation in methods.items():
             route = path.removeprefix("/v1")
             bodies: Mapping[str, Any] = operation.get("requestBody", {}).get("content", {})

@@ -38,6 +38,7 @@ OWN = [
     f"webhook.{name}"
     for name in ("test", "verify", "ping", "disabled", "warning", "recovered", "attempt_exhausted")
 ]
+RECEIVERS = ["createReceipt", "getJwks", "getPublicKeys"]
 REPOSITORY = Path(__file__).resolve().parents[2]
 urlpatterns = [path("", include("webhooks_app.urls"))]
 
@@ -183,7 +184,7 @@ def test_it_is_made_without_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_it_has_every_operation_once(document: Any) -> None:
-    declared = [each.id for _, _, each in described()]
+    declared = [each.id for _, _, each in described()] + RECEIVERS
     assert sorted(each["operationId"] for each in operations(document)) == sorted(declared)
     assert len(set(declared)) == len(declared) >= 14
 
@@ -193,8 +194,11 @@ def test_every_operation_is_told_whole(document: Any) -> None:
     for operation in operations(document):
         assert set(operation["tags"]) <= tags
         assert operation["summary"]
-        assert operation["security"] == [{"apiKey": []}, {"staffSession": []}]
-        assert {"400", "401", "403", "500", "503"} <= set(operation["responses"])
+        if operation["operationId"] in RECEIVERS:
+            assert "security" not in operation
+        else:
+            assert operation["security"] == [{"apiKey": []}, {"staffSession": []}]
+            assert {"400", "401", "403", "500", "503"} <= set(operation["responses"])
         assert all("Request-Id" in answer["headers"] for answer in operation["responses"].values())
         assert {"411", "413", "415"} <= set(operation["responses"]) or "requestBody" not in operation
 
@@ -347,7 +351,8 @@ settings.configure(
         "DEFAULT_SCHEMA_CLASS": "rest_framework.schemas.AutoSchema",
     },
     SPECTACULAR_SETTINGS={"TITLE": "Host", "SCHEMA_PATH_PREFIX_INSERT": "/host", "CAMELIZE_NAMES": True,
-        "SERVERS": [{"url": "https://host.example"}], "POSTPROCESSING_HOOKS": [], "OAS_VERSION": "3.0.3"},
+        "SERVERS": [{"url": "https://host.example"}], "POSTPROCESSING_HOOKS": ["nowhere.hook"],
+        "OAS_VERSION": "3.0.3"},
 )
 import django
 django.setup()

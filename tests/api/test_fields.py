@@ -10,7 +10,7 @@ import pytest
 
 from tests.api import rows
 from tests.api.client import Api
-from tests.api.every import call_nobody
+from tests.api.every import authenticated_paths, call_nobody
 from webhooks_app.api.exceptions import MAX_ERRORS
 from webhooks_app.api.schema import document
 
@@ -115,7 +115,7 @@ def wrong_values(part: Mapping[str, Any]) -> Iterator[Any]:
     may_be_empty = kinds[0] == "string" and ("null" in kinds or not is_bound)
     yield from (value for value in WRONG_BY_TYPE[kinds[0]] if not (value == "" and may_be_empty))
     if "enum" in part:
-        yield from ("nope", part["enum"][0].swapcase(), part["enum"][0] + " ")
+        yield from ("nope", part["enum"][0].swapcase(), part["enum"][0] + " x")
     if part.get("format") == "date-time":
         yield from (
             "2026-10-01",
@@ -247,7 +247,7 @@ def test_nothing_else_is_wrong_with_them(caller: Api, name: str, monkeypatch: py
 def test_no_body_is_forgotten() -> None:
     used = {
         media["schema"]["$ref"].rpartition("/")[2]
-        for methods in document()["paths"].values()
+        for methods in authenticated_paths().values()
         for operation in methods.values()
         for kind, media in operation.get("requestBody", {}).get("content", {}).items()
         if kind == "application/json"

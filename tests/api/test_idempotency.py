@@ -17,10 +17,10 @@ from django.test import Client
 
 from tests.api import rows
 from tests.api.client import ROOT, Api, check_problem, errors
+from tests.api.every import authenticated_paths
 from tests.patience import PATIENCE
 from tests.pipeline.driving import committed
 from webhooks_app.api import idempotency
-from webhooks_app.api.schema import document
 from webhooks_app.api.views import webhooks
 from webhooks_app.models import ApiKey, Endpoint, EndpointSecret, IdempotencyRecord, OutboxEntry
 from webhooks_app.pipeline.manual import LONGEST_WAIT
@@ -452,7 +452,7 @@ def test_of_ten_at_once_one_acts(api: Callable[..., Api]) -> None:
 
 
 def test_every_post_is_documented_with_it() -> None:
-    for methods in document()["paths"].values():
+    for methods in authenticated_paths().values():
         for method, operation in methods.items():
             names = {each["name"] for each in operation.get("parameters", []) if each["in"] == "header"}
             assert ("Idempotency-Key" in names) == (method == "post")

@@ -89,6 +89,6 @@ def test_no_request_surprises_it(
     # Made-up URLs have made-up hosts; the guard of the tests has kept them from being looked up.
     loopback_only.clear()
     assert done.returncode == 0, done.stdout[-20_000:]
-    assert "Tested: 38\n" in done.stdout
+    assert "Tested: 41\n" in done.stdout
     answers = json.loads((tmp_path / stranger.ANSWERS).read_text())
     assert sum(answers.get(status, 0) for status in EARLY) < SHARE * sum(answers.values()), answers

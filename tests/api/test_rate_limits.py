@@ -15,10 +15,10 @@ from django.test import Client
 
 from tests.api import rows
 from tests.api.client import Api, check_problem
+from tests.api.every import authenticated_paths
 from webhooks_app import conf
 from webhooks_app.actions.access import callers
 from webhooks_app.api import throttling
-from webhooks_app.api.schema import document
 from webhooks_app.exceptions import ConfigurationError
 
 pytestmark = pytest.mark.django_db
@@ -228,7 +228,7 @@ def test_settings(settings: Any) -> None:
 
 
 def test_every_operation_documents_it() -> None:
-    for methods in document()["paths"].values():
+    for methods in authenticated_paths().values():
         for operation in methods.values():
             assert "429" in operation["responses"]
             assert all("RateLimit-Limit" in each["headers"] for each in operation["responses"].values())

@@ -6,6 +6,8 @@ The examples of requests are written by hand, those of responses are made from t
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ..core.receipts import SCHEME
+
 Schema = Mapping[str, Any]
 
 _TAIL: Final = "_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
@@ -25,6 +27,15 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "Replay": {"since": "2026-09-30T00:00:00Z", "status": "dead"},
     "Recover": {"since": "2026-09-30T00:00:00Z"},
     "BulkRetry": {"status": "dead", "error": "timeout"},
+    "ReceiptInput": {
+        "scheme": SCHEME,
+        "webhook_id": f"evt{_TAIL}",
+        "delivery_id": f"att{_TAIL}",
+        "endpoint_id": f"whk{_TAIL}",
+        "body_sha256": "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",
+        "timestamp": 1790856000,
+        "signature": "g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
+    },
     "MatchRequest": {"type": "order.paid"},
     "SubscriptionCreate": {"url": _TOPIC, "from": "earliest", "tenant_id": "42"},
     "PatchedSubscriptionUpdate": {"enabled": False},
@@ -36,6 +47,12 @@ _NAMED: Final[Mapping[str, Any]] = {
     "EventAccepted.id": f"evt{_TAIL}",
     "Delivery.id": f"dlv{_TAIL}",
     "Attempt.id": f"att{_TAIL}",
+    "ReceiptAccepted.id": f"dlv{_TAIL}",
+    "VerificationKey.id": f"whk{_TAIL}.1",
+    "VerificationKey.signing": ["v1a"],
+    "VerificationKey.public_key": "whpk_11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
+    "JsonWebKey.kid": f"whk{_TAIL}.1",
+    "JsonWebKey.x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
     "Job.id": f"job{_TAIL}",
     "AuditEntry.id": f"aud{_TAIL}",
     "AuditActor.id": f"key{_TAIL}",
@@ -87,7 +104,7 @@ _FILLED: Final = {
     *("limited_by", "p50_ms", "p95_ms", "p99_ms", "previous_expires_at", "sequence", "started_at"),
     *("success_rate", "total"),
 }
-_LEFT_OUT: Final = frozenset({"secret_replayed"})
+_LEFT_OUT: Final = frozenset({"secret_replayed", "y"})
 _PLAIN: Final = {"string": "text", "integer": 1, "number": 0.5, "boolean": True, "object": {}, "null": None}
 
 
@@ -136,6 +153,6 @@ def _of_type(schema: Schema, components: Mapping[str, Schema], name: str, within
 
 
 def _request(schema: Schema) -> Any:
-    if schema.get("type") == "array":
-        return [_request(schema["items"])]
+    if "allOf" in schema:
+        return [_request(schema["allOf"][0]["items"])]
     return REQUESTS.get(schema["$ref"].rpartition("/")[2], {})

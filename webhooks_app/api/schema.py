@@ -1,17 +1,17 @@
 """`Operation` describes an action: its view obeys it, and the OpenAPI document, made here, shows it."""
 
-import os
-import threading
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field, replace
 from inspect import getdoc
 from typing import Any, Final, TypeVar
 
 from django.conf import settings
+from django.utils import translation
 from drf_spectacular.generators import SchemaGenerator
 from drf_spectacular.openapi import AutoSchema
 from drf_spectacular.plumbing import ResolvedComponent
-from drf_spectacular.settings import SPECTACULAR_DEFAULTS, patched_settings, spectacular_settings
+from drf_spectacular.settings import spectacular_settings
 from drf_spectacular.utils import OpenApiParameter, OpenApiResponse, PolymorphicProxySerializer, extend_schema
 from rest_framework import serializers
 
@@ -23,6 +23,7 @@ from ..actions.access.actor import (
     WEBHOOKS_REPLAY,
     WEBHOOKS_SECRETS,
 )
+from ..event_types.spectacular import isolated_settings
 from .errors import CATALOGUE
 from .exceptions import MEDIA_TYPE
 from .parsers import MEDIA_TYPE as JSON
@@ -149,19 +150,57 @@ class Operation:
         responses: dict[Any, Any] = {self.status: OpenApiResponse(success, description="Success.")}
         if self.etag and verb == "get":
             responses[304] = OpenApiResponse(description="Not modified.")
-        errors: dict[int, list[str]] = {}
-        for code in (
+        return responses | _error_responses(
             *_ERRORS,
             *self.errors,
             *(("cursor_expired",) if self.query else ()),
             *(_ERRORS_OF_BODIES if self.request else ()),
             *(_ERRORS_OF_KEYS if verb == "post" else ()),
             *(() if self.only_reads else ("storage_quota_exceeded",)),
-        ):
-            errors.setdefault(CATALOGUE[code].status, []).append(f"`{code}`")
-        for status, codes in errors.items():
-            responses[status, MEDIA_TYPE] = OpenApiResponse(Problem, description=", ".join(codes))
-        return responses
+        )
+
+
+def _error_responses(*codes: str) -> dict[Any, OpenApiResponse]:
+    by_status: dict[int, list[str]] = {}
+    for code in codes:
+        by_status.setdefault(CATALOGUE[code].status, []).append(f"`{code}`")
+    return {
+        (status, MEDIA_TYPE): OpenApiResponse(Problem, description=", ".join(names))
+        for status, names in by_status.items()
+    }
+
+
+def receiver_operation(
+    operation_id: str,
+    *,
+    response: type[serializers.Serializer],
+    errors: tuple[str, ...],
+    request: type[Strict] | None = None,
+    media_type: str = JSON,
+) -> Callable[[Action], Action]:
+    """Document a view method that receivers call without an API key. Its view must set `schema`."""
+    codes = (*errors, "internal_error", "misconfigured", "unavailable")
+    responses: dict[Any, Any] = {(200, media_type): OpenApiResponse(response, description="Success.")}
+    if request:
+        codes += ("invalid_request", *_ERRORS_OF_BODIES)
+    else:
+        responses[304] = OpenApiResponse(description="Not modified.")
+
+    def decorate(method: Action) -> Action:
+        summary, _, description = (getdoc(method) or operation_id).partition("\n")
+        method.kwargs = {"schema": Schema}  # type: ignore[attr-defined]
+        extend: Callable[[Action], Action] = extend_schema(
+            operation_id=operation_id,
+            tags=["Receivers"],
+            summary=summary.rstrip("."),
+            description=" ".join([*description.split(), "Requires no API key."]),
+            request={JSON: request} if request else None,
+            parameters=[_REQUEST_ID],
+            responses=responses | _error_responses(*codes),
+        )
+        return extend(method)
+
+    return decorate
 
 
 class ProblemError(serializers.Serializer):
@@ -194,8 +233,11 @@ def _header(
     return OpenApiParameter(name, kind, OpenApiParameter.HEADER, description=description, response=response)
 
 
+_REQUEST_ID: Final = _header(
+    "Request-Id", str, "The request's id; include it when you contact the operator.", response=True
+)
 _ALWAYS: Final = (
-    _header("Request-Id", str, "The request's id; include it when you contact the operator.", response=True),
+    _REQUEST_ID,
     _header("RateLimit-Limit", int, "Requests per minute that the nearest rate limit allows.", response=True),
     _header("RateLimit-Remaining", int, "Requests left in this minute.", response=True),
     _header("RateLimit-Reset", int, "Seconds until the next minute begins.", response=True),
@@ -216,21 +258,47 @@ _STORAGE: Final = (
 _PAGES: Final = {"HealthFacts": "WebhookHealth", "AuditEntry": "Audit", "MissedEvent": "Missed"}
 
 
+_is_own_document: ContextVar[bool] = ContextVar("is_own_document", default=False)
+
+
+def _component_name(name: str) -> str:
+    """Add a prefix in a project's own schema, where a name such as `Event` could collide."""
+    return name if _is_own_document.get() or name.startswith("WebhooksApp") else f"WebhooksApp{name}"
+
+
 class Schema(AutoSchema):
     """What drf-spectacular does not do by itself."""
 
     def get_auth(self) -> list[dict[str, list[str]]]:
         """Return the ways in; a host's own resolver is the host's to describe."""
+        if not self.view.authentication_classes:
+            return []
         cookie, staff = settings.SESSION_COOKIE_NAME, "A Django admin session; writing requires X-CSRFToken."
         ways = {
             "apiKey": {"type": "http", "scheme": "bearer", "description": "An API key."},
             "staffSession": {"type": "apiKey", "in": "cookie", "name": cookie, "description": staff},
         }
+        ways = {_component_name(name): definition for name, definition in ways.items()}
         for name, definition in ways.items():
             kind = ResolvedComponent.SECURITY_SCHEMA
             component = ResolvedComponent(name, kind, definition, object=name)  # type: ignore[no-untyped-call]
             self.registry.register_on_missing(component)
         return [{name: []} for name in ways]
+
+    def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
+        return _component_name(super()._get_serializer_name(serializer, direction, bypass_extensions))
+
+    def _get_request_body(self, direction: Any = "request") -> Any:
+        """Wrap an array body in `allOf`, which does not change its meaning.
+
+        If one of an operation's media types is a bare array, openapi-python-client generates a
+        function that fails for every body.
+        """
+        body = super()._get_request_body(direction)  # type: ignore[no-untyped-call]
+        for media in body["content"].values() if body else ():
+            if media["schema"].get("type") == "array":
+                media["schema"] = {"allOf": [media["schema"]]}
+        return body
 
     def _is_list_view(self, serializer: Any = None) -> bool:
         """Return whether it is a page: an action called `list` need not return one."""
@@ -274,6 +342,7 @@ _TAGS: Final = {
     "Jobs": "Follow and cancel work in the background, such as a recovery.",
     "Statistics": "See how many attempts succeeded, and how fast.",
     "Audit": "See who changed what.",
+    "Receivers": "Fetch the keys that verify signatures, and confirm deliveries with receipts.",
 }
 _SETTINGS: Final = {
     "OAS_VERSION": "3.1.0",
@@ -291,32 +360,32 @@ _SETTINGS: Final = {
     "ENFORCE_NON_BLANK_FIELDS": True,
     "ENABLE_DJANGO_DEPLOY_CHECK": False,
 }
-_lock = threading.Lock()
 _made: list[dict[str, Any]] = []
 
 
-def _after_fork() -> None:
-    """Another thread may have held the lock."""
-    global _lock
-    _lock = threading.Lock()
+class Generator(SchemaGenerator):
+    """Generates the API's document, independently of the project's URLconf and SPECTACULAR_SETTINGS."""
 
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**{**options, "urlconf": "webhooks_app.api.urls"})  # type: ignore[no-untyped-call]
 
-os.register_at_fork(after_in_child=_after_fork)
+    def get_schema(self, request: Any = None, public: bool = False) -> Any:
+        """Return the OpenAPI 3.1 document, which is the same for every caller."""
+        token = _is_own_document.set(True)
+        try:
+            with isolated_settings(_SETTINGS), translation.override("en"):
+                return super().get_schema(request=None, public=True)  # type: ignore[no-untyped-call]
+        finally:
+            _is_own_document.reset(token)
 
 
 def document() -> Mapping[str, Any]:
-    """Return the OpenAPI 3.1 document; made once, for drf-spectacular's settings are global meanwhile."""
-    # A host's own choices for its own document must not leak into this one.
-    own = {
-        name: value
-        for name, value in {**SPECTACULAR_DEFAULTS, **_SETTINGS}.items()
-        if not name.startswith("SERVE_") and name != "DEFAULT_GENERATOR_CLASS"
-    }
-    with _lock:
-        if not _made:
-            with patched_settings(own):
-                generator = SchemaGenerator(urlconf="webhooks_app.api.urls")  # type: ignore[no-untyped-call]
-                _made.append(generator.get_schema(request=None, public=True))  # type: ignore[no-untyped-call]
+    """Return the OpenAPI document. Each process generates it once."""
+    if not _made:
+        # This holds a lock, so concurrent first requests wait for one result.
+        with isolated_settings(_SETTINGS):
+            if not _made:
+                _made.append(Generator().get_schema())
     return _made[0]
 
 

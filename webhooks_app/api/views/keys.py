@@ -13,6 +13,8 @@ from ...core.ids import parse_id
 from ...core.signing.keys import jwk
 from ...models import Endpoint
 from ..exceptions import ApiError
+from ..schema import Schema, receiver_operation
+from ..serializers.keys import JsonWebKeySet, VerificationKeys
 from .docs import PublicView
 
 
@@ -20,6 +22,7 @@ class KeysView(PublicView):
     """A view of the public keys that sign now, the newest first."""
 
     media_type = "application/json"
+    schema = Schema()
 
     def get(self, request: Request, id: str) -> HttpResponse:
         """Return them; none for a webhook that signs with a shared secret."""
@@ -42,6 +45,14 @@ class KeysView(PublicView):
 class PublicKeys(KeysView):
     """As text."""
 
+    @receiver_operation("getPublicKeys", response=VerificationKeys, errors=("webhook_not_found",))
+    def get(self, request: Request, id: str) -> HttpResponse:
+        """Get a webhook's public keys.
+
+        The list is empty if the webhook signs with a shared secret.
+        """
+        return super().get(request, id)
+
     def shown(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return a key with the schemes that it signs by."""
         expires_at = None if row.expires_at is None else timestamp(row.expires_at)
@@ -52,6 +63,16 @@ class Jwks(KeysView):
     """As JSON Web Keys (RFC 7517), which many libraries fetch by themselves."""
 
     media_type = "application/jwk-set+json"
+
+    @receiver_operation(
+        "getJwks", response=JsonWebKeySet, errors=("webhook_not_found",), media_type=media_type
+    )
+    def get(self, request: Request, id: str) -> HttpResponse:
+        """Get a webhook's JSON Web Key Set.
+
+        The set is empty if the webhook signs with a shared secret.
+        """
+        return super().get(request, id)
 
     def shown(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return a key whose `kid` is the `keyid` of its signatures."""

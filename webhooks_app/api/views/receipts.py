@@ -3,6 +3,7 @@
 from re import fullmatch
 from typing import ClassVar
 
+from rest_framework import serializers
 from rest_framework.exceptions import ValidationError
 from rest_framework.request import Request
 from rest_framework.response import Response
@@ -10,6 +11,7 @@ from rest_framework.response import Response
 from ...actions.deliveries.receipts import accept_receipt
 from ...core.receipts import SCHEME, Receipt
 from ..parsers import MEDIA_TYPE, check_body
+from ..schema import Schema, receiver_operation
 from ..serializers.fields import Choice, Strict, Text, Whole
 from .base import BaseView
 
@@ -41,8 +43,16 @@ class ReceiptInput(Strict):
         return value
 
 
+class ReceiptAccepted(serializers.Serializer):
+    """An accepted receipt."""
+
+    id = serializers.CharField(help_text="The id of the confirmed delivery.")
+
+
 class Receipts(BaseView):
-    """Takes receipts."""
+    """Accepts receipts."""
+
+    schema = Schema()
 
     def body_limit(self) -> int:
         """Return the largest body accepted, in bytes."""
@@ -51,8 +61,23 @@ class Receipts(BaseView):
     def admit(self, size: int) -> None:
         """Let a body be parsed; there are no large ones."""
 
+    @receiver_operation(
+        "createReceipt",
+        request=ReceiptInput,
+        response=ReceiptAccepted,
+        errors=(
+            "webhook_not_found",
+            "delivery_not_found",
+            "invalid_receipt",
+            "receipt_late",
+            "receipt_mismatch",
+        ),
+    )
     def post(self, request: Request) -> Response:
-        """Take one."""
+        """Confirm a delivery with a receipt.
+
+        Sign the receipt with the webhook's secret. Sending the same receipt again has no effect.
+        """
         check_body(request, BODY_LIMIT, {MEDIA_TYPE})
         if not isinstance(request.data, dict):
             raise ValidationError("Must be a JSON object.")

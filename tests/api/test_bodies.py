@@ -44,7 +44,7 @@ REFUSED = [
     ("/webhooks", JSON, {**WEBHOOK, "events": ["order*"]}),
     ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X-A", "value": "1", "hidden": True}]}),
     ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X A", "value": "1"}]}),
-    ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X-A", "value": " 1"}]}),
+    ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X-A", "value": "1\n2"}]}),
     ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X-A", "value": "é"}]}),
     ("/webhooks", JSON, {**WEBHOOK, "rate_limit": {"per_second": 1, "per_minute": 60}}),
     ("/webhooks", JSON, {**WEBHOOK, "policy_overrides": {"tries": 3}}),
@@ -62,7 +62,7 @@ REFUSED = [
     ("/events", CLOUDEVENT, {**FOREIGN, "id": "7\x07"}),
     ("/events", CLOUDEVENT, {**FOREIGN, "subject": "a\x85b"}),
     ("/events", CLOUDEVENT, {**FOREIGN, "source": "the shop"}),
-    ("/events", CLOUDEVENT, {**FOREIGN, "type": "com.shop/paid"}),
+    ("/events", CLOUDEVENT, {**FOREIGN, "type": "com.shop?paid"}),
     ("/events", CLOUDEVENTS, [{**FOREIGN, "source": "<shop>"}]),
 ]
 

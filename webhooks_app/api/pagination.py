@@ -22,6 +22,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ..actions.access.callers import caller_mark
+from ..core.times import is_age
 from ..db.keyset import Key, Part, between
 from .exceptions import ApiError
 
@@ -70,7 +71,7 @@ class KeysetPagination(BasePagination):
 
         Raises ValidationError for a cursor that this list did not give out, ApiError for one that is too old.
         """
-        filters = sorted((name, str(value)) for name, value in view.filters.items())
+        filters = sorted((name, _filter_text(name, value, request)) for name, value in view.filters.items())
         mark = hashlib.sha256(json.dumps([caller_mark(request.auth), request.path, filters]).encode())
         signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {mark.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
@@ -98,6 +99,13 @@ class KeysetPagination(BasePagination):
         members = {"data": schema, "next_cursor": cursor}
         about = "A page of results."
         return {"type": "object", "description": about, "properties": members, "required": list(members)}
+
+
+def _filter_text(lookup: str, value: Any, request: Request) -> str:
+    """Return the text to sign for a filter. An age such as `7d` is a different time on every page."""
+    parameter = {"gte": "since", "lt": "until"}.get(lookup.rpartition("__")[2], "")
+    given: str = request.query_params.get(parameter, "")
+    return given if is_age(given) else str(value)
 
 
 def _read_cursor(cursor: str, signer: TimestampSigner, request: Request, view: Any) -> Key:

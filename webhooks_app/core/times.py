@@ -70,6 +70,11 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
     raise Fault("", say("must be a time such as 2026-10-01T12:00:00Z, or an age such as 30m, 12h or 7d"))
 
 
+def is_age(text: str) -> bool:
+    """Return whether the text is an age such as `7d`, whose meaning depends on the current time."""
+    return _AGE.fullmatch(trim(text)) is not None
+
+
 def _local_time(parts: dict[str, str]) -> datetime:
     if "iso" in parts:
         date = parts["iso"].upper()

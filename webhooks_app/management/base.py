@@ -1,17 +1,17 @@
 """What commands share: errors as people read them, times as options, and running a job."""
 
-import re
 import time
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DatabaseError
 from django.utils import timezone
-from django.utils.dateparse import parse_datetime
 
 from .. import conf
 from ..actions.jobs.job import OPEN
+from ..core.faults import Fault
+from ..core.times import parse_time
 from ..db.transactions import UNMIGRATED, lacks_tables
 from ..exceptions import ActionError, ConfigurationError
 from ..models import Job
@@ -36,24 +36,16 @@ class DatabaseCommand(BaseCommand):
 
 
 MOMENT = "a time with its zone (2026-01-31T10:00Z), or how long ago (30m, 12h, 7d)"
-_AGO = re.compile(r"([0-9]{1,6})([smhd])")
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 
 def moment(name: str, text: str | None) -> datetime | None:
     """Return the time that the option `name` gives. Raises CommandError unless it has the form of MOMENT."""
     if text is None:
         return None
-    ago = _AGO.fullmatch(text)
     try:
-        if ago:
-            return timezone.now() - timedelta(**{_UNITS[ago[2]]: int(ago[1])})
-        found = parse_datetime(text)
-    except (ValueError, OverflowError):
-        found = None
-    if found is None or found.utcoffset() is None:
-        raise CommandError(f"--{name}: write a time with its zone (2026-01-31T10:00Z) or an age (12h, 7d)")
-    return found
+        return parse_time(text, now=timezone.now())
+    except Fault as fault:
+        raise CommandError(f"--{name}: {fault.message}") from None
 
 
 # Seconds between two looks at a job that another worker has taken.

@@ -13,7 +13,8 @@ from ...core.matching import MAX_PATTERN_LENGTH
 from ...core.states import DEAD, ERRORS, State
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
-from .fields import Array, Choice, Digits, Moment, OrNull, PageQuery, Strict, Text, TimeQuery
+from .fields import Array, Choice, Digits, ExactText, Moment, OrNull, PageQuery, Strict, Text, TimeQuery
+from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
 _STATUS = (
@@ -28,14 +29,14 @@ class DeliveryQuery(TimeQuery):
     state = Choice(choices=STATES, help_text="Only deliveries in this state.")
     status = Choice(choices=list(STATUSES), help_text=f"{_STATUS}; `succeeded`: delivered at least once.")
     error = Choice(choices=sorted(ERRORS), source="last_error", help_text="Only deliveries with this error.")
-    event_type = Text(max_length=128, help_text="Only deliveries of events of this type.")
+    event_type = EventTypeFilter(max_length=128, help_text="Only deliveries of events of this type.")
 
 
 class AllDeliveriesQuery(DeliveryQuery):
     """Filters of the list of all deliveries."""
 
-    webhook_id = Text(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
-    tenant_id = Text(max_length=MAX_ID, help_text="Only deliveries to this tenant's webhooks.")
+    webhook_id = WebhookIdFilter(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
+    tenant_id = ExactText(max_length=MAX_ID, help_text="Only deliveries to this tenant's webhooks.")
 
 
 class Delivery(serializers.Serializer):
@@ -61,7 +62,7 @@ class AttemptQuery(TimeQuery):
     error = Choice(choices=sorted(ERRORS), help_text="Only attempts with this error.")
     http_status = Digits(min_value=100, max_value=999, help_text="Only attempts with this HTTP status.")
     trigger = Choice(choices=AttemptRow.Trigger.values, help_text="Only attempts with this trigger.")
-    event_type = Text(max_length=128, help_text="Only attempts with events of this type.")
+    event_type = EventTypeFilter(max_length=128, help_text="Only attempts with events of this type.")
 
 
 class ReplyHeader(serializers.Serializer):
@@ -240,7 +241,9 @@ class JobQuery(PageQuery):
 
     kind = Choice(choices=JobRow.Kind.values, help_text="Only jobs of this kind.")
     state = Choice(choices=JobRow.State.values, help_text="Only jobs in this state.")
-    webhook_id = Text(max_length=MAX_ID, source="endpoint__public_id", help_text="Only jobs of this webhook.")
+    webhook_id = WebhookIdFilter(
+        max_length=MAX_ID, source="endpoint__public_id", help_text="Only jobs of this webhook."
+    )
 
 
 class Job(serializers.Serializer):

@@ -11,7 +11,8 @@ from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID
 from ...core.matching import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
-from .fields import Array, Choice, Moment, Object, Strict, Text, TimeQuery
+from .fields import Array, Choice, ExactText, Moment, Object, Strict, Text, TimeQuery
+from .filters import ActionFilter, EventTypeFilter
 
 MAX_BATCH = 500
 
@@ -19,8 +20,8 @@ MAX_BATCH = 500
 class OwnerInput(Strict):
     """The object that the event belongs to."""
 
-    kind = Text(max_length=64, help_text="For example `order`.")
-    id = Text(max_length=128, help_text="For example `42`.")
+    kind = ExactText(max_length=64, help_text="For example `order`.")
+    id = ExactText(max_length=128, help_text="For example `42`.")
 
 
 class EventCreate(Strict):
@@ -29,12 +30,12 @@ class EventCreate(Strict):
     required_fields = ("type", "data")
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
     data = Object(help_text="The payload, sent unchanged. Integers of any size are preserved.")
-    tenant_id = Text(max_length=128, help_text="The event's tenant. Default: the key's.")
-    identity_id = Text(
+    tenant_id = ExactText(max_length=128, help_text="The event's tenant. Default: the key's.")
+    identity_id = ExactText(
         max_length=128, help_text="A user or account within the tenant; webhooks can filter by it."
     )
     owner = OwnerInput(help_text="The object the event belongs to; its events are numbered.")
-    subject = Text(max_length=256, help_text="What the event is about.")
+    subject = ExactText(max_length=256, help_text="What the event is about.")
     event_id = Text(max_length=64, help_text="Your own id. If it exists, the existing event is returned.")
     occurred_at = Moment(
         help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now."
@@ -69,11 +70,11 @@ class EventQuery(TimeQuery):
     """Filters of the list of events."""
 
     time_column = "occurred_at"
-    type = Text(max_length=128, help_text="Only events of this type.")
-    tenant_id = Text(max_length=128, help_text="Only events of this tenant.")
-    identity_id = Text(max_length=128, help_text="Only events of this identity.")
-    owner_kind = Text(max_length=64, help_text="Only events of this kind of owner.")
-    owner_id = Text(max_length=128, help_text="Only events of this owner; requires `owner_kind`.")
+    type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
+    tenant_id = ExactText(max_length=128, help_text="Only events of this tenant.")
+    identity_id = ExactText(max_length=128, help_text="Only events of this identity.")
+    owner_kind = ExactText(max_length=64, help_text="Only events of this kind of owner.")
+    owner_id = ExactText(max_length=128, help_text="Only events of this owner; requires `owner_kind`.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Refuse an owner's id without its kind."""
@@ -175,9 +176,9 @@ class EventTypes(serializers.Serializer):
 class AuditQuery(TimeQuery):
     """Filters of the audit log."""
 
-    action = Text(max_length=64, help_text="Only this action, such as `webhook.updated`.")
-    target_id = Text(max_length=MAX_ID, help_text="Only changes to this object.")
-    tenant_id = Text(max_length=MAX_ID, help_text="Only changes that concern this tenant.")
+    action = ActionFilter(max_length=64, help_text="Only this action, such as `webhook.updated`.")
+    target_id = ExactText(max_length=MAX_ID, help_text="Only changes to this object.")
+    tenant_id = ExactText(max_length=MAX_ID, help_text="Only changes that concern this tenant.")
 
 
 class AuditActor(serializers.Serializer):

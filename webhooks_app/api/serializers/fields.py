@@ -6,23 +6,24 @@ than a response shows, so a wrong request costs no more than a right one.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from itertools import islice
 from typing import Any, ClassVar, Final
 
+from django.utils import timezone
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
 from ...core.envelope import timestamp
+from ...core.faults import Fault
+from ...core.times import parse_time
+from ...core.trimming import trim
 from ..exceptions import MAX_ERRORS, faults_of
 from ..pagination import DEFAULT_LIMIT, MAX_CURSOR, MAX_LIMIT
 
-# RFC 3339, section 5.6; a leap second has no place in a datetime.
-_MOMENT: Final = re.compile(
-    r"\d{4}-\d{2}-\d{2}[Tt]\d{2}:\d{2}:[0-5]\d(\.\d{1,9})?([Zz]|[+-]\d{2}:\d{2})", re.ASCII
-)
 _DIGITS: Final = re.compile(r"-?[0-9]+")
 _FAR: Final = 10**9
+_TIME_SPAN: Final = ("since", "until")
 
 
 class _Literal:
@@ -68,25 +69,36 @@ class Object(_Literal, serializers.JSONField):
 
 
 class Text(serializers.CharField):
-    """A string as it came, untrimmed; empty only with `allow_blank`, never with NUL or a lone surrogate.
+    """A string without NUL or lone surrogates, trimmed unless `trim_whitespace` is False.
 
-    The document shows its `pattern`; the action that gets the string checks it, and says what is wrong.
+    `pattern` only appears in the OpenAPI document. The action that receives the string validates it.
     """
 
     default_error_messages: ClassVar = {"invalid": "Must be a string."}
 
     def __init__(self, *, pattern: str = "", **options: Any) -> None:
-        super().__init__(**{"trim_whitespace": False, **options})
+        super().__init__(**options)
         self.pattern = pattern
 
     def to_internal_value(self, data: Any) -> Any:
         """Return the string, or refuse."""
         if not isinstance(data, str):
             self.fail("invalid")
+        if self.trim_whitespace:
+            data = trim(data)
+            if not data and not self.allow_blank:
+                self.fail("blank")
         # The validators of a long text go through it character by character.
         if self.max_length is not None and len(data) > self.max_length:
             self.fail("max_length", max_length=self.max_length)
         return data
+
+
+class ExactText(Text):
+    """A string that is never trimmed, such as a tenant ID: "acme " and "acme" can be two tenants."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(trim_whitespace=False, **options)
 
 
 class Choice(serializers.ChoiceField):
@@ -96,24 +108,28 @@ class Choice(serializers.ChoiceField):
 
     def to_internal_value(self, data: Any) -> Any:
         """Return the choice, or refuse."""
-        if not isinstance(data, str) or data not in self.choices:
+        if not isinstance(data, str) or trim(data) not in self.choices:
             self.fail("invalid_choice", known=", ".join(self.choices))
-        return data
+        return trim(data)
 
 
 class Moment(serializers.DateTimeField):
-    """A time with its zone (RFC 3339, section 5.6); shown in UTC with milliseconds."""
+    """A time with a zone, returned in UTC with milliseconds.
+
+    Fields named `since` or `until` also accept an age such as `7d`. Elsewhere, as in `expires_at`,
+    it would be unclear whether an age points to the past or the future.
+    """
 
     default_error_messages: ClassVar = {"invalid": "Must be a time with zone, such as 2026-10-01T12:00:00Z."}
 
     def to_internal_value(self, value: Any) -> Any:
         """Return the moment in UTC, or refuse."""
-        if not isinstance(value, str) or not _MOMENT.fullmatch(value):
+        if not isinstance(value, str):
             self.fail("invalid")
         try:
-            return datetime.fromisoformat(value.upper()).astimezone(UTC)
-        except (ValueError, OverflowError):
-            return self.fail("invalid")
+            return parse_time(value, now=timezone.now() if self.field_name in _TIME_SPAN else None)
+        except Fault as fault:
+            raise serializers.ValidationError(f"{fault.message[0].upper()}{fault.message[1:]}.") from None
 
     def to_representation(self, value: datetime) -> str:
         """Return the moment as events carry it."""
@@ -158,6 +174,7 @@ class Digits(serializers.IntegerField):
 
     def to_internal_value(self, data: Any) -> int:
         """Return the number, or refuse."""
+        data = trim(data)
         if not _DIGITS.fullmatch(data):
             self.fail("invalid")
         # What is longer is out of every range, and may be too long to convert.

@@ -8,6 +8,7 @@ from rest_framework import serializers
 from ...models import Statistic
 from ...ops.statistics import DIMENSIONS, SPANS
 from .fields import Choice, Moment, Strict, Text
+from .filters import EventTypeFilter
 from .health import Latency
 
 
@@ -22,7 +23,7 @@ class StatsQuery(Strict):
         max_length=100, help_text=f"Divide by any of these, separated by commas: {', '.join(DIMENSIONS)}."
     )
     webhook_id = Text(max_length=30, help_text="Only attempts at this webhook.")
-    event_type = Text(max_length=128, help_text="Only events of this type.")
+    event_type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Refuse unknown groups, and a time span that ends before it begins."""

@@ -12,7 +12,7 @@ from ...models import TopicSubscription
 from ...sources.topics.base import EARLIEST, LATEST
 from ...sources.topics.subscriptions import MAX_ATTRIBUTE
 from .authentication import MAX_URL, Authentication, AuthenticationShown
-from .fields import Choice, Flag, Moment, OrNull, Strict, Text
+from .fields import Choice, ExactText, Flag, Moment, OrNull, Strict, Text
 
 _FIXED = "Cannot be changed. Create another subscription instead."
 _URL = "The URL of a stream or queue, in the form that webhooks for the same broker have."
@@ -28,7 +28,9 @@ class SubscriptionInput(Strict):
         allow_null=True,
         help_text="The type of events from records that are not CloudEvents; null refuses such records.",
     )
-    tenant_id = Text(max_length=MAX_ID, allow_null=True, help_text="The tenant that all events belong to.")
+    tenant_id = ExactText(
+        max_length=MAX_ID, allow_null=True, help_text="The tenant that all events belong to."
+    )
     tenant_attribute = Text(
         max_length=MAX_ATTRIBUTE,
         pattern="[A-Za-z0-9]+",

@@ -9,6 +9,7 @@ from django.utils import timezone
 from ...actions.access.actor import PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
+from ...core.trimming import trim
 from ...core.untrusted import printable
 from ...models import ApiKey
 from ..base import DatabaseCommand
@@ -28,17 +29,18 @@ class Command(DatabaseCommand):
         create.add_argument("--scope", required=True, help="platform, partner:ID or tenant:ID")
         create.add_argument(
             "--permission",
+            type=trim,
             action="append",
             dest="permissions",
             metavar="NAME",
             help=f"may be repeated; default: {' '.join(PERMISSIONS)}",
         )
-        create.add_argument("--environment", default="live", help="live (default) or test")
-        create.add_argument("--name", default="", help="what the key is for")
+        create.add_argument("--environment", type=trim, default="live", help="live (default) or test")
+        create.add_argument("--name", type=trim, default="", help="what the key is for")
         create.add_argument("--days", type=int, help="let it expire after so many days")
         verbs.add_parser("list", help="list all keys, newest first")
         revoke = verbs.add_parser("revoke", help="revoke a key for good")
-        revoke.add_argument("id", help="key_…, as listed")
+        revoke.add_argument("id", type=trim, help="key_…, as listed")
 
     def handle(self, *args: Any, verb: str, **options: Any) -> None:
         """Do it."""
@@ -46,6 +48,7 @@ class Command(DatabaseCommand):
 
     def _create(self, options: dict[str, Any]) -> None:
         scope, _, scope_id = options["scope"].partition(":")
+        scope = trim(scope)
         if scope not in SCOPES or (scope == "platform") != (not scope_id):
             raise CommandError("--scope must be platform, partner:ID or tenant:ID")
         days = options["days"]

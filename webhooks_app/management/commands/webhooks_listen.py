@@ -16,6 +16,7 @@ from ...core.matching import check_patterns, matches
 from ...core.signing import SigningKey, Unsigned, sign_request
 from ...core.signing.keys import RANDOM_BYTES, Secret, SecretError, parse_key
 from ...core.strict_json import encode
+from ...core.trimming import trim
 from ...core.untrusted import printable
 from ...net.plain import Unreachable, ask
 
@@ -33,22 +34,25 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Take both addresses, and what to forward."""
-        parser.add_argument("to", help="your receiver: http://localhost:8000/hooks")
+        parser.add_argument("to", type=trim, help="your receiver: http://localhost:8000/hooks")
         parser.add_argument(
             "--api",
+            type=trim,
             required=True,
             help="where the service has its webhooks: https://www.example.com/webhooks",
         )
-        parser.add_argument("--key", help=f"an API key; default: the variable {VARIABLE}")
-        parser.add_argument("--events", default="*", help="a type or a prefix such as order.*; default: all")
+        parser.add_argument("--key", type=trim, help=f"an API key; default: the variable {VARIABLE}")
         parser.add_argument(
-            "--secret", help="the whsec_… that your receiver has; default: a new one, shown here"
+            "--events", type=trim, default="*", help="a type or a prefix such as order.*; default: all"
+        )
+        parser.add_argument(
+            "--secret", type=trim, help="the whsec_… that your receiver has; default: a new one, shown here"
         )
         parser.add_argument("--count", type=int, help="stop after so many events")
 
     def handle(self, *args: Any, to: str, api: str, key: str | None, **options: Any) -> None:
         """Forward until Ctrl-C."""
-        key = key or os.environ.get(VARIABLE)
+        key = key or trim(os.environ.get(VARIABLE, ""))
         try:
             check_patterns([options["events"]])
         except Fault as fault:

@@ -8,6 +8,7 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.jobs.recover import recover, replay_from_earliest
+from ...core.trimming import trim
 from ...models import Job
 from ..base import MOMENT, DatabaseCommand, moment, work_on
 
@@ -21,7 +22,7 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Take the webhook and a window."""
-        parser.add_argument("webhook", help="whk_…")
+        parser.add_argument("webhook", type=trim, help="whk_…")
         which = parser.add_mutually_exclusive_group(required=True)
         which.add_argument("--since", help=f"events from then on: {MOMENT}")
         which.add_argument("--earliest", action="store_true", help="all that is kept, and may be sent to it")

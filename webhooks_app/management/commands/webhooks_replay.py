@@ -7,6 +7,7 @@ from django.core.management.base import CommandParser
 from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.deliveries.replay import replay
+from ...core.trimming import trim
 from ...core.untrusted import printable
 from ..base import MOMENT, DatabaseCommand, moment
 
@@ -20,13 +21,15 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Take the webhook, and ids or a window."""
-        parser.add_argument("webhook", help="whk_…")
-        parser.add_argument("--event", action="append", dest="events", metavar="ID", help="may be repeated")
+        parser.add_argument("webhook", type=trim, help="whk_…")
+        parser.add_argument(
+            "--event", type=trim, action="append", dest="events", metavar="ID", help="may be repeated"
+        )
         parser.add_argument("--since", help=f"events from then on: {MOMENT}")
         parser.add_argument("--until", help="events before then")
-        parser.add_argument("--status", help="dead, failed or succeeded; default: all")
-        parser.add_argument("--to", metavar="WEBHOOK", help="another webhook that gets them")
-        parser.add_argument("--webhook-id", help="same or new; default: as the policy says")
+        parser.add_argument("--status", type=trim, help="dead, failed or succeeded; default: all")
+        parser.add_argument("--to", type=trim, metavar="WEBHOOK", help="another webhook that gets them")
+        parser.add_argument("--webhook-id", type=trim, help="same or new; default: as the policy says")
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Queue them."""

@@ -23,7 +23,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, file: Path, **options: Any) -> None:
         """Check it."""
         try:
-            document = loads(file.read_text("utf-8"))
+            document = loads(file.read_bytes())
             faults = list(faults_in(document))
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"{file} is no evidence: {type(error).__name__}") from None

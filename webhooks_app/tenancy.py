@@ -6,6 +6,7 @@ staff see and type names instead of ids: `names_of(tenant_ids) -> Mapping[str, s
 `find_tenants(text) -> Iterable[str]`.
 """
 
+import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -22,6 +23,12 @@ from .db.transactions import Tx, reading
 from .exceptions import Conflict
 from .models import Endpoint, Partner, Tenant
 
+logger = logging.getLogger("webhooks_app.pipeline")
+
+_HOST_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
+# Stands in for a retention period that cannot be looked up, so that nothing expires or is deleted.
+UNKNOWN_RETENTION_DAYS = 15_000
+
 
 def host() -> Any:
     """Return an instance of the host's class, or None."""
@@ -30,19 +37,42 @@ def host() -> Any:
 
 @lru_cache(maxsize=4)
 def _instance(path: str | None) -> Any:
-    return None if path is None else import_string(path)()
+    if path is None:
+        return None
+    try:
+        return import_string(path)()
+    except Exception as error:
+        error.add_note(_HOST_ERROR_NOTE)
+        raise
+
+
+def _call(instance: Any, method: str, *args: str | None) -> Any:
+    """Call a method of the TENANCY class. An exception keeps its type and is marked for `is_host_error`."""
+    try:
+        return getattr(instance, method)(*args)
+    except Exception as error:
+        if not is_host_error(error):
+            error.add_note(_HOST_ERROR_NOTE)
+        raise
+
+
+def is_host_error(error: Exception) -> bool:
+    """Return whether the TENANCY class raised this exception."""
+    return _HOST_ERROR_NOTE in getattr(error, "__notes__", ())
 
 
 def partner_by(own: Any, tenant_id: str) -> str | None:
     """Return the partner that the host's class `own` names, whose key may be a number or a UUID."""
-    return id_text(own.partner_of(tenant_id))  # type: ignore[return-value]
+    return id_text(_call(own, "partner_of", tenant_id))  # type: ignore[return-value]
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
     """Whether the host's class holds this scope's endpoints; the lease itself reads the tables."""
     own = host()
     return (
-        own is not None and (tenant_id or partner_id) is not None and own.is_suspended(tenant_id, partner_id)
+        own is not None
+        and (tenant_id or partner_id) is not None
+        and _call(own, "is_suspended", tenant_id, partner_id)
     )
 
 
@@ -146,15 +176,26 @@ class Retention:
         return now - timedelta(days=min(map(self.days, tenant_ids)))
 
 
-def retention(alias: str) -> Retention:
-    """Return the retention of all tenants; the table is read once, here."""
+def retention(alias: str, *, keep_on_error: bool = False) -> Retention:
+    """Return the retention periods of all tenants. The Tenant table is read once.
+
+    With `keep_on_error`, a tenant for which the TENANCY class raises an exception keeps all of its data.
+    """
     default = current().RETENTION_DAYS
     if host() is not None:
-        return Retention(lru_cache(maxsize=None)(days_of), 0)
+        return Retention(lru_cache(maxsize=None)(_days_or_unknown if keep_on_error else days_of), 0)
     rows = Tenant.objects.using(alias).filter(retention_days__gt=0)
     own: dict[str | None, int | None] = dict(rows.values_list("pk", "retention_days"))
     shortest = min([default, *(days for days in own.values() if days)])
     return Retention(lambda tenant_id: own.get(tenant_id) or default, shortest)
+
+
+def _days_or_unknown(tenant_id: str | None) -> int:
+    try:
+        return days_of(tenant_id)
+    except Exception:
+        logger.exception("Could not look up the retention period of tenant %r. Its data is kept.", tenant_id)
+        return UNKNOWN_RETENTION_DAYS
 
 
 def read_days(alias: str, tenant_id: str | None) -> int:
@@ -169,5 +210,5 @@ def days_of(tenant_id: str | None, in_table: int | None = None) -> int:
     """Return the days of a tenant whose row in the table says `in_table`; the host's class goes before it."""
     own, days = host(), in_table
     if own is not None:
-        days = None if tenant_id is None else own.retention_days(tenant_id)
+        days = None if tenant_id is None else _call(own, "retention_days", tenant_id)
     return days or current().RETENTION_DAYS

@@ -42,9 +42,9 @@ def test_the_waits_double_until_three_days_are_over(walk: Walk):
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
     made = walk.play(delivery)
-    assert planned(made) == WAITS
-    assert len(made) == 14
-    assert (made[-1].created_at - delivery.created_at).total_seconds() < 3 * DAY
+    assert planned(made)[:-1] == WAITS
+    assert len(made) == 15
+    assert 3 * DAY - 120 < (made[-1].created_at - delivery.created_at).total_seconds() < 3 * DAY
     assert (delivery.state, delivery.last_error, made[-1].status) == ("exhausted", "status_5xx", "dead")
 
 
@@ -57,7 +57,7 @@ def test_jitter_spreads_each_wait_by_three_tenths(walk: Walk):
     assert max(several)[0] - min(several)[0] > 3
     (delivery,) = walk.emit()
     waits = planned(walk.play(delivery))
-    pairs = zip(waits, WAITS, strict=False)
+    pairs = zip(waits[:-1], WAITS, strict=False)
     assert all(0.7 * nominal <= wait <= 1.3 * nominal for wait, nominal in pairs)
     assert 12 <= len(waits) <= 14
 
@@ -71,7 +71,7 @@ def test_time_before_the_first_attempt_counts(walk: Walk):
     Delivery.objects.filter(pk=too_late.pk).update(started_at=now() - timedelta(hours=2))
     walk.wait(days=2, hours=23)
     made = walk.play(late)
-    assert planned(made) == WAITS[:6]
+    assert planned(made)[:-1] == WAITS[:6]
     assert late.state == "exhausted"
     too_late.refresh_from_db()
     assert (too_late.state, too_late.attempts) == ("window_exceeded", 0)

@@ -465,7 +465,9 @@ def test_held_time_uses_up_no_window(walk: Walk, policy: str, hold: Callable[...
     walk.wait(days=5)
     walk.act(release)
     walk.wait(seconds=31)
-    assert planned(walk.play(held)) == schedule
+    *waits, last = planned(walk.play(held))
+    # The last wait can end at the deadline, so it depends on how long the attempts took.
+    assert (waits, last) == (schedule[:-1], pytest.approx(schedule[-1], abs=60))
 
 
 def test_a_failing_endpoint_blocks_no_other(walk: Walk):

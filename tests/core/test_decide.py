@@ -232,19 +232,32 @@ def test_a_retry_after_beyond_the_end_means_a_last_try(limit: str) -> None:
     assert (last.state, last.error, last.attempt_status) == (ends, "status_5xx", "dead")
 
 
+@pytest.mark.parametrize("limit", ["window", "time_to_live"])
+@pytest.mark.parametrize(("period", "last_attempt"), [(60, 54), (3_600, 3_540)])
+def test_last_attempt_is_just_before_the_policys_deadline(limit: str, period: int, last_attempt: int) -> None:
+    policy = replace(STANDARD, waits=(7_200,), **{limit: period})
+    assert after(reply(500), policy).due_at == NOW + timedelta(seconds=last_attempt)
+
+
+@pytest.mark.parametrize("limit", ["expires_at", "replay_until"])
+def test_last_attempt_is_just_before_the_events_deadline(limit: str) -> None:
+    outcome = after(reply(500), replace(STANDARD, waits=(7_200,)), **{limit: NOW + timedelta(hours=1)})
+    assert outcome.due_at == NOW + timedelta(minutes=59)
+
+
 def test_a_schedule_may_end_by_the_clock() -> None:
     policy = replace(STANDARD, window=100.0)
     assert after(reply(500), policy).state == "pending"
     assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=69)).state == "pending"
-    assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=70)).state == "exhausted"
+    assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=90)).state == "exhausted"
 
 
 def test_only_a_retry_after_that_leads_past_the_window_exceeds_it() -> None:
-    policy = replace(STANDARD, window=100.0, free_deferrals=1)
-    late = {"recorded_at": NOW - timedelta(seconds=60)}
+    policy = replace(STANDARD, window=1000.0, free_deferrals=1)
+    late = {"recorded_at": NOW - timedelta(seconds=960)}
     assert after(reply(503, retry_after="39"), policy, **late).state == "pending"
     assert after(reply(503, retry_after="40"), policy, **late).state == "window_exceeded"
-    later = {"recorded_at": NOW - timedelta(seconds=70)}
+    later = {"recorded_at": NOW - timedelta(seconds=970)}
     assert after(reply(503, retry_after="500"), policy, **later).state == "exhausted"  # as without it
     assert after(reply(503, retry_after="29"), policy, **later).state == "exhausted"
     at_the_end = after(reply(503, retry_after="100"), policy, step=12, **late)
@@ -255,12 +268,16 @@ def test_only_a_retry_after_that_leads_past_the_window_exceeds_it() -> None:
 def test_a_time_to_live_counts_from_the_start() -> None:
     policy = replace(STANDARD, time_to_live=100.0)
     assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=69)).state == "pending"
-    assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=70)).state == "expired"
+    assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=90)).state == "expired"
 
 
 def test_what_is_both_expired_and_out_of_its_window_is_expired() -> None:
     policy = replace(STANDARD, window=10.0)
-    assert after(reply(500), policy, expires_at=NOW + timedelta(seconds=20)).state == "expired"
+    started = NOW - timedelta(seconds=9)
+    assert (
+        after(reply(500), policy, recorded_at=started, expires_at=NOW + timedelta(seconds=20)).state
+        == "expired"
+    )
     assert after(reply(503, retry_after="90"), policy, replay_until=NOW).state == "expired"
 
 

@@ -17,7 +17,7 @@ from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
 from webhooks_app.ops.statistics import TooMuch, statistics
 from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.record import statistics as counting
+from webhooks_app.pipeline import statistics as counting
 
 pytestmark = pytest.mark.django_db
 

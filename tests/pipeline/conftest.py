@@ -11,7 +11,7 @@ import pytest
 from tests.patience import PATIENCE
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
-from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline import backoff, publisher
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import loop, pace
 
@@ -72,6 +72,7 @@ def from_the_start() -> Iterator[None]:
     """Let no test's tenants be in the middle of their turns for the next one."""
     yield
     batch._after.clear()
+    backoff.clear_all()
 
 
 @pytest.fixture

@@ -152,10 +152,9 @@ def test_what_every_event_has_is_no_entrys_fault(
     emit_for(EndpointFactory(tenant_id="acme\x1b[2J\nERROR"), count)
     configure(TENANCY="tests.pipeline.test_fan_out_faults.Away")
     for _ in range(4):
-        with pytest.raises(ConnectionError):
-            inline.fan_out()
+        inline.fan_out()
     assert failures() == [0] * count
-    assert "no event can be fanned out for tenant acme\\u001b[2J\\u000aERROR" in caplog.text
+    assert "raised ConnectionError for 'acme\\x1b[2J\\nERROR'" in caplog.text
     configure(TENANCY=None)
     inline.fan_out()
     assert Delivery.objects.count() == count
@@ -179,12 +178,9 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
     emit_for("z", 9)
     emit_for("a", 9)
     batch._after[ALIAS] = "b"
-    with pytest.raises(ConnectionError):
-        fan_out_batch(ALIAS, ALIAS)
-    for _ in range(5):
-        with contextlib.suppress(ConnectionError):
-            fan_out_batch(ALIAS, ALIAS)
-    assert Delivery.objects.filter(endpoint=mine).count() > 4
+    while fan_out_batch(ALIAS, ALIAS).more:
+        pass
+    assert Delivery.objects.filter(endpoint=mine).count() == 9
 
 
 @pytest.mark.django_db
@@ -209,7 +205,8 @@ def test_the_same_id_from_another_row_is_set_aside_and_told(caplog: pytest.LogCa
     (ref,) = emit_for(endpoint, event_id="mine")
     inline.fan_out()
     OutboxEntry.objects.update(event_id="pruned")
-    emit_for(endpoint, event_id="mine")
+    emit_for(endpoint, event_id="restored")
+    OutboxEntry.objects.filter(event_id="restored").update(event_id="mine")
     emit_for(endpoint, event_id="next")
     inline.fan_out()
     assert OutboxEntry.objects.get(event_id="mine").set_aside_at is not None
@@ -270,8 +267,8 @@ def test_the_same_id_from_another_database_is_set_aside(receiver: Receiver, capl
 def test_who_listens_hears_of_a_taken_id_after_the_commit():
     endpoint = EndpointFactory()
     emit_for(endpoint, event_id="mine", using="second")
-    fan_out_batch(ALIAS, "second")
     emit_for(endpoint, event_id="mine")
+    fan_out_batch(ALIAS, "second")
     outside, told = list(connections[ALIAS].savepoint_ids), []
 
     def listen(**_: object) -> None:

@@ -14,7 +14,7 @@ from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
 from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.fan_out import batch, faults
 from webhooks_app.worker import loop, senders, watch
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.senders import SenderPool
@@ -315,7 +315,7 @@ def test_three_tries_of_an_entry_are_not_made_in_one_breath(
     looks: list[float] = []
     look = loop.Worker._look
     monkeypatch.setattr(batch.Item, "of", of)
-    monkeypatch.setattr(loop, "EVENTS_AGAIN", 10 * PATIENCE)  # however slow the machine is
+    monkeypatch.setattr(faults.failing_tenants, "min_delay", 10 * PATIENCE)  # however slow the machine is
     monkeypatch.setattr(loop.Worker, "_look", lambda self, now: (looks.append(now), look(self, now)))
     worker()
     with transaction.atomic():

@@ -2,16 +2,15 @@
 
 ``decide`` composes the rules of the other modules and adds what is about their order:
 
-- A failed attempt of the schedule moves ``step`` and gets the next wait, or ends the delivery. The end is
-  ``failed_permanent`` for a final answer, ``exhausted`` when no wait is left or the next one leads past the
-  policy's ``window``, and ``expired`` when the next attempt would not start before the event's
-  ``expires_at``, the end of its replay window or of the policy's ``time_to_live``. A Retry-After that leads
-  past any of these gets a last try shortly before; answered so again, the delivery ends as
-  ``window_exceeded`` or ``expired``. That is decided now, not when the attempt comes due: nothing can change
-  it, and the consumer's list of dead deliveries is right at once. The error stays the one that was seen.
-  ``event_unavailable`` is for bodies that are gone: ``dead_lettered``, like all that makes an attempt
-  impossible, or ``expired`` when the end of the replay window took it. What holding (a breaker, a limit, a
-  backlog) has used up is found by ``end_before_attempt`` when the attempt would leave.
+- A failed scheduled attempt advances ``step``. The delivery becomes ``failed_permanent`` after a final
+  response, and ``exhausted`` when no wait is left.
+- A delivery's deadline is the earliest of the policy's ``window`` and ``time_to_live``, the event's
+  ``expires_at`` and the end of its replay window. A wait or Retry-After that leads past the deadline is
+  shortened, so that a last attempt happens just before it. If that attempt fails, the delivery finishes
+  immediately and keeps the error. At the ``window`` it becomes ``exhausted``, or ``window_exceeded`` if only
+  Retry-After prevents another attempt. At the other deadlines it becomes ``expired``.
+- A delivery that cannot be attempted is ``dead_lettered``, or ``expired`` if its body was removed at the end
+  of the replay window. ``end_before_attempt`` finishes deliveries that were held past their deadline.
 - A ``manual`` attempt or a ``probe`` that fails moves no schedule: it was asked for beside it. One that
   succeeds delivers. A final answer to a probe ends its delivery as it does after a scheduled attempt; after a
   manual one only the consumer's ``abort-message`` does.
@@ -19,8 +18,8 @@
 - A ``test`` stands outside of all accounting: no health, no hold, no disable. Its schedule is one attempt.
 - ``webhook-delivery: disable`` on a failure disables the endpoint and leaves the delivery to its schedule.
   If the endpoint is still disabled then, the delivery is dead-lettered; enabled before, it lives on.
-- Faults of ours (``retry.OURS``) leave health alone. ``secret_unavailable`` and ``worker_lost`` use a
-  step like any failure, so that neither can go on for ever.
+- Internal errors (``retry.OURS``) do not affect health. They use a step like any failure, except for an
+  outage of the key service, which is retried with backoff until the deadline.
 """
 
 from dataclasses import dataclass, replace
@@ -30,7 +29,18 @@ from typing import Literal
 
 from .health import TOO_MANY, Health
 from .policies import Policy
-from .retry import ABORT, DISABLE, MIN_WAIT, OURS, Verdict, control_of, next_wait, parse_retry_after, verdict
+from .retry import (
+    ABORT,
+    DISABLE,
+    MIN_WAIT,
+    OURS,
+    Verdict,
+    backoff,
+    control_of,
+    next_wait,
+    parse_retry_after,
+    verdict,
+)
 from .states import (
     DEAD_LETTERED,
     DELIVERED,
@@ -52,8 +62,9 @@ HOLDING = frozenset({TOO_MANY, 503})
 ABOUT_ONE = frozenset({400, 413, 415, 422})
 # The shortest hold in seconds; also used after a 429 without Retry-After.
 BREATH = 1.0
-# So many seconds before the end of its time a delivery has its last try, when Retry-After leads beyond it.
+# The last attempt is due this many seconds before the deadline, or a tenth of the retry period if shorter.
 LAST_TRY = 60.0
+MAX_KEY_SERVICE_WAIT = 3_600.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
 _END_OF_ERROR: dict[str, State] = {
@@ -186,6 +197,11 @@ def _course(
         return _stays(facts, _final(facts, result, now), "dead")
     if facts.trigger != "schedule":
         return _stays(facts, facts.state, "failed")
+    if (result.error, result.detail) == ("secret_unavailable", "no_answer"):
+        # No request was sent, so the receiver keeps all of its attempts.
+        age = (now - facts.recorded_at).total_seconds() - facts.held
+        wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT), maximum=MAX_KEY_SERVICE_WAIT)
+        return replace(_retry(policy, facts, now=now, wait=wait, asked=None), step=facts.step)
     return _retry(policy, facts, now=now, wait=next_wait(policy, facts.step, jitter), asked=asked)
 
 
@@ -198,7 +214,11 @@ def _awaits(policy: Policy, facts: Facts, *, now: datetime, jitter: float, secon
         due_at = now + timedelta(seconds=seconds) if facts.trigger == "probe" else None
         return replace(_stays(facts, facts.state, "awaiting_receipt"), due_at=due_at)
     wait = next_wait(policy, facts.step, jitter) or 0.0
-    due_at = now + timedelta(seconds=max(wait, seconds))
+    due_at = now + timedelta(seconds=wait)
+    deadline = min(_end_of_life(policy, facts), _after_start(facts, policy.window, held=facts.held))
+    if due_at >= deadline and now < (last_try := _last_try(policy, deadline)):
+        due_at = last_try
+    due_at = max(due_at, now + timedelta(seconds=seconds))
     return Outcome(
         state=PENDING,
         attempt_status="awaiting_receipt",
@@ -226,15 +246,20 @@ def _retry(
     soonest = now + timedelta(seconds=wait or 0.0)
     due_at = max(soonest, now + timedelta(seconds=asked or 0.0))
     life, window = _end_of_life(policy, facts), _after_start(facts, policy.window, held=facts.held)
-    last_try = min(life, window) - timedelta(seconds=LAST_TRY)
-    if due_at >= min(life, window) and now < last_try:
-        due_at = max(soonest, last_try)
+    deadline = min(life, window)
+    if due_at >= deadline and now < (last_try := _last_try(policy, deadline)):
+        due_at = max(soonest, last_try) if soonest < deadline else last_try
     if due_at >= life:
         return _stays(facts, EXPIRED, "dead")
     if due_at >= window:
         is_last = wait is not None and soonest >= window
         return _stays(facts, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
     return Outcome(state=PENDING, attempt_status="failed", step=step, deferrals=deferrals, due_at=due_at)
+
+
+def _last_try(policy: Policy, deadline: datetime) -> datetime:
+    tenths = [period / 10 for period in (policy.window, policy.time_to_live) if period is not None]
+    return deadline - timedelta(seconds=min([LAST_TRY, *tenths]))
 
 
 def _end_of_life(policy: Policy, facts: Facts) -> datetime:

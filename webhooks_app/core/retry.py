@@ -105,6 +105,14 @@ def next_wait(policy: Policy, step: int, jitter: float) -> float | None:
     return max(min(MIN_WAIT, nominal), min(wait, max(policy.max_wait, nominal)))
 
 
+def backoff(elapsed: float, *, minimum: float, maximum: float) -> float:
+    """Return the delay before retrying something that has been failing for ``elapsed`` seconds.
+
+    The delay is half the elapsed time, so it grows exponentially without a counter of attempts.
+    """
+    return min(max(elapsed / 2, minimum), maximum)
+
+
 def jitter_of(policy: Policy, *, delivery: str, step: int, chance: float) -> float:
     """Return the jitter in [0, 1) for the wait after ``step`` of a delivery.
 

@@ -79,7 +79,7 @@ def exchange(
         if broker is None:
             raise Fault("url", "its kind is not among DESTINATIONS any more")
         place = place_of(config, broker)
-        records = [_record(config, message) for message in messages]
+        records = yield from _records(config, messages)
     except SigningError as error:
         return [Sent(AttemptResult(error="secret_unavailable", detail=error.code)) for _ in messages]
     except Refused as refusal:
@@ -103,6 +103,13 @@ def exchange(
         seconds, begins_by = seconds - took, begins_by + took
     sent: list[Sent | None] = [_sent(record, each) for record, each in zip(records, results, strict=False)]
     return sent + [None] * (len(records) - len(sent))
+
+
+def _records(config: EndpointConfig, messages: Sequence[Message]) -> Steps[list[Record]]:
+    def sign() -> list[Record]:
+        return [_record(config, message) for message in messages]
+
+    return (yield from https.sign_in_thread(config, sign)) if https.uses_key_service(config) else sign()
 
 
 def _record(config: EndpointConfig, message: Message) -> Record:

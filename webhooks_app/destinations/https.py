@@ -3,7 +3,10 @@
 import hashlib
 import os
 import threading
+import time
+from collections.abc import Callable
 from dataclasses import replace
+from typing import TypeVar
 from urllib.parse import urlsplit
 
 from ..conf import current
@@ -11,12 +14,18 @@ from ..core import headers as names
 from ..core.faults import Fault
 from ..core.signing import SigningError, Unsigned, sign_request
 from ..core.states import AttemptResult
+from ..exceptions import OutOfResources
 from ..net.request import USER_AGENT, Request
 from ..net.transport import Transport, build_transport
 from . import oauth
-from .base import Message, Sent, Steps, carry_out
+from .base import Message, Sent, Steps, Waiting, carry_out
 from .config import EndpointConfig
+from .key_service import ServiceKey
 from .network import net_options
+
+T = TypeVar("T")
+# Seconds. This is well below the margin that a lease has beyond the request timeout.
+MAX_THREAD_WAIT = 5.0
 
 Headers = tuple[tuple[str, str], ...]
 # How receivers refuse a client certificate.
@@ -41,7 +50,10 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[Sent]:
     if config.fault:
         return Sent(AttemptResult(error=config.fault))
     try:
-        signed = signatures(config, message)
+        if uses_key_service(config):
+            signed = yield from sign_in_thread(config, lambda: signatures(config, message))
+        else:
+            signed = signatures(config, message)
         headers = request_headers(config, message, signed)
     except SigningError as error:
         return Sent(AttemptResult(error="secret_unavailable", detail=error.code))
@@ -52,6 +64,30 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[Sent]:
     if message.timestamp >= config.certified_until and result.error in _REFUSALS:
         result = replace(result, detail="client_certificate_expired")
     return Sent(result, evidence(signed), digest)
+
+
+def uses_key_service(config: EndpointConfig) -> bool:
+    """Return whether signing for this endpoint calls the key service."""
+    return current().KEY_SERVICE is not None and any(
+        isinstance(key.signing.key, ServiceKey) for key in config.keys
+    )
+
+
+def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
+    """Call `sign` outside the worker's loop, where a slow key service would delay every endpoint.
+
+    Raises OutOfResources if no thread becomes free in time. The delivery is then released without an attempt.
+    """
+    deadline = time.monotonic() + MAX_THREAD_WAIT
+
+    def work() -> T:
+        if time.monotonic() > deadline:
+            raise OutOfResources
+        return sign()
+
+    # All calls share one owner, so that a stalled service leaves most threads to the brokers.
+    result: T = yield Waiting("key-service", work)
+    return result
 
 
 def signatures(config: EndpointConfig, message: Message) -> Headers:

@@ -10,6 +10,7 @@ from django.utils.module_loading import import_string
 from ..conf import current
 from ..core.signing import Key, SigningError
 from ..core.signing.keys import parse_key, plain_es256, public_text
+from ..db.reconnect import close_broken_connections
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -32,7 +33,7 @@ class KeyService(Protocol):
         """Return the signature of the content: Ed25519, or ECDSA with SHA-256, plain or as DER.
 
         It is called for every request, outside of transactions, by several threads. Whatever it raises makes
-        the attempt fail as `secret_unavailable`, and it is tried again.
+        the attempt fail as `secret_unavailable`, and it is retried without using the retry schedule.
         """
 
 
@@ -47,13 +48,14 @@ class ServiceKey:
 
     def sign(self, content: bytes) -> bytes:
         """Have the service sign."""
-        held_by = service()
-        if held_by is None:
+        path = current().KEY_SERVICE
+        if path is None:
             raise SigningError("no_key")
         try:
-            return plain_es256(held_by.sign(self._name, content))
-        except Exception as error:  # the host's code, and a network behind it
+            return plain_es256(_service(path).sign(self._name, content))
+        except Exception as error:  # The class belongs to the project, and can raise anything.
             logger.warning("the key service did not sign: %s", type(error).__name__)
+            close_broken_connections()
             raise SigningError("no_answer") from None
 
 

@@ -8,7 +8,7 @@ from ..db.transactions import Tx
 from .alarm import ring
 from .lanes import promote
 from .operational_events import write_given_up
-from .record.statistics import count_finished_without_request
+from .statistics import count_finished_without_request
 from .work import Ended
 
 _END = """UPDATE webhooks_app_delivery SET state = %s, last_error = COALESCE(NULLIF(%s, ''), last_error),

@@ -7,11 +7,12 @@ from django.utils.module_loading import import_string
 from ..conf import current
 from ..db.transactions import db_now
 from ..destinations.base import carry_out
-from . import announce, listeners
+from . import announce, backoff, listeners
 from .fan_out.batch import fan_out_batch, fan_out_own
 from .gates import Room
 from .in_flight import begin
 from .lease.claim import claim_deliveries
+from .operational_events import resolve_partners
 from .send import Configs, post
 from .work import Lease
 
@@ -33,6 +34,9 @@ def run() -> int:
 def fan_out() -> int:
     """Fan out everything that waits; return how many events that were."""
     alias, events = current().DATABASE, 0
+    backoff.clear_all()  # No loop comes back later for postponed work.
+    if current().TENANCY is not None:
+        resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):
         while True:
             done = fan_out_own(alias) if source is None else fan_out_batch(alias, source)

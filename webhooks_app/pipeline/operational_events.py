@@ -17,12 +17,12 @@ from ..core.ids import system_event_id
 from ..core.matching import GIVEN_UP, OPERATIONAL
 from ..core.states import CANCELLED
 from ..db.dialect import types_of
-from ..db.transactions import Tx
+from ..db.transactions import Tx, reading
 from ..destinations.policy import resolve
 from ..ids import new_id
-from ..models import AuditEntry, Event
-from ..tenancy import partners_of
+from ..models import AuditEntry, Endpoint, Event
 from . import requeue
+from .backoff import Backoff, look_up_partners
 from .dead_letters import write_dead_letters
 from .work import Ended, HealthChange
 
@@ -53,6 +53,9 @@ _EVENT_OF = {
 }
 # More deliveries that end at an endpoint in one transaction, for the same reason, share an event.
 TOLD_ALONE = 10
+# The `fan_out_cursor` of an event whose partner could not be looked up. See `resolve_partners`.
+PARTNER_UNKNOWN = -1
+_partner_lookups = Backoff[str]("the fan-out of operational events")
 
 _SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
 FROM webhooks_app_endpoint WHERE {}"""
@@ -84,6 +87,7 @@ class _Subject:
     partner_id: str | None
     notify_tenant: bool
     hears_of_gaps: bool
+    is_partner_known: bool = True
 
 
 def write_changes(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
@@ -183,11 +187,31 @@ def _subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         )
         for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
     }
-    partners = partners_of(tx, {each.tenant_id for each in found.values() if each.tenant_id is not None})
+    tenants = {each.tenant_id for each in found.values() if each.tenant_id is not None}
+    partners = look_up_partners(tx, tenants, _partner_lookups)
     return {
-        key: replace(each, partner_id=partners.get(each.tenant_id)) if each.tenant_id is not None else each
+        key: replace(
+            each, partner_id=partners.get(each.tenant_id), is_partner_known=each.tenant_id in partners
+        )
+        if each.tenant_id is not None
+        else each
         for key, each in found.items()
     }
+
+
+def resolve_partners(alias: str) -> None:
+    """Release the operational events that were written while their partner could not be looked up.
+
+    Such an event is held back from fan-out, so that the change it reports can be committed anyway.
+    """
+    events = Event.objects.using(alias).filter(fanned_out_at=None, fan_out_cursor=PARTNER_UNKNOWN)
+    endpoints = Endpoint.objects.using(alias).filter(pk__in=events.values("about_endpoint_id"))
+    tenants = {key: str(tenant_id) for key, tenant_id in endpoints.values_list("pk", "tenant_id")}
+    with reading(alias) as tx:
+        partners = look_up_partners(tx, set(tenants.values()), _partner_lookups)
+    for key, tenant_id in tenants.items():
+        if tenant_id in partners:
+            events.filter(about_endpoint_id=key).update(partner_id=partners[tenant_id], fan_out_cursor=0)
 
 
 def _has_cursor(formats: str | None) -> bool:
@@ -208,7 +232,8 @@ def _insert_events(
         told = subject.tenant_id if subject.notify_tenant else None
         body = _body(event_id, type, subject, change, at=now)
         who = (told, subject.partner_id, subject.environment)
-        rows[event_id] = (event_id, type, *who, moment, moment, body, subject.key, 0)
+        cursor = 0 if subject.is_partner_known else PARTNER_UNKNOWN
+        rows[event_id] = (event_id, type, *who, moment, moment, body, subject.key, cursor)
         ids[change.kind, change.endpoint_id, change.reason] = event_id
     if rows:
         tail = "ON CONFLICT (public_id) DO NOTHING"

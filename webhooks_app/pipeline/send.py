@@ -1,9 +1,8 @@
 """Step 3 of the path: one request per claimed delivery. No transaction is open here."""
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
 from itertools import takewhile
 from json import loads
 
@@ -24,6 +23,7 @@ from ..models.event import ORIGINAL
 from ..net.request import Request
 from ..tenancy import days_of
 from . import tracing
+from .backoff import Backoff
 from .work import ClaimedDelivery, Done, Lease, Payload, leaves_until
 
 # A request may start only when this much of the claim is left beyond its own time limit.
@@ -222,7 +222,7 @@ class Configs:
         return self._known.get(endpoint_id)
 
 
-DaysOf = Callable[[str | None, int | None], int]
+_retention_lookups = Backoff[str | None]("the loading of payloads")
 # The body (None: gone) and the `traceparent` of its emit, by the event's key.
 StoredBody = tuple[bytes | None, str | None]
 Bodies = dict[int, StoredBody]
@@ -240,16 +240,21 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
 
     An event whose row or body is gone has `body` None; an outbox that was set back, so that the key is now
     another event's, counts as gone. An outbox database that does not answer, or that the settings do not name
-    any more, leaves its events and their copies out, so that they are tried again.
+    any more, leaves its events and their copies out, so that they are tried again. The same applies to the
+    events of a tenant whose retention period cannot be looked up.
     """
     with reading(alias) as tx:
         condition, values = tx.dialect.among("e.id", sorted(event_ids))
         tx.execute(_JOINED.format(condition), [alias, *values])
         rows = tx.rows()
     payloads = {event_id: Payload("", "", None) for event_id in event_ids}
-    days = cache(days_of)  # the host's class is asked once for a tenant, not once for an event
+    stored_days = {row[6]: row[7] for row in rows}
+    days = _retention_lookups.look_up(alias, stored_days, lambda tenant: days_of(tenant, stored_days[tenant]))
     elsewhere: dict[str, list[Row]] = {}
     for row in rows:
+        if row[6] not in days:
+            del payloads[row[0]]
+            continue
         payloads[row[0]] = _payload(row, (None if row[3] is None else bytes(row[3]), row[11]), days)
         if row[3] is None and row[4] is not None and row[4] != alias:
             elsewhere.setdefault(row[4], []).append(row)
@@ -294,13 +299,13 @@ def _stored(outbox_alias: str, rows: Sequence[Row]) -> Bodies:
     return {row[0]: found.get((row[5], row[1]), (None, None)) for row in rows}
 
 
-def _payload(row: Row, found: StoredBody, days: DaysOf) -> Payload:
+def _payload(row: Row, found: StoredBody, days: Mapping[str | None, int]) -> Payload:
     body, traceparent = found
     return Payload(
         row[1],
         row[2],
         body,
-        retention_days=days(row[6], row[7]),
+        retention_days=days[row[6]],
         partner_id=row[10],
         traceparent=traceparent,
         subject=row[12],

@@ -5,6 +5,7 @@ reads them adds what came since.
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
@@ -92,7 +93,8 @@ def _counted(alias: str, *, since: datetime, until: datetime | None = None) -> T
     found: Totals = Counter()
     attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.TOGETHER).order_by()
     attempts = attempts.filter(**_between("at", since, until))
-    for group in attempts.values("error", "outcome", "latency").annotate(**statistic_sums()):
+    groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(**statistic_sums())
+    for group in groups:
         found[ATTEMPTS, group["error"]] += group["total_attempts"]
         found[DURATIONS, str(group["latency"])] += group["total_attempts"]
         if group["outcome"] == Statistic.Outcome.FAILED:

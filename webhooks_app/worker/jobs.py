@@ -16,10 +16,13 @@ from ..actions.jobs.recover import RecoverSteps
 from ..actions.jobs.rows import ClaimLostError, finish, hold, move_on
 from ..actions.retention.erase import EraseSteps
 from ..conf import current
+from ..core.retry import backoff
 from ..db import transactions
+from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx, is_passing, run_transaction
 from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
+from ..tenancy import is_host_error
 from .background import Background, OfProcess
 from .pace import pace
 
@@ -28,6 +31,8 @@ logger = logging.getLogger("webhooks_app.jobs")
 # Seconds, longer than the longest batch; so long a job waits for a worker that died.
 CLAIM = 60.0
 AT_ONCE = 1_000
+# How long after its creation a job is retried after temporary errors.
+RETRY_PERIOD = timedelta(days=3)
 
 STEPS: Mapping[str, Steps] = {
     Job.Kind.RECOVER: RecoverSteps(),
@@ -92,7 +97,7 @@ def take_turn(alias: str, job_id: int) -> bool:
     except Exception as error:  # whatever it is must not stop the other jobs
         if isinstance(error, OperationalError | InterfaceError | InternalError) and is_passing(alias, error):
             logger.warning("job %s waits: %s", job.public_id, type(error).__name__)
-        else:
+        elif not _postpone(alias, job, error):
             logger.exception("job %s failed", job.public_id)
             _fail(alias, job, type(error).__name__)
     return True
@@ -131,6 +136,23 @@ def _write(tx: Tx, steps: Steps, job: Job, portion: Portion) -> Written:
         rest = timedelta(seconds=written.rest or 0.0)
         move_on(tx, held, cursor=portion.reached, done=done, skipped=skipped, rest=rest)
     return written
+
+
+def _postpone(alias: str, job: Job, error: Exception) -> bool:
+    """Schedule a retry if the error may be temporary, and return whether one was scheduled."""
+    if not (is_host_error(error) or isinstance(error, OperationalError | ConnectionError | TimeoutError)):
+        return False
+    close_broken_connections()
+    now = transactions.db_now(alias)
+    if now - job.created_at > RETRY_PERIOD:
+        return False
+    delay = backoff((now - job.created_at).total_seconds(), minimum=EVERY, maximum=CLAIM)
+    logger.error(
+        "A batch of job %s failed. The worker retries in %.0f s.", job.public_id, delay, exc_info=error
+    )
+    claimed = Job.objects.using(alias).filter(pk=job.pk, claimed_until=job.claimed_until, state__in=OPEN)
+    claimed.update(claimed_until=now + timedelta(seconds=delay))
+    return True
 
 
 def _fail(alias: str, job: Job, error: str) -> None:

@@ -198,8 +198,7 @@ class Worker:
             done = fan_out_own(self.alias)
         else:
             done = fan_out_batch(self.alias, source, self._claim if self._has_room() else None)
-        if not done.failed:
-            del self._failing[source]
+        del self._failing[source]
         self._unrung |= done.unrung
         if done.endpoint_ids:
             pace.saw_live()

@@ -10,7 +10,7 @@ from ..db.transactions import Tx, run_transaction
 from ..models import Delivery, EndpointState
 from ..pipeline import announce
 from ..pipeline.lease.claim import read_gates
-from ..pipeline.operational_events import write_changes
+from ..pipeline.operational_events import resolve_partners, write_changes
 from ..pipeline.states import EPOCH, lock_states
 from ..pipeline.totals import add_up
 from ..pipeline.work import HealthChange
@@ -30,6 +30,7 @@ def tick(alias: str) -> None:
     Then add up what was counted.
     """
     announce.changed(run_transaction(alias, _tick, durable=False))
+    resolve_partners(alias)
     add_up(alias)
 
 
@@ -110,7 +111,7 @@ def _warn(tx: Tx, now: datetime) -> list[HealthChange]:
         return []
     # Endpoints that somebody is busy with come later.
     states, changes = lock_states(replace(tx, skip=True), found), list[HealthChange]()
-    for gate in read_gates(states):
+    for gate in read_gates(states, hold_on_error=True):
         if gate.enabled:
             changes += _warnings(gate.state, gate.policy, now)
         else:

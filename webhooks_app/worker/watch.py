@@ -11,6 +11,7 @@ from ..conf import current
 from ..db import transactions
 from ..db.transactions import reading
 from ..pipeline.fan_out.entries import FIRST_WAITING, HAS_WAITING, has_waiting
+from ..pipeline.fan_out.faults import postponed_tenants
 from ..pipeline.fan_out.write import UNFANNED
 from ..pipeline.states import EPOCH
 
@@ -66,6 +67,8 @@ def look(alias: str, since: datetime = EPOCH) -> Work:
         )
         waits, own, next_at, present, took = tx.row()
         found = Work(transactions.read(present), float(took), next_at=tx.dialect.moment(next_at))
+    if waits and (postponed := postponed_tenants()):
+        waits = has_waiting(alias, postponed)
     found.outboxes += [alias] if waits else []
     found.outboxes += [outbox for outbox in outboxes if outbox != alias and _waits(outbox)]
     found.outboxes += [None] if own else []
@@ -150,7 +153,7 @@ class Watch:
 
 def _waits(outbox_alias: str) -> bool:
     try:
-        return has_waiting(outbox_alias)
+        return has_waiting(outbox_alias, postponed_tenants())
     except (DatabaseError, InterfaceError) as error:
         logger.warning("outbox database %s does not answer: %s", outbox_alias, type(error).__name__)
         connections[outbox_alias].close()

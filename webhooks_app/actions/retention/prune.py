@@ -237,7 +237,12 @@ def prune(
     """
     alias = conf.current().DATABASE
     sweep = Sweep(
-        alias, now or transactions.db_now(alias), batch, retention(alias), _deadline(max_seconds), tell
+        alias,
+        now or transactions.db_now(alias),
+        batch,
+        retention(alias, keep_on_error=True),
+        _deadline(max_seconds),
+        tell,
     )
     for step in _STEPS:
         sweep.begin_step()

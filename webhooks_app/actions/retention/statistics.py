@@ -8,7 +8,7 @@ from django.db.models import Min
 
 from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
-from ...pipeline.record.statistics import ADD_ON_CONFLICT
+from ...pipeline.statistics import ADD_ON_CONFLICT
 from ...pipeline.totals import add_up
 from .prune_rows import Sweep
 

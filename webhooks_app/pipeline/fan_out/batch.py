@@ -7,8 +7,8 @@ is cut by endpoint key and goes on with the next batch.
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from itertools import chain
@@ -17,14 +17,15 @@ from ...conf import current
 from ...db import transactions
 from ...db.locks import fan_out_lock, try_lock
 from ...db.transactions import Tx, is_passing, reading, run_transaction
-from ...tenancy import host, partners_of
 from .. import listeners, tracing
 from ..alarm import ring
+from ..backoff import look_up_partners
+from ..deduplication import rename_collisions
 from ..states import States, lock_states
 from ..storage import ROW, charge_deliveries, key_of, read_left
 from ..work import Lease
 from .entries import MAX_EVENTS, Entry, Turn, mark_dispatched, read_entry, read_turn, remove, set_aside
-from .faults import blame, passes, sift
+from .faults import blame, partner_lookups, passes, postponed_tenants, sift
 from .match import MAX_DELIVERIES, Item, Plan, Planned, Subscribers, in_turn, plan, read_subscribers
 from .write import Known, read_known, read_unfanned, write_deliveries, write_events
 
@@ -44,7 +45,7 @@ Claim = Callable[[States], Lease]
 class FanOutResult:
     """What one transaction of fan-out did. `locked` is False when somebody else is at it.
 
-    `failed` counts the entries that raised; they are tried again in a while, not at once. `after` is where
+    `postponed` are the tenants whose partner could not be looked up. `after` is where
     the next batch of this outbox starts, see `Turn`. `repeated` are entries whose event had been there and
     has lost its payload since. `lease`: what was claimed with it. `unrung`: endpoints
     that got deliveries while somebody kept their state rows locked; their alarms are still to be set.
@@ -53,7 +54,7 @@ class FanOutResult:
 
     locked: bool = True
     events: int = 0
-    failed: int = 0
+    postponed: set[str | None] = field(default_factory=set)
     endpoint_ids: set[int] = field(default_factory=set)
     more: bool = False
     after: str | None = None
@@ -69,6 +70,7 @@ class FanOutResult:
         """Count what another transaction did."""
         self.events += other.events
         self.endpoint_ids |= other.endpoint_ids
+        self.postponed |= other.postponed
         self.unrung |= other.unrung
         self.locked = self.locked and other.locked
         self.now = other.now or self.now
@@ -122,21 +124,21 @@ def _fan_out_own(tx: Tx, counts: Counter[int]) -> FanOutResult:
 def _one_by_one(alias: str, outbox_alias: str, error: Exception) -> FanOutResult:
     is_passing(outbox_alias, error)  # dials anew if that connection is what was lost
     with reading(outbox_alias) as outbox:
-        turn = read_turn(outbox, MAX_EVENTS, _after.get(outbox_alias))
+        turn = read_turn(outbox, MAX_EVENTS, _after.get(outbox_alias), skip=postponed_tenants())
     if not turn.entries:
         raise error
     # Whatever comes of it, the next batch starts elsewhere.
     _after[outbox_alias] = turn.after
     done = FanOutResult(more=turn.more, after=turn.after)
-    faults, passed = sift(turn.entries, lambda entry: _alone(alias, outbox_alias, entry, done))
-    control = None if passed else (lambda entry: _passes(alias, outbox_alias, entry))
-    blame(outbox_alias, faults, control)
-    done.failed = len(faults)
+    faults = sift(turn.entries, lambda entry: _alone(alias, outbox_alias, entry, done))
+    blame(outbox_alias, faults, lambda entry: _passes(alias, outbox_alias, entry))
     return done
 
 
 def _alone(alias: str, outbox_alias: str, entry: Entry, done: FanOutResult) -> bool:
     """Fan out one entry to its end, before its owner's next; return whether nobody else is at it."""
+    if entry.tenant_id in done.postponed:  # It must not overtake the tenant's earlier entries.
+        return True
     while True:
         single = _batch(alias, outbox_alias, only=entry.id)
         done.add(single)
@@ -146,7 +148,8 @@ def _alone(alias: str, outbox_alias: str, entry: Entry, done: FanOutResult) -> b
 
 def _passes(alias: str, outbox_alias: str, entry: Entry) -> bool:
     def attempt(tx: Tx, bare: Entry) -> None:
-        _write(tx, outbox_alias, _items(tx, outbox_alias, [bare])[0], transactions.db_now(alias))
+        items, _, _ = _items(tx, outbox_alias, [bare], _partners(tx, outbox_alias, [bare]))
+        _write(tx, outbox_alias, items, transactions.db_now(alias))
 
     return passes(alias, entry, attempt)
 
@@ -187,7 +190,8 @@ def _fan_out(tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None) -
     turn = _read(tx, outbox_alias, only)
     if not turn.entries:
         return FanOutResult()
-    items, finished, aside = _items(tx, outbox_alias, turn.entries)
+    partners = _partners(tx, outbox_alias, turn.entries)
+    items, finished, aside = _items(tx, outbox_alias, turn.entries, partners)
     repeated = [entry.id for entry, known in aside if not known.has_payload]
     if tx.alias == outbox_alias:
         mark_dispatched(tx, finished, now)
@@ -198,6 +202,7 @@ def _fan_out(tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None) -
     batch.after, batch.now, batch.repeated = _next(turn, items, planned), now, repeated
     batch.aside = [entry for entry, known in aside if known.has_payload]
     batch.dispatched += finished
+    batch.postponed = set(turn.tenants) - partners.keys()
     return batch
 
 
@@ -210,17 +215,23 @@ def _read(tx: Tx, outbox_alias: str, only: int | None) -> Turn:
 
 def _entries(outbox: Tx, only: int | None, *, partners: bool = False) -> Turn:
     if only is None:
-        return read_turn(outbox, MAX_EVENTS, _after.get(outbox.alias), partners=partners)
+        return read_turn(
+            outbox, MAX_EVENTS, _after.get(outbox.alias), partners=partners, skip=postponed_tenants()
+        )
     entries = read_entry(outbox, only, partners=partners)
     return Turn(entries, [entry.tenant_id for entry in entries])
 
 
 def _items(
-    tx: Tx, outbox_alias: str, entries: Sequence[Entry]
+    tx: Tx, outbox_alias: str, entries: Sequence[Entry], partners: Mapping[str | None, str | None]
 ) -> tuple[list[Item], list[int], list[tuple[Entry, Known]]]:
     """Return what is to be fanned out, the entries that had been before, and those whose id is taken."""
     known = read_known(tx, [entry.event_id for entry in entries])
-    partners = _partners(tx, outbox_alias, entries)
+    holders = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
+    taken = [each.id for each in entries if holders.get(each.event_id) not in (None, (outbox_alias, each.id))]
+    if taken and (renamed := rename_collisions(tx, outbox_alias, taken)):
+        entries = [replace(each, event_id=renamed.get(each.id, each.event_id)) for each in entries]
+        return _items(tx, outbox_alias, entries, partners)
     items, finished = [], []
     aside: list[tuple[Entry, Known]] = []
     for entry in entries:
@@ -229,18 +240,18 @@ def _items(
             aside.append((entry, row))
         elif row is not None and row.finished:
             finished.append(entry.id)
-        else:
-            partner = partners.get(entry.tenant_id or "")
+        elif entry.tenant_id in partners:
+            partner = partners[entry.tenant_id]
             items.append(Item.of(entry, partner, row.key if row else None, row.after if row else 0))
     return items, finished, aside
 
 
-def _partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str, str]:
-    if tx.alias == outbox_alias and host() is None:
-        return {
-            entry.tenant_id: entry.partner_id for entry in entries if entry.tenant_id and entry.partner_id
-        }
-    return partners_of(tx, {entry.tenant_id for entry in entries if entry.tenant_id is not None})
+def _partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str | None, str | None]:
+    """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
+    if tx.alias == outbox_alias and current().TENANCY is None:
+        return {entry.tenant_id: entry.partner_id for entry in entries}
+    tenants = {entry.tenant_id for entry in entries if entry.tenant_id is not None}
+    return dict([(None, None), *look_up_partners(tx, tenants, partner_lookups).items()])
 
 
 def _write(

@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import attrgetter
@@ -75,9 +75,11 @@ def read_entry(tx: Tx, entry_id: int, *, partners: bool = False) -> list[Entry]:
     return [Entry(*row) for row in tx.rows()]
 
 
-def has_waiting(alias: str) -> bool:
-    """Whether any committed entry waits; asked without the lock, after the last batch."""
+def has_waiting(alias: str, skip: Collection[str | None] = ()) -> bool:
+    """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
     with reading(alias) as tx:
+        if skip:
+            return bool(_found(tx, MAX_EVENTS, "", 1, skip=skip))
         tx.execute(f"SELECT {HAS_WAITING}")
         return bool(tx.row()[0])
 
@@ -149,7 +151,7 @@ _MOST = "(SELECT number FROM most)"
 # A loose index scan: from one tenant to the next, whatever lies between them.
 _FOUND = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after="{after} %s")}
 UNION ALL SELECT {_NEXT.format(after="> found.tenant_id")} FROM found WHERE found.tenant_id IS NOT NULL),
-turn (tenant_id) AS (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL LIMIT %s),
+turn (tenant_id) AS (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL AND NOT ({{skipped}}) LIMIT %s),
 most (number) AS (SELECT min(number) FROM
  (SELECT %s AS number UNION ALL SELECT %s / (1 + count(*)) FROM turn) AS bound)
 SELECT tenant_id, {_COUNT.format(which=_OF_TENANT.format(tenant="turn.tenant_id"), most=_MOST)} FROM turn
@@ -189,15 +191,18 @@ class Turn:
     after: str | None = None
 
 
-def read_turn(tx: Tx, limit: int, after: str | None, *, partners: bool = False) -> Turn:
+def read_turn(
+    tx: Tx, limit: int, after: str | None, *, partners: bool = False, skip: Collection[str | None] = ()
+) -> Turn:
     """Read the next entries, at most `limit`. Never by a cursor over keys: a lower key may commit later.
 
     Args:
         after: what the last turn of this outbox said; None is always right, and tried first.
         partners: read the tenants' partners with them.
+        skip: tenants to leave out. The index scan jumps over their entries, however many there are.
     """
-    whole = _everything(tx, limit, partners=partners) if after is None else None
-    return whole or _shares(tx, limit, after or "", partners=partners)
+    whole = _everything(tx, limit, partners=partners) if after is None and not skip else None
+    return whole or _shares(tx, limit, after or "", partners=partners, skip=skip)
 
 
 def _everything(tx: Tx, limit: int, *, partners: bool) -> Turn | None:
@@ -211,11 +216,11 @@ def _everything(tx: Tx, limit: int, *, partners: bool) -> Turn | None:
     return _turn(entries, dict.fromkeys(entry.tenant_id for entry in entries))
 
 
-def _shares(tx: Tx, limit: int, after: str, *, partners: bool) -> Turn:
+def _shares(tx: Tx, limit: int, after: str, *, partners: bool, skip: Collection[str | None]) -> Turn:
     bound = max(1, min(TENANTS, limit - 1))
-    wanted = _found(tx, limit, after, bound)
+    wanted = _found(tx, limit, after, bound, skip=skip)
     if after and not wanted:
-        after, wanted = "", _found(tx, limit, "", bound)
+        after, wanted = "", _found(tx, limit, "", bound, skip=skip)
     shares = divide(wanted, limit)
     entries = _read(tx, shares, partners=partners)
     named = [tenant for tenant in shares if tenant is not None]
@@ -225,10 +230,14 @@ def _shares(tx: Tx, limit: int, after: str, *, partners: bool) -> Turn:
     return _turn(entries, shares, more=more, after="" if more else None)
 
 
-def _found(tx: Tx, limit: int, after: str, bound: int) -> Numbers:
+def _found(tx: Tx, limit: int, after: str, bound: int, *, skip: Collection[str | None]) -> Numbers:
     """Return at most `bound` tenants, then None if entries without tenant wait, and what each could fill."""
-    tx.execute(_FOUND.format(after=">" if after else ">="), [after, bound, COUNTED, 2 * limit])
-    found = {tenant: number for tenant, number in tx.rows() if number}
+    skipped, tenant_ids = tx.dialect.among("tenant_id", [tenant for tenant in skip if tenant is not None])
+    tx.execute(
+        _FOUND.format(after=">" if after else ">=", skipped=skipped),
+        [after, *tenant_ids, bound, COUNTED, 2 * limit],
+    )
+    found = {tenant: number for tenant, number in tx.rows() if number and tenant not in skip}
     counted = min(COUNTED, 2 * limit // (1 + len(found.keys() - {None})))
     return {tenant: number if number < counted else limit for tenant, number in found.items()}
 

@@ -1,4 +1,4 @@
-"""Events that cannot be fanned out: which of a batch is to blame, and whether it is to blame at all."""
+"""Handle fan-out errors: find the entries that cause them, and postpone the affected tenants."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -9,47 +9,56 @@ from ...core.untrusted import printable
 from ...db import transactions
 from ...db.transactions import Tx, logger, run_transaction
 from ...ids import new_id
+from ..backoff import Backoff
 from .entries import Entry, note_failure
 
 # The database is away or not migrated: no entry is to blame.
 _NOT_THE_ENTRY = (OperationalError, InterfaceError, ProgrammingError, InternalError)
 _CONTROL = "control"
 
+partner_lookups = Backoff[str]("fan-out")
+failing_tenants = Backoff[str | None]("fan-out", min_delay=5.0)
+
+
+def postponed_tenants() -> set[str | None]:
+    """Return the tenants whose entries stay in the outbox for now."""
+    return failing_tenants.postponed() | partner_lookups.postponed()
+
 
 class _PassedError(Exception):
     """Rolls back a control that succeeded."""
 
 
-def sift(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -> tuple[dict[Entry, Exception], int]:
-    """Attempt entries one by one, until one returns False; return what some raised, and how many passed.
+def sift(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -> dict[Entry, Exception]:
+    """Attempt entries one by one until an attempt returns False, and return their exceptions.
 
     Raises:
         DatabaseError: the database is away: that is nobody's fault.
     """
     faults: dict[Entry, Exception] = {}
-    passed = 0
     for entry in entries:
         try:
             if not attempt(entry):
                 break
-            passed += 1
         except _NOT_THE_ENTRY:
             raise
         except Exception as fault:  # whatever one entry raises must not stop the others
             faults[entry] = fault
-    return faults, passed
+    return faults
 
 
-def blame(outbox_alias: str, faults: dict[Entry, Exception], control: Callable[[Entry], bool] | None) -> None:
-    """Count failures against their entries; where no entry passed, only if an entry's control passes.
+def blame(outbox_alias: str, faults: dict[Entry, Exception], control: Callable[[Entry], bool]) -> None:
+    """Postpone the tenants of failed entries, and count the failures that the entries themselves caused.
 
-    Raises:
-        Exception: a fault that the control has too: it lies elsewhere, and every event of the tenant has it.
+    If a tenant's control event fails too, the error affects all of its events, and none is quarantined.
     """
-    for entry, fault in faults.items():
-        if control is not None and not control(entry):
-            raise fault
-        note_failure(outbox_alias, entry, fault, transactions.db_now(outbox_alias))
+    control_passed: dict[str | None, bool] = {}
+    for entry, error in faults.items():
+        if entry.tenant_id not in control_passed:
+            control_passed[entry.tenant_id] = control(entry)
+            failing_tenants.postpone(entry.tenant_id)
+        if control_passed[entry.tenant_id]:
+            note_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 
 
 def passes(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
@@ -66,7 +75,11 @@ def passes(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bo
         return True
     except Exception as error:  # whatever it is, the entry has no part in it
         tenant = printable(str(entry.tenant_id))
-        logger.error("no event can be fanned out for tenant %s: %s", tenant, type(error).__name__)
+        logger.exception(
+            "No event can be fanned out for tenant %s (%s). The worker retries later.",
+            tenant,
+            type(error).__name__,
+        )
     return False
 
 

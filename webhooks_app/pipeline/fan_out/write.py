@@ -8,10 +8,12 @@ from typing import Any
 from zlib import crc32
 
 from ...core.matching import GIVEN_UP, EventFacts, lane_of
+from ...core.ordering import ordering_owner
 from ...db.dialect import Dialect, types_of
 from ...db.locks import next_positions
 from ...db.transactions import Tx
 from ...models import Delivery, Event
+from ..operational_events import PARTNER_UNKNOWN
 from .match import Item, Planned, Subscribers
 
 # SQLite takes 32,766 parameters a statement.
@@ -77,11 +79,16 @@ def _lanes(event: Planned, orderings: Mapping[int, str]) -> dict[int, str | None
 
 def _lane(ordering: str, item: Item) -> str | None:
     # Events of the sender itself have no owner.
-    kind, owner_id = (item.entry.owner_kind, item.entry.owner_id) if item.entry else (None, None)
+    entry = item.entry
+    kind, owner_id = (
+        ordering_owner(entry.owner_kind, entry.owner_id, entry.subject, entry.environment)
+        if entry
+        else (None, None)
+    )
     return lane_of(ordering, tenant_id=item.facts.tenant_id, owner_kind=kind, owner_id=owner_id)
 
 
-UNFANNED = "fanned_out_at IS NULL AND outbox_id IS NULL"
+UNFANNED = f"fanned_out_at IS NULL AND outbox_id IS NULL AND fan_out_cursor <> {PARTNER_UNKNOWN}"
 
 
 @dataclass(frozen=True, slots=True)

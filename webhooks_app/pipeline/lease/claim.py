@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import NamedTuple
 from uuid import UUID
 
 from ...conf import node_name
@@ -21,9 +21,10 @@ from ...destinations.kinds import batches_of
 from ...destinations.policy import resolve
 from ...ids import new_token
 from ...models import EndpointState
-from ...tenancy import days_of, has_left, is_suspended
+from ...tenancy import UNKNOWN_RETENTION_DAYS, days_of, has_left, is_suspended
 from ..alarm import REST, live_claims, next_look
-from ..gates import BATCH_IN_ALL, Gate, Room
+from ..backoff import Backoff
+from ..gates import BATCH_IN_ALL, Gate, Owner, Room
 from ..limits import Buckets, read_buckets, resolve_rate, save_buckets, shared_limits
 from ..operational_events import write_audit
 from ..states import EPOCH, States, lock_ringing, lock_states
@@ -44,43 +45,95 @@ webhooks_app_endpoint e LEFT JOIN webhooks_app_tenant t ON t.id = e.tenant_id
 LEFT JOIN webhooks_app_partner p ON p.id = COALESCE(e.partner_id, t.partner_id) WHERE {ids}"""
 
 
-def read_gates(states: States) -> list[Gate]:
-    """Return the gates of endpoints whose state rows are locked, in the order of the rows."""
+class _EndpointRow(NamedTuple):
+    id: int
+    public_id: str
+    tenant_id: str | None
+    partner_id: str | None
+    tenants_partner: str | None
+    chosen_by: str | None
+    deleted: bool
+    suspended: bool
+    ordering: str
+    max_in_flight: int
+    revision: int
+    policy: str
+    overrides: str
+    retention_days: int | None
+    rate: str | None
+    url: str
+    receipts: bool
+
+
+class _Tenancy(NamedTuple):
+    """What the TENANCY class, or else the Tenant table, reports about the owner of endpoints."""
+
+    suspended: bool
+    retention_days: int
+    # Endpoints whose URL was chosen by a partner that the tenant has left.
+    partner_changed: Collection[int]
+
+
+_UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
+_tenancy_lookups = Backoff[Owner]("the claiming of deliveries")
+
+
+def read_gates(states: States, *, hold_on_error: bool = False) -> list[Gate]:
+    """Return the gates of endpoints whose state rows are locked, in the order of the rows.
+
+    Exceptions of the TENANCY class propagate, unless `hold_on_error` is set. The owner is then treated as
+    suspended, so its deliveries wait without using attempts or their retry window.
+    """
     if not states.rows:
         return []
     condition, values = states.tx.dialect.among("e.id", list(states.rows))
     states.tx.execute(_ENDPOINTS.format(ids=condition), values)
-    endpoints = {row[0]: row for row in states.tx.rows()}
-    return [_gate(row, endpoints[key], states.now) for key, row in states.rows.items() if key in endpoints]
+    by_owner: dict[Owner, list[_EndpointRow]] = {}
+    for row in map(_EndpointRow._make, states.tx.rows()):
+        by_owner.setdefault((row.tenant_id, row.partner_id), []).append(row)
+
+    def look_up(owner: Owner) -> _Tenancy:
+        rows = by_owner[owner]
+        left = [row.id for row in rows if has_left(row.tenant_id, row.chosen_by, row.tenants_partner)]
+        return _Tenancy(is_suspended(*owner), days_of(rows[0].tenant_id, rows[0].retention_days), left)
+
+    if hold_on_error:
+        tenancies = _tenancy_lookups.look_up(states.tx.alias, by_owner, look_up)
+    else:
+        tenancies = {owner: look_up(owner) for owner in by_owner}
+    gates = {
+        row.id: _gate(states.rows[row.id], row, tenancies.get(owner, _UNAVAILABLE), states.now)
+        for owner, rows in by_owner.items()
+        for row in rows
+    }
+    return [gates[key] for key in states.rows if key in gates]
 
 
-def _gate(state: EndpointState, endpoint: tuple[Any, ...], now: datetime) -> Gate:
-    _, public_id, tenant_id, partner_id, tenants_partner, chosen_by, deleted, suspended, *rest = endpoint
-    ordering, max_in_flight, revision, policy, overrides, retention_days, rate, url, receipts = rest
+def _gate(state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime) -> Gate:
     claims, live = state.claims or {}, live_claims(state, now)
-    together, gathers = batches_of(url)
+    together, gathers = batches_of(row.url)
     return Gate(
         state=state,
-        public_id=public_id,
-        tenant_id=tenant_id,
-        partner_id=partner_id,
-        tenants_partner=tenants_partner,
-        chosen_by_partner=chosen_by,
-        deleted=bool(deleted),
-        partner_changed=state.enabled and has_left(tenant_id, chosen_by, tenants_partner),
-        suspended=bool(suspended) or is_suspended(tenant_id, partner_id),
-        ordering=ordering,
-        max_in_flight=max_in_flight,
-        revision=revision,
-        policy=resolve(policy, overrides),
-        retention_days=days_of(tenant_id, retention_days),
+        public_id=row.public_id,
+        tenant_id=row.tenant_id,
+        partner_id=row.partner_id,
+        tenants_partner=row.tenants_partner,
+        chosen_by_partner=row.chosen_by,
+        deleted=bool(row.deleted),
+        partner_changed=state.enabled and row.id in tenancy.partner_changed,
+        suspended=bool(row.suspended) or tenancy.suspended,
+        ordering=row.ordering,
+        max_in_flight=row.max_in_flight,
+        revision=row.revision,
+        policy=resolve(row.policy, row.overrides),
+        retention_days=tenancy.retention_days,
         in_flight=sum(count for _, count in live.values()),
         has_lapsed=len(live) < len(claims),
-        wants_receipts=bool(receipts),
+        wants_receipts=bool(row.receipts),
         together=together,
         gathers=gathers,
-        rate=None if rate is None else resolve_rate(rate),
-        shared=shared_limits(tenant_id, partner_id, url, unproven=state.is_unproven),
+        rate=None if row.rate is None else resolve_rate(row.rate),
+        shared=shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
 
 
@@ -121,7 +174,7 @@ def claim_due(states: States, room: Room, *, objects: int = AT_ONCE) -> Lease:
     tx, now = states.tx, states.now
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
     lease = Lease(token=new_token(), claimed_at=now, until=now, mark=time.monotonic())
-    gates = read_gates(states)
+    gates = read_gates(states, hold_on_error=True)
     if not gates:
         return lease
     lease.gates = {gate.endpoint_id: gate for gate in gates}

@@ -7,15 +7,18 @@ owner's storage quota; once that is used up, replies are kept no more.
 """
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
+from ...core.histogram import step_of
 from ...db.dialect import Dialect, types_of
 from ...db.transactions import Tx
 from ...models import Attempt
+from .. import statistics
+from ..statistics import DELIVERED, FAILED, RETRIED, Group, add_counts
 from ..storage import ROW, charge, owner_key
 from ..work import Lease
 from .outcomes import JudgedAttempt
@@ -135,4 +138,41 @@ def _row(dialect: Dialect, lease: Lease, each: JudgedAttempt, reply: Reply) -> t
         *reply,
         dialect.time(outcome.due_at),
         dialect.time(each.done.finished_at),
+    )
+
+
+def count_attempts(
+    tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime, *, over_quota: Collection[int]
+) -> None:
+    """Count attempts, and the final states of the deliveries that they finished.
+
+    Args:
+        over_quota: endpoints whose owners have used up their storage. Their attempts are counted without the
+            event type and status code.
+    """
+    attempts: Counter[Group] = Counter()
+    states: dict[Group, Counter[str]] = defaultdict(Counter)
+    for attempt in judged:
+        if attempt.delivery.is_ping or attempt.awaits:
+            continue
+        group = _group_of(attempt)
+        if group.endpoint_id in over_quota:
+            group = group.without_details()
+        else:
+            group = statistics.limiter.limit(group, lease.gates[group.endpoint_id].owner, now)
+        attempts[group] += 1
+        if attempt.ends:
+            states[group][attempt.outcome.state] += 1
+    add_counts(tx, attempts, states, now)
+
+
+def _group_of(attempt: JudgedAttempt) -> Group:
+    payload, result = attempt.done.payload, attempt.result
+    return Group(
+        attempt.delivery.endpoint_id,
+        payload.type if payload else "",
+        DELIVERED if attempt.succeeded else FAILED if attempt.ends else RETRIED,
+        attempt.outcome.error,
+        result.http_status or 0,
+        step_of(result.duration_ms),
     )

@@ -11,17 +11,17 @@ from typing import Any, cast
 from django.db.models import F
 
 from ...core.receipts import Effect, effect_of
-from ...core.states import DELIVERED, FAILED_PERMANENT
+from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
 from ..alarm import ring
 from ..lanes import promote
 from ..operational_events import write_given_up
+from ..statistics import count_delivered, count_finished_without_request
 from ..work import Ended, Lease
 from .evidence import append_receipt
 from .outcomes import JudgedAttempt
-from .statistics import count_delivered, count_finished_without_request
 
 MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 
@@ -104,6 +104,8 @@ def _settle(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended:
             "last_error": "",
             "first_delivered_at": delivery.first_delivered_at or now,
         }
+        if delivery.first_delivered_at is None and delivery.state != CANCELLED:
+            result["previously_failed_at"] = delivery.previously_failed_at or delivery.finished_at
         state.update(delivered=F("delivered") + 1, last_success_at=now)
         count_delivered(tx, attempt, now)
     else:

@@ -25,11 +25,10 @@ from ..limits import give_back as give_back_tokens
 from ..operational_events import write_changes, write_given_up
 from ..states import EPOCH, States, lock_states
 from ..work import ClaimedDelivery, Done, Ended, HealthChange, Lease
-from .attempts import insert_attempts
+from .attempts import count_attempts, insert_attempts
 from .evidence import append_evidence
 from .outcomes import JudgedAttempt, apply_outcomes, judge
 from .receipts import end_waiting, take_waiting
-from .statistics import count_attempts
 
 # How long a delivery waits whose body's database did not answer.
 AWAY = timedelta(seconds=10)

@@ -4,24 +4,23 @@ Callers hold the locks on the endpoints' state rows, so no other transaction upd
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from ...core.histogram import step_of
-from ...db.dialect import types_of
-from ...db.transactions import Tx, db_now
-from ...models import Attempt, Statistic
-from ..gates import Owner
-from ..work import Ended, Lease
-from .outcomes import JudgedAttempt
+from ..core.histogram import step_of
+from ..db.dialect import types_of
+from ..db.transactions import Tx, db_now
+from ..models import Attempt, Statistic
+from .gates import Owner
+from .work import Ended
 
 # The maximum number of distinct groups per hour and process. The limit per owner exists because an owner can
 # delete endpoints and create new ones.
 MAX_GROUPS_PER_ENDPOINT = 500
 MAX_GROUPS_PER_OWNER = 5_000
 
-_DELIVERED, _RETRIED, _FAILED = Statistic.Outcome.values
+DELIVERED, RETRIED, FAILED = Statistic.Outcome.values
 _KEY = "at, endpoint_id, event_type, outcome, error, http_status, latency"
 _STATE_COLUMNS = Statistic.STATE_COLUMNS
 _ATTEMPT_TYPES = types_of(Statistic, f"{_KEY}, count")
@@ -79,35 +78,12 @@ class GroupLimiter:
 limiter = GroupLimiter()
 
 
-def count_attempts(
-    tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime, *, over_quota: Collection[int]
-) -> None:
-    """Count attempts, and the final states of the deliveries that they finished.
-
-    Args:
-        over_quota: endpoints whose owners have used up their storage. Their attempts are counted without the
-            event type and status code.
-    """
-    attempts: Counter[Group] = Counter()
-    states: dict[Group, Counter[str]] = defaultdict(Counter)
-    for attempt in judged:
-        if attempt.delivery.is_ping or attempt.awaits:
-            continue
-        group = _group_of(attempt)
-        if group.endpoint_id in over_quota:
-            group = group.without_details()
-        else:
-            group = limiter.limit(group, lease.gates[group.endpoint_id].owner, now)
-        attempts[group] += 1
-        if attempt.ends:
-            states[group][attempt.outcome.state] += 1
-    _add(tx, attempts, states, now)
-
-
 def count_delivered(tx: Tx, attempt: Attempt, now: datetime) -> None:
     """Count an attempt as successful when its receipt arrives."""
     status, latency = attempt.http_status or 0, step_of(attempt.duration_ms)
-    _add(tx, {Group(attempt.endpoint_id, attempt.event_type, _DELIVERED, "", status, latency): 1}, {}, now)
+    add_counts(
+        tx, {Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency): 1}, {}, now
+    )
 
 
 def count_finished_without_request(tx: Tx, deliveries: Sequence[Ended]) -> None:
@@ -122,15 +98,16 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[Ended]) -> None:
     states: dict[Group, Counter[str]] = defaultdict(Counter)
     for delivery_id, event_type, tenant_id, partner_id in tx.rows():
         delivery = by_id[delivery_id]
-        group = Group(
-            delivery.endpoint_id, event_type or "", _FAILED, delivery.error, 0, Statistic.NO_REQUEST
-        )
+        group = Group(delivery.endpoint_id, event_type or "", FAILED, delivery.error, 0, Statistic.NO_REQUEST)
         owner = (tenant_id, None) if partner_id is None else (None, partner_id)
         states[limiter.limit(group, owner, now)][delivery.state] += 1
-    _add(tx, dict.fromkeys(states, 0), states, now)
+    add_counts(tx, dict.fromkeys(states, 0), states, now)
 
 
-def _add(tx: Tx, attempts: Mapping[Group, int], states: Mapping[Group, Counter[str]], now: datetime) -> None:
+def add_counts(
+    tx: Tx, attempts: Mapping[Group, int], states: Mapping[Group, Counter[str]], now: datetime
+) -> None:
+    """Add attempts and final states to the current minute. Each group in `states` must be in `attempts`."""
     if not attempts:
         return
     minute = tx.dialect.time(now.replace(second=0, microsecond=0))
@@ -141,15 +118,3 @@ def _add(tx: Tx, attempts: Mapping[Group, int], states: Mapping[Group, Counter[s
         for group, count in sorted(attempts.items())
     ]
     tx.insert("webhooks_app_statistic", types, rows, tail=ADD_ON_CONFLICT)
-
-
-def _group_of(attempt: JudgedAttempt) -> Group:
-    payload, result = attempt.done.payload, attempt.result
-    return Group(
-        attempt.delivery.endpoint_id,
-        payload.type if payload else "",
-        _DELIVERED if attempt.succeeded else _FAILED if attempt.ends else _RETRIED,
-        attempt.outcome.error,
-        result.http_status or 0,
-        step_of(result.duration_ms),
-    )

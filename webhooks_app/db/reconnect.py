@@ -1,0 +1,14 @@
+"""Recover the database connections that a project's callbacks use in long-lived threads."""
+
+from django.db import connections
+
+
+def close_broken_connections() -> None:
+    """Close this thread's unusable connections, so that the next query reconnects.
+
+    Django does this between requests and Celery between tasks. Neither happens in the worker's threads.
+    """
+    for connection in connections.all(initialized_only=True):
+        is_suspect = connection.connection is not None and connection.errors_occurred
+        if is_suspect and not connection.in_atomic_block and not connection.is_usable():
+            connection.close()

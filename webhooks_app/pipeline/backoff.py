@@ -1,0 +1,118 @@
+"""Postpone the work of a tenant whose callbacks fail, while the work of other tenants continues.
+
+The delays are kept in memory. After a restart, or in another process, the work is only retried earlier.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Collection, Hashable, Iterable
+from contextlib import nullcontext
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from django.core.signals import setting_changed
+from django.db import connections, transaction
+
+from ..conf import current
+from ..core.retry import backoff
+from ..db import transactions
+from ..db.reconnect import close_broken_connections
+from ..db.transactions import Tx
+from ..tenancy import host, is_host_error, partner_by, partners_of
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+MAX_DELAY = 30.0
+# A call that fails slowly blocks the worker. The next call waits this many times as long as it took.
+DELAY_PER_BLOCKED_SECOND = 10
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+
+
+class _Failure(NamedTuple):
+    since: float
+    retry_at: float
+
+
+class Backoff(Generic[K]):
+    """The keys, usually tenant IDs, for which one step of the pipeline has failed recently."""
+
+    def __init__(self, step: str, *, min_delay: float = 1.0) -> None:
+        self.min_delay = min_delay
+        self._step = step
+        self._failures: dict[K, _Failure] = {}
+        _instances.append(self)
+
+    def postponed(self) -> set[K]:
+        """Return the keys that must not be retried yet."""
+        if not self._failures:
+            return set()
+        now, failures = _now(), self._failures.copy()
+        for key, failure in failures.items():
+            if failure.retry_at < now - MAX_DELAY:
+                self._failures.pop(key, None)
+        return {key for key, failure in failures.items() if failure.retry_at > now}
+
+    def postpone(self, key: K, *, blocked_for: float = 0.0) -> float:
+        """Record a failure and return the delay in seconds."""
+        now = _now()
+        since = self._failures.get(key, _Failure(now, now)).since
+        delay = backoff(now - since, minimum=self.min_delay, maximum=MAX_DELAY)
+        delay = max(delay, DELAY_PER_BLOCKED_SECOND * blocked_for)
+        self._failures[key] = _Failure(since, now + delay)
+        return delay
+
+    def clear(self) -> None:
+        """Allow every key to be retried immediately."""
+        self._failures.clear()
+
+    def look_up(self, alias: str, keys: Iterable[K], lookup: Callable[[K], V]) -> dict[K, V]:
+        """Return `lookup(key)` by key, omitting postponed keys and those for which the TENANCY class fails.
+
+        A savepoint keeps a failed query of the class from aborting the transaction on `alias`.
+        """
+        if current().TENANCY is None:
+            return {key: lookup(key) for key in keys}
+        remaining, results = list(set(keys) - self.postponed()), dict[K, V]()
+        while remaining:
+            try:
+                with transaction.atomic(using=alias) if connections[alias].in_atomic_block else nullcontext():
+                    while remaining:
+                        key, started = remaining.pop(), time.monotonic()
+                        results[key] = lookup(key)
+                        self._failures.pop(key, None)
+            except Exception as error:
+                if not is_host_error(error):
+                    raise
+                self._report(key, error, blocked_for=time.monotonic() - started)
+        return results
+
+    def _report(self, key: K, error: Exception, *, blocked_for: float) -> None:
+        traceback = None if key in self._failures else error
+        delay = self.postpone(key, blocked_for=blocked_for)
+        message = "The TENANCY class raised %s for %r during %s. The worker retries in %.0f s."
+        logger.error(message, type(error).__name__, key, self._step, delay, exc_info=traceback)
+        close_broken_connections()
+
+
+_instances: list[Backoff[Any]] = []
+
+
+def look_up_partners(tx: Tx, tenant_ids: Collection[str], delays: Backoff[str]) -> dict[str, str | None]:
+    """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
+    if current().TENANCY is None:
+        return {**dict.fromkeys(tenant_ids), **partners_of(tx, tenant_ids)}
+    return delays.look_up(tx.alias, tenant_ids, lambda tenant_id: partner_by(host(), tenant_id))
+
+
+def clear_all(**_: object) -> None:
+    """Allow all postponed work to be retried immediately."""
+    for instance in _instances:
+        instance.clear()
+
+
+def _now() -> float:
+    return transactions.read(None).timestamp()
+
+
+setting_changed.connect(clear_all, dispatch_uid="webhooks_app.pipeline.backoff")

@@ -161,18 +161,18 @@ def signature_headers(kept: str) -> list[str]:
 def request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
     """Return all headers of one request, custom ones last.
 
-    Raises Fault for a custom header that `check_custom_headers` would refuse (an old row, or one
-    changed by hand): it must neither break the request nor replace a header of ours. One whose name a
-    signature has taken since is left out.
+    A custom header never replaces one of ours. Raises Fault if a stored header is invalid.
     """
-    return (
+    headers = (
         ("Content-Type", message.content.media_type),
         ("User-Agent", USER_AGENT),
         *marks(config, message, signatures),
         *(((names.ORIGIN, origin()),) if current().URL_PROOF == "handshake" else ()),
         *message.content.headers,
-        *_own(config, signatures),
     )
+    if not config.headers:
+        return headers
+    return (*headers, *names.sendable(config.headers, {name.lower() for name, _ in headers}))
 
 
 def marks(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
@@ -187,16 +187,6 @@ def marks(config: EndpointConfig, message: Message, signatures: Headers) -> Head
         (names.EVENT_TYPE, message.event_type),
         *(((names.TRACEPARENT, message.traceparent),) if message.traceparent else ()),
     )
-
-
-def _own(config: EndpointConfig, signatures: Headers) -> Headers:
-    own = config.headers
-    if own:
-        for index, (name, value) in enumerate(own):
-            names.check_header(name, value, path=f"headers/{index}")
-        taken = {name.lower() for name, _ in signatures}
-        own = tuple((name, value) for name, value in own if name.lower() not in taken)
-    return own
 
 
 _transport: Transport | None = None

@@ -54,6 +54,11 @@ def event(number: int, *, key: str = "", size: int = 0) -> Message:
     return _message(number, Content(body, STRUCTURED), key)
 
 
+def punctuated_event() -> Message:
+    """Return an event whose type contains every punctuation character that types allow."""
+    return replace(event(1), event_type="shop:orders/partly-paid.v_1")
+
+
 def bare_event(number: int) -> Message:
     """Return the data of an event, with the attributes beside it as in HTTP."""
     attributes = {"specversion": "1.0", "id": f"evt_{number}", "subject": SUBJECT}
@@ -132,6 +137,9 @@ class Conformance:
         if self.has_headers:
             assert found[0].media_type == STRUCTURED
             assert found[0].headers["webhook-signature"] == one[0].signature
+
+    def test_event_type_with_punctuation_is_accepted(self, server: Server):
+        assert errors(send(self.config(self.make(server, "punctuation")), [punctuated_event()])) == [""]
 
     def test_attributes_stand_beside_bare_data(self, server: Server):
         if not self.has_headers:

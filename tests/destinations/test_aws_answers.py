@@ -79,6 +79,9 @@ def as_xml(code: str, text: str = "") -> str:
         (SQS, 400, as_json("RequestThrottled"), "throttled"),
         (SQS, 400, as_json("KmsInvalidState"), "unavailable"),
         (SQS, 400, as_json("BatchRequestTooLong"), "payload_too_large"),
+        (SQS, 500, as_json("InternalError", "The request took too long"), "unavailable"),
+        (S3, 400, as_xml("RequestTimeout", "The upload took too long"), "unavailable"),
+        (S3, 429, as_xml("Busy", "The rate is over the limit"), "throttled"),
         (SQS, 500, "", "unavailable"),
         (SQS, 200, "<html>Please log in</html>", "invalid_response"),
         (SNS, 403, f"<ErrorResponse>{as_xml('AuthorizationError')}</ErrorResponse>", "unauthorized"),
@@ -143,6 +146,28 @@ def _entries(rows: Sequence[str], **more: str) -> list[dict[str, str]]:
 )
 def test_each_event_has_its_own_answer(monkeypatch: Any, url: str, body: Any, expected: list[str]):
     assert ask(monkeypatch, url, says(200, body), 3)[0] == expected
+
+
+@pytest.mark.parametrize("code", ["InternalFailure", "InternalException", "KmsDisabled", "SomethingNew"])
+@pytest.mark.parametrize("url", [EVENTS, KINESIS, SQS])
+def test_entry_error_that_is_not_about_the_content_is_temporary(monkeypatch: Any, url: str, code: str):
+    failed = [{"Id": "0", "SenderFault": True, "Code": code}]
+    body = {"Entries": _entries([code]), "Records": _entries([code]), "Failed": failed}
+    assert ask(monkeypatch, url, says(200, body))[0] == ["unavailable"]
+
+
+@pytest.mark.parametrize(
+    ("code", "error", "checks"), [("ResourceNotFoundException", "target_missing", 2), ("AccessDenied", "", 1)]
+)
+def test_eventbridge_bus_is_checked_if_permitted(monkeypatch: Any, code: str, error: str, checks: int):
+    def answer(request: Request) -> AttemptResult:
+        is_put = b"Entries" in request.body
+        return (says(200, {"Entries": [{"EventId": "e"}]}) if is_put else says(400, as_json(code)))(request)
+
+    service, config = Service(answer), Case().config(EVENTS.replace("default", "typo"))
+    monkeypatch.setattr(https, "transport", lambda: service)
+    assert errors(send(config, [event(1)]) + send(config, [event(2)])) == [error] * 2
+    assert sum(b"Entries" not in request.body for request in service.asked) == checks
 
 
 def test_one_event_that_spoils_a_request_is_found(monkeypatch: Any):

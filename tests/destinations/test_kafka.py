@@ -19,7 +19,7 @@ from webhooks_app.destinations.kinds import options_for
 from webhooks_app.net.guard import target_of
 from webhooks_app.net.request import NetOptions
 
-from .conformance import Conformance, Found, check_tls, errors, event, send
+from .conformance import Conformance, Found, check_tls, errors, event, punctuated_event, send
 from .kafka_logins import Gate
 
 plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")
@@ -66,6 +66,13 @@ class TestKafka(Conformance):
             "nobody listens": ("kafka://localhost:1/orders", Login(), "connect"),
         }
 
+    def test_type_with_punctuation_becomes_a_valid_topic(self, server: Server):
+        self.make(server, "shop_orders_partly-paid.v_1")
+        assert errors(send(self.config(f"kafka://localhost:{server.port}/$type"), [punctuated_event()])) == [
+            ""
+        ]
+        assert len(self.read(server, "shop_orders_partly-paid.v_1")) == 1
+
     def test_tls(self, server: Server):
         def encrypted(url: str, port: int) -> str:
             server.tell("advertise", 1, "localhost", port)
@@ -76,7 +83,14 @@ class TestKafka(Conformance):
 
     @pytest.mark.parametrize(
         ("code", "expected"),
-        [(6, "unavailable"), (19, "unavailable"), (29, "unauthorized"), (89, "throttled"), (87, "refused")],
+        [
+            (6, "unavailable"),
+            (19, "unavailable"),
+            (29, "unauthorized"),
+            (32, "unavailable"),
+            (89, "throttled"),
+            (87, "refused"),
+        ],
     )
     def test_what_the_broker_says_of_a_batch(self, server: Server, code: int, expected: str):
         config = self.config(self.make(server, "errors"))

@@ -18,7 +18,7 @@ from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.nats import NATS
 from webhooks_app.net.request import Certificates
 
-from .conformance import Conformance, Found, dripping, errors, event, send
+from .conformance import Conformance, Found, dripping, errors, event, punctuated_event, send
 from .nats_accounts import ACCOUNT, OPERATOR, Key, claims
 
 SHOP = Login("shop", "hunter2")
@@ -61,6 +61,17 @@ class TestNATS(Conformance):
             "no such stream": (url.replace("orders", "nope"), SHOP, "target_missing"),
             "nobody listens": ("nats://localhost:1/orders", SHOP, "connect"),
         }
+
+    def test_type_with_punctuation_is_part_of_the_subject(self, server: Server):
+        assert errors(send(self.config(self.make(server, "typed") + ".$type"), [punctuated_event()])) == [""]
+        assert [each.key for each in self.read(server, "typed")] == ["typed.shop:orders/partly-paid.v_1"]
+
+    def test_denied_subject_does_not_fail_the_other_events(self, server: Server):
+        config = self.config(
+            self.make(server, "other").replace("other", "$key"), login=Login("poor", "hunter2")
+        )
+        batch = [event(number, key=key) for number, key in enumerate(["denied", "other"] * 2)]
+        assert errors(send(config, batch)) == ["unauthorized", ""] * 2
 
     def test_a_stream_has_limits_of_its_own(self, server: Server):
         full = self.config(self.make(server, "full", max_msgs=2, discard="new"))

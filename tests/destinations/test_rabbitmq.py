@@ -1,6 +1,7 @@
 """RabbitMQ takes events."""
 
 import contextlib
+from dataclasses import replace
 
 import amqp
 import pytest
@@ -11,7 +12,7 @@ from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.rabbitmq import Client
 from webhooks_app.destinations.rabbitmq import RabbitMQ as Destination
 
-from .conformance import Conformance, Found, check_tls, errors, event, send
+from .conformance import Conformance, Found, check_tls, errors, event, punctuated_event, send
 
 GUEST = Login("guest", "guest")
 
@@ -61,6 +62,22 @@ class TestRabbitMQ(Conformance):
         client = amqp.Connection(f"127.0.0.1:{server.port}", userid="guest", password="guest")
         client.connect()
         return client
+
+    def test_type_with_punctuation_is_the_routing_key(self, server: Server):
+        self.make(server, "typed")
+        with self._client(server) as client:
+            client.channel().queue_bind("typed", "amq.topic", "shop:orders/partly-paid.*")
+        config = self.config(f"amqp://localhost:{server.port}/?exchange=amq.topic")
+        assert errors(send(config, [punctuated_event()])) == [""]
+        assert len(self.read(server, "typed")) == 1
+
+    def test_long_routing_key_does_not_fail_the_other_events(self, server: Server):
+        config = self.config(self.make(server, "keyed").replace("keyed", "$key"))
+        assert errors(send(config, [event(1, key="ü" * 128), event(2, key="keyed")])) == ["refused", ""]
+
+    def test_precondition_other_than_size_is_temporary(self, server: Server):
+        config = replace(self.config(self.make(server, "copies")), headers=(("CC", "not a list"),))
+        assert errors(send(config, [event(1)])) == ["unavailable"]
 
     def test_a_full_queue_is_tried_again(self, server: Server):
         with self._client(server) as client:

@@ -10,7 +10,7 @@ from webhooks_app.core.faults import Fault
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.redis_streams import RedisStreams
 
-from .conformance import Conformance, Found, check_tls, dripping, errors, event, send
+from .conformance import Conformance, Found, check_tls, dripping, errors, event, punctuated_event, send
 
 SHOP = Login("shop", "hunter2")
 
@@ -62,6 +62,12 @@ class TestRedisStreams(Conformance):
 
     def _client(self, server: Server) -> redis.Redis:
         return redis.Redis(port=server.port, decode_responses=True)
+
+    def test_type_with_punctuation_names_the_stream(self, server: Server):
+        message = punctuated_event()
+        self.make(server, message.event_type)
+        assert errors(send(self.config(f"redis://localhost:{server.port}/$type"), [message])) == [""]
+        assert len(self.read(server, message.event_type)) == 1
 
     def test_what_finds_no_memory_is_tried_again(self, server: Server):
         config = self.config(self.make(server, "full"))

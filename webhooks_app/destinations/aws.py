@@ -72,14 +72,19 @@ _OF_STATUSES: Final = {
 }
 # Several services have no code for it.
 _SAYS_TOO_LARGE: Final = re.compile("too long|too large|shorter than|less than or equal|over the limit", re.I)
+_PERMANENT: Final = ("payload_too_large", "refused")
+# Codes for invalid input, as opposed to a failure of the service.
+INVALID_INPUT: Final = re.compile("Validation|InvalidParameter|ParameterValueInvalid|InvalidArgument")
 
 
 def meaning_of(code: str, text: str = "", *, status: int = 0, otherwise: str = "unavailable") -> Failure:
-    """Return what a service says of a call, or of one event in it."""
+    """Classify the error of a request or of one entry. Unknown errors and server errors are temporary."""
     known = [error for words, error in _MEANINGS if words.search(code)]
-    if not known and _SAYS_TOO_LARGE.search(text):
+    # The text alone proves nothing: a timeout is also described as "too long".
+    if not known and INVALID_INPUT.search(code) and _SAYS_TOO_LARGE.search(text):
         known = ["payload_too_large"]
-    return Failure(known[0] if known else _OF_STATUSES.get(status, otherwise), code)
+    error = known[0] if known else _OF_STATUSES.get(status, otherwise)
+    return Failure("unavailable" if status >= 500 and error in _PERMANENT else error, code)
 
 
 def whole(record: Record) -> bytes:
@@ -147,7 +152,7 @@ class AWS(Broker):
         try:
             found = self.put(client, place, list(records.values()))
         except ClientError as error:
-            if _meaning(error).error not in ("payload_too_large", "refused"):
+            if _meaning(error).error not in _PERMANENT:
                 raise
             if len(records) == 1:
                 results.update(dict.fromkeys(records, refused(*_meaning(error))))

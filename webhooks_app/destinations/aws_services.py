@@ -4,16 +4,23 @@ Their URLs are those of AWS with another scheme: `sqs://sqs.eu-west-1.amazonaws.
 """
 
 import json
+import logging
 import re
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
+from time import monotonic
 from typing import Any, Final
 
 from ..core.headers import EVENT_TYPE
 from ..core.states import AttemptResult
-from .aws import AWS, meaning_of, media_type_of, whole
+from ..core.untrusted import shown
+from .aws import AWS, INVALID_INPUT, meaning_of, media_type_of, whole
 from .broker import Place, Record, refused, stored
 
+logger = logging.getLogger("webhooks_app.destinations")
+
+# Seconds between two checks that an EventBridge bus exists.
+BUS_CHECK_INTERVAL: Final = 300
 # Of a message; SQS and SNS take no more, and no other names.
 MOST_ATTRIBUTES: Final = 10
 _ATTRIBUTE: Final = re.compile(r"[A-Za-z0-9_-]+")
@@ -59,19 +66,24 @@ def _order(place: Place, record: Record) -> dict[str, str]:
     return {"MessageGroupId": key, "MessageDeduplicationId": unique}
 
 
+def _entry_failure(code: str, message: str) -> AttemptResult:
+    """Return the result of a failed entry. Only an error about the entry's own content is permanent."""
+    otherwise = "refused" if INVALID_INPUT.search(code) else "unavailable"
+    return refused(*meaning_of(code, message, otherwise=otherwise))
+
+
 def _by_id(reply: Mapping[str, Any], count: int) -> list[AttemptResult]:
     """Return what an answer says of each message, by the numbers that they were sent under."""
     found = {each["Id"]: stored({"message_id": each["MessageId"]}) for each in reply.get("Successful", ())}
     for each in reply.get("Failed", ()):
-        otherwise = "refused" if each.get("SenderFault") else "unavailable"
-        found[each["Id"]] = refused(*meaning_of(each["Code"], each.get("Message", ""), otherwise=otherwise))
+        found[each["Id"]] = _entry_failure(each["Code"], each.get("Message", ""))
     return [found[str(number)] for number in range(count)]
 
 
-def _in_order(rows: Sequence[Mapping[str, Any]], receipt: str, otherwise: str) -> list[AttemptResult]:
+def _in_order(rows: Sequence[Mapping[str, Any]], receipt: str) -> list[AttemptResult]:
     """Return what an answer says of the events, in order; `receipt` names what it has of stored ones."""
     return [
-        refused(*meaning_of(each["ErrorCode"], each.get("ErrorMessage", ""), otherwise=otherwise))
+        _entry_failure(each["ErrorCode"], each.get("ErrorMessage", ""))
         if each.get("ErrorCode")
         else stored({name: each[name] for name in receipt.split()})
         for each in rows
@@ -126,10 +138,35 @@ class EventBridge(AWS):
     path = re.compile(r"[\w.-]{1,256}|arn:[\w-]+:events:[\w-]+:\d+:event-bus/[\w.-]{1,256}", re.ASCII)
     example = "default"
 
+    def __init__(self) -> None:
+        # The endpoints whose bus was checked in the current interval.
+        self._checked: set[str] = set()
+        self._interval_ends = 0.0
+
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Put some events on the bus."""
+        if self._is_bus_missing(client, place):
+            return [refused("target_missing", "ResourceNotFoundException")] * len(records)
         entries = [{"EventBusName": place.path, **_entry(record)} for record in records]
-        return _in_order(client.put_events(Entries=entries)["Entries"], "EventId", "refused")
+        return _in_order(client.put_events(Entries=entries)["Entries"], "EventId")
+
+    def _is_bus_missing(self, client: Any, place: Place) -> bool:
+        """Check the bus, because PutEvents reports success for a bus that does not exist."""
+        if monotonic() >= self._interval_ends:
+            self._checked, self._interval_ends = set(), monotonic() + BUS_CHECK_INTERVAL
+        if place.path == "default" or place.name in self._checked:
+            return False
+        try:
+            client.describe_event_bus(Name=place.path)
+        except client.exceptions.ResourceNotFoundException:
+            return True
+        except client.exceptions.ClientError as error:  # The permission for the check is optional.
+            message = (
+                "Could not check the EventBridge bus of endpoint %s (%s). It needs events:DescribeEventBus."
+            )
+            logger.warning(message, place.webhook, shown(error.response["Error"].get("Code")))
+        self._checked.add(place.name)
+        return False
 
 
 def _entry(record: Record) -> dict[str, Any]:
@@ -158,4 +195,4 @@ class Kinesis(AWS):
         """Put some records into the stream; those with the same key go to the same shard."""
         rows = [{"Data": whole(record), "PartitionKey": record.key[:256]} for record in records]
         reply = client.put_records(StreamName=place.path, Records=rows)
-        return _in_order(reply["Records"], "ShardId SequenceNumber", "unavailable")
+        return _in_order(reply["Records"], "ShardId SequenceNumber")

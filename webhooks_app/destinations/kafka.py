@@ -38,7 +38,6 @@ _MEANINGS: Final[dict[type[Exception], str]] = {
     errors.MessageSizeTooLargeError: "payload_too_large",
     errors.RecordListTooLargeError: "payload_too_large",
     errors.InvalidRecordError: "refused",
-    errors.InvalidTimestampError: "refused",
     errors.PolicyViolationError: "refused",
     errors.UnsupportedVersionError: "invalid_response",
     errors.BrokerResponseError: "unavailable",
@@ -117,7 +116,7 @@ class Kafka(Broker):
         """Write all records to the partitions of their keys."""
         cluster = self._clusters.take(place, lambda: Cluster(place, is_encrypted=self.is_encrypted(place)))
         try:
-            leaders = cluster.leaders({record.named(place.path) for record in records}, budget)
+            leaders = cluster.leaders({_topic_of(place.path, record) for record in records}, budget)
             _write(cluster, _divided(place.path, records, leaders, results), results, budget)
         except BaseException:
             cluster.close()  # late answers would settle the next batch
@@ -132,6 +131,11 @@ class Kafka(Broker):
         return Failure(result.error, result.detail)
 
 
+def _topic_of(pattern: str, record: Record) -> str:
+    """Return the topic of an event. Event types can contain `/` and `:`, but topic names cannot."""
+    return record.named(pattern).replace("/", "_").replace(":", "_")
+
+
 def _divided(
     topics: str,
     records: Sequence[Record],
@@ -141,7 +145,7 @@ def _divided(
     """Return the partitions with their records; those without a topic have a result already."""
     partitions: dict[tuple[str, int], _Partition] = {}
     for position, record in enumerate(records):
-        topic = record.named(topics)
+        topic = _topic_of(topics, record)
         led = leaders.get(topic, errors.UnknownTopicOrPartitionError)
         if not isinstance(led, tuple):
             results[position] = _result_of(led)

@@ -18,7 +18,7 @@ from ..net.replies import Failure
 from ..net.sockets import Budget
 from ..net.streams import connect
 from .broker import Broker, Connections, Place, Record, refused, stored
-from .nats_client import Answer, Client, NATSError
+from .nats_client import Answer, Client, NATSError, PublishDenied
 
 # What no part of a subject may have: blanks, control characters, wildcards, and the dot between parts.
 _SEPARATING: Final = r"\s\x00-\x1f\x7f.*>"
@@ -112,7 +112,7 @@ class NATS(Broker):
 def _publish(
     client: Client, place: Place, records: Sequence[Record], results: dict[int, AttemptResult]
 ) -> None:
-    commands, waiting = list[bytes](), dict[str, int]()
+    commands, waiting, subjects = list[bytes](), dict[str, int](), dict[str, str]()
     for position, record in enumerate(records):
         subject, head = _subject_of(place.path, record), _headers(place, record)
         size = len(head) + len(record.body)
@@ -122,10 +122,19 @@ def _publish(
             results[position] = refused("payload_too_large", "max_payload")
         else:
             waiting[token := str(next(client.numbers))] = position
+            subjects[token] = subject
             line = f"HPUB {subject} {client.inbox}.{token} {len(head)} {size}\r\n"
             commands += [line.encode(), head, record.body, b"\r\n"]
     client.send(b"".join(commands))
     while waiting:
-        answer = client.answer()
+        try:
+            answer = client.answer()
+        except PublishDenied as error:
+            # The server reports each denied message separately and still acknowledges the others.
+            denied = [key for key in waiting if subjects[key] == error.subject]
+            if not denied:
+                raise
+            results[waiting.pop(denied[0])] = refused(*error.failure)
+            continue
         if answer.token in waiting:
             results[waiting.pop(answer.token)] = _result_of(answer)

@@ -40,6 +40,7 @@ _SAYINGS: Final[Mapping[str, Failure]] = {
     "tls": Failure("tls", "required"),
     "connections": Failure("throttled", "connections"),
 }
+_PUBLISH_DENIED: Final = re.compile(rb"-ERR 'Permissions Violation for Publish to \"(.*)\"").match
 _SEED: Final = re.compile("SU[A-Z2-7]{56}").fullmatch
 # Before the 32 bytes of a user's public key.
 _USER: Final = bytes([20 << 3])
@@ -51,6 +52,14 @@ class NATSError(Exception):
     def __init__(self, error: str, detail: str = "") -> None:
         super().__init__(error)
         self.failure = Failure(error, detail)
+
+
+class PublishDenied(NATSError):
+    """The user may not publish to one subject. The connection remains usable."""
+
+    def __init__(self, subject: str) -> None:
+        super().__init__(*_SAYINGS["permissions"])
+        self.subject = subject
 
 
 class Answer(NamedTuple):
@@ -120,14 +129,16 @@ class Client:
         """Wait for the next message, which may have so many bytes."""
         while True:
             # MSG subject 1 [reply] size, or HMSG subject 1 [reply] size-of-headers size
-            verb, *words = self._line().split()
+            verb, *words = filter(None, self._line().split(b" "))
             if verb in (b"MSG", b"HMSG"):
                 head, size = int(words[-2]) if verb == b"HMSG" else 0, int(words[-1])
                 if not 0 <= head <= size <= most:
                     raise NATSError("invalid_response", "size")
                 body = self._reader.read(size + 2)[:size]
                 reply = words[2].decode() if len(words) == (5 if verb == b"HMSG" else 4) else ""
-                return Answer(words[0].decode().rpartition(".")[2], body[:head], body[head:], reply)
+                return Answer(
+                    words[0].decode(errors="replace").rpartition(".")[2], body[:head], body[head:], reply
+                )
 
     def _line(self) -> bytes:
         """Return the next line that is neither a question whether we live, nor news, nor an error."""
@@ -137,6 +148,8 @@ class Client:
                 raise NATSError("invalid_response", "line") if line else ConnectionResetError("closed")
             if line.startswith(b"PING"):
                 self.send(b"PONG\r\n")
+            elif denied := _PUBLISH_DENIED(line):
+                raise PublishDenied(denied[1].decode(errors="replace"))
             elif line.startswith(b"-ERR"):
                 said = line.decode(errors="replace").lower()
                 known = (failure for word, failure in _SAYINGS.items() if word in said)

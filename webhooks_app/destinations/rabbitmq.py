@@ -24,6 +24,8 @@ from .broker import Broker, Connections, Place, Record, refused, stored
 PERSISTENT: Final = 2
 # Bytes; the least is that of the protocol.
 LEAST_FRAME, MOST_FRAME = 4_096, 131_072
+# The maximum length of a routing key or queue name in bytes.
+MAX_ROUTING_KEY: Final = 255
 AT_ONCE: Final = 65_536
 READ_AHEAD: Final = 16_384
 # What a broker may say about one batch, in bytes; small pieces count for more than they have.
@@ -84,7 +86,7 @@ class Client(amqp.Connection):
     # With it py-amqp reads before each message, and may wait for the answer to what `together` holds back.
     negotiate_capabilities = {**amqp.Connection.negotiate_capabilities, "connection.blocked": False}
 
-    def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0) -> None:
+    def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0, **options: Any) -> None:
         self._stream = stream
         super().__init__(
             place.target.host,
@@ -92,6 +94,7 @@ class Client(amqp.Connection):
             password=place.login.password,
             virtual_host=place.path or "/",
             heartbeat=heartbeat,  # none for a connection that rests: nobody would send any
+            **options,
         )
 
     def _on_tune(self, channel_max: int, frame_max: int, *others: Any) -> None:
@@ -142,9 +145,13 @@ class _Connection:
         self._results = results
         with self._client.transport.together():
             for position, record in records.items():
+                exchange, routing_key = _route(place, record)
+                if len(routing_key.encode()) > MAX_ROUTING_KEY:
+                    results[position] = refused("refused", "routing_key")
+                    continue
                 self._tag += 1
                 self._open[self._tag] = position, record.id
-                self._channel._basic_publish(_message(record), *_route(place, record), mandatory=True)
+                self._channel._basic_publish(_message(record), exchange, routing_key, mandatory=True)
         while self._open:
             self._client.drain_events()
 
@@ -211,6 +218,8 @@ class RabbitMQ(Broker):
                 self._publish(place, waiting, results, budget)
                 is_careful = refusals > 1
             except PreconditionFailed as error:
+                if "message size" not in str(error):
+                    raise  # The broker uses the same code for configuration errors, which can be fixed.
                 if len(waiting) == 1:
                     results.update(dict.fromkeys(waiting, refused("payload_too_large", error.code)))
                 is_careful, refusals = True, refusals + (len(waiting) > 1)

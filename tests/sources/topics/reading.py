@@ -221,7 +221,7 @@ class Topics:
         assert written() == list(range(7))
         rows = RefusedRecord.objects.order_by("pk")
         assert [bytes(row.body) for row in rows] == bad
-        reasons = ["Not", "Not", "data/a:", "expires_at:", "type:", "source:"]
+        reasons = ["Not", "Not", "data/a:", "expirytime:", "type:", "source:"]
         assert [row.reason.split()[0] for row in rows] == reasons
         assert TopicSubscription.objects.get().refused == 6
 
@@ -252,6 +252,18 @@ class Topics:
         with worker():
             until(lambda: len(written()) == 2)
         assert set(OutboxEntry.objects.values_list("type", flat=True)) == {"stock.changed"}
+
+    def test_empty_record_is_rejected_and_others_are_unchanged(self, server: Server) -> None:
+        url = self.make(server, "empty")
+        exact = b'{"n":2,"amount":1.123456789012345678,"price":10.50}'
+        self.add(server, "empty", [b'{"n":1}', b"", exact], "application/json")
+        self.subscribe(url, event_type="shop:orders/partly-paid")
+        with worker():
+            until(lambda: written() == [1, 2])
+        entry = OutboxEntry.objects.latest("pk")
+        assert exact in bytes(entry.body)
+        assert entry.type == "shop:orders/partly-paid"
+        assert RefusedRecord.objects.get().size == 0
 
     def test_when_the_server_is_away_for_a_while(self, server: Server) -> None:
         url = self.make(server, "away")

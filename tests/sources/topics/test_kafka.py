@@ -6,7 +6,7 @@ import pytest
 from kafka.record.default_records import DefaultRecord, DefaultRecordBatch, DefaultRecordBatchBuilder
 
 from scripts.services import Kafka, Server, Tansu
-from webhooks_app.models import TopicSubscription
+from webhooks_app.models import RefusedRecord, TopicSubscription
 from webhooks_app.sources.topics import kafka_batches
 from webhooks_app.sources.topics.kafka import KafkaTopics
 from webhooks_app.sources.topics.kafka_batches import Unreadable, records_of
@@ -56,6 +56,16 @@ class TestKafka(Topics):
         row = TopicSubscription.objects.get()
         assert (row.repeats, len(row.positions) > 1) == (0, True)
 
+    def test_records_deleted_by_retention_are_reported(self, server: Server) -> None:
+        self.subscribe(self.make(server, "retention"))
+        TopicSubscription.objects.update(positions={"0": "0"})
+        # The mock cluster retains 5 MB per partition.
+        self.add(server, "retention", [event(number, padding="x" * 200_000) for number in range(40)])
+        with worker():
+            until(lambda: 39 in written())
+        expected = f"offsets 1 to {written()[0] - 1} were deleted before they were read"
+        assert RefusedRecord.objects.get().reason == expected
+
     def test_many_brokers_answer_with_no_more_than_one(
         self, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -104,6 +114,12 @@ def batch_of(*records: tuple[bytes, str], codec: int = 0) -> DefaultRecordBatch:
 def test_a_header_whose_name_is_no_text_stops_no_other_record() -> None:
     first, bad, last = records_of(batch_of((b"1", "a"), (b"2", "name"), (b"3", "a")))
     assert (first.value, bad, last.value) == (b"1", Unreadable(1, "is malformed"), b"3")
+
+
+def test_corrupt_compressed_batch_is_rejected() -> None:
+    batch = batch_of((bytes(1_000), "a"), codec=1)
+    batch._buffer[-8:] = bytes(8)
+    assert records_of(batch) == [Unreadable(0, "is in a batch that cannot be decompressed")]
 
 
 def test_a_small_batch_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:

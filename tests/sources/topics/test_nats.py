@@ -8,8 +8,9 @@ import pytest
 from scripts.services import Nats, Server
 from tests.destinations.test_nats import administrator
 from webhooks_app.models import OutboxEntry, TopicSubscription
+from webhooks_app.sources.topics.subscriptions import delete_subscription
 
-from .reading import STRUCTURED, Topics, event, until, worker, written
+from .reading import OPERATOR, STRUCTURED, Topics, event, let_claims_lapse, until, worker, written
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -40,6 +41,53 @@ class TestJetStream(Topics):
     def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
         _publish(server, name, f"Content-Type: {media_type}", records)
 
+    def test_every_matching_stream_is_read(self, server: Server) -> None:
+        def add_stream(region: str) -> None:
+            with administrator(server) as ask:
+                ask(f"STREAM.CREATE.{region}", {"name": region, "subjects": [f"sales.{region}"]})
+            self.add(server, f"sales.{region}", [b'{"n":1}'], "application/json")
+
+        add_stream("eu")
+        add_stream("us")
+        self.subscribe(f"nats://localhost:{server.port}/sales.%3E", event_type="sale.made")
+        with worker():
+            until(lambda: written() == [1, 1])
+            add_stream("asia")
+            until(lambda: written() == [1, 1, 1])
+        assert TopicSubscription.objects.get().repeats == 0
+
+    def test_recreated_stream_can_reuse_sequence_numbers(self, server: Server) -> None:
+        self.subscribe(self.make(server, "recreated"), event_type="sale.made")
+        for count in (1, 2):
+            self.add(server, "recreated", [b'{"n":1}'], "application/json")
+            with worker():
+                until(lambda count=count: len(written()) == count)
+            with administrator(server) as ask:
+                ask("STREAM.DELETE.recreated")
+            self.make(server, "recreated")
+        assert written() == [1, 1]
+
+    def test_subject_that_is_not_utf8_does_not_block_the_stream(self, server: Server) -> None:
+        self.subscribe(self.make(server, "latin") + ".%3E")
+        self.add(server, "latin.k\xf6ln", [event(0)])
+        with worker():
+            until(lambda: bool(written()))
+        assert written() == [0]
+
+    def test_work_queue_is_in_use_until_its_subscription_is_deleted(self, server: Server) -> None:
+        with administrator(server) as ask:
+            ask("STREAM.CREATE.work", {"name": "work", "subjects": ["work"], "retention": "workqueue"})
+        first = self.subscribe(f"nats://localhost:{server.port}/work")
+        with worker():
+            until(lambda: TopicSubscription.objects.get().lag == 0)
+            second = self.subscribe(first.url)
+            until(lambda: TopicSubscription.objects.get(pk=second.pk).error == "in_use")
+            delete_subscription(OPERATOR, first)
+            let_claims_lapse()
+            self.add(server, "work", [event(0)])
+            until(lambda: written() == [0])
+        assert TopicSubscription.objects.get().events == 1
+
     def test_all_subjects_below_one_from_now_on(self, server: Server) -> None:
         url = self.make(server, "below")
         self.add(server, "below.a", [event(0)])
@@ -69,7 +117,7 @@ def _publish(server: Server, subject: str, headers: str, bodies: Sequence[bytes]
         connection.sendall(b'CONNECT {"headers": true, "user": "admin", "pass": "admin"}\r\n')
         for body in bodies:
             sizes = f"{len(head)} {len(head) + len(body)}"
-            connection.sendall(f"HPUB {subject} {sizes}\r\n".encode() + head + body + b"\r\n")
+            connection.sendall(f"HPUB {subject} {sizes}\r\n".encode("latin-1") + head + body + b"\r\n")
         connection.sendall(b"PING\r\n")
         while said.readline() != b"PONG\r\n":
             pass

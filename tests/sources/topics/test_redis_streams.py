@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 import redis
+from django.db import OperationalError, ProgrammingError
 
 from scripts.services import Redis, Server
 from tests.patience import PATIENCE
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.pipeline import publisher
+from webhooks_app.sources.topics import reading, store
 from webhooks_app.worker import standalone, topics
 
 from .reading import STRUCTURED, Topics, event, until, worker, written
@@ -59,6 +61,64 @@ class TestRedisStreams(Topics):
             {"n": 1},
         ]
         assert RefusedRecord.objects.get().reason == "has fields that are no text"
+
+    def test_entry_with_a_repeated_field_is_rejected(self, server: Server) -> None:
+        self.subscribe(self.make(server, "repeated"), event_type="order.changed")
+        with redis.Redis(port=server.port) as client:
+            client.execute_command("XADD", "repeated", "*", "n", 1, "n", 2)
+        with worker():
+            until(RefusedRecord.objects.exists)
+        assert bytes(RefusedRecord.objects.get().body) == b"n 1 n 2"
+
+    def test_cloudevent_id_is_scoped_to_its_tenant(self, server: Server) -> None:
+        self.subscribe(self.make(server, "tenants"), tenant_attribute="tenantid")
+        self.add(server, "tenants", [event(1, tenantid=tenant) for tenant in "abb"])
+        with worker():
+            until(lambda: TopicSubscription.objects.get().repeats == 1)
+        assert sorted(OutboxEntry.objects.values_list("tenant_id", flat=True)) == ["a", "b"]
+
+    def test_no_attribute_value_blocks_the_topic(self, server: Server) -> None:
+        names = ["id", "source", "type", "subject", "identityid", "ownerkind", "ownerid", "time", "data", "t"]
+        values = [
+            [],
+            [1],
+            {"a": 1},
+            True,
+            1.5,
+            10**400,
+            "\0",
+            "\ud800",
+            "x" * 300_000,
+            "0001-01-01T00:00+14:00",
+        ]
+        changes = [
+            {"t": "a", "ownerkind": "k", "ownerid": "1", name: value} for name in names for value in values
+        ]
+        self.subscribe(self.make(server, "values"), tenant_attribute="t")
+        self.add(server, "values", [event(number, **change) for number, change in enumerate(changes)])
+        with worker():
+            until(lambda: OutboxEntry.objects.count() + RefusedRecord.objects.count() == len(changes))
+        assert not RefusedRecord.objects.filter(reason__contains="internal error").exists()
+
+    @pytest.mark.parametrize(
+        ("error", "status"),
+        [(TypeError, "internal_error"), (OperationalError, "database"), (ProgrammingError, "database")],
+    )
+    def test_storage_failure_is_shown_and_loses_nothing(
+        self, server: Server, monkeypatch: pytest.MonkeyPatch, error: type[Exception], status: str
+    ) -> None:
+        def fail(*args: Any, **kwargs: Any) -> None:
+            raise error
+
+        self.subscribe(self.make(server, error.__name__))
+        self.add(server, error.__name__, [event(0), event(1)])
+        monkeypatch.setattr(store, "emit_many", fail)
+        monkeypatch.setattr(reading, "EVERY", 0)
+        with worker():
+            until(lambda: TopicSubscription.objects.get().error == status)
+            monkeypatch.undo()
+            until(lambda: written() == [0, 1])
+        assert not RefusedRecord.objects.exists()
 
     def test_a_process_without_celery_reads_them(self, server: Server, settings: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, "QUEUE": "poll"}

@@ -6,6 +6,7 @@ To add one, write a file with a subclass of `Source`, and name it in `kinds`.
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from hashlib import sha256
 from typing import ClassVar, Final, Protocol
 
 from ...destinations.broker import Broker, Place
@@ -13,6 +14,7 @@ from ...net.sockets import Budget
 
 EARLIEST: Final = "earliest"
 LATEST: Final = "latest"
+IN_USE: Final = "in_use"
 # Records that are read, and written, at once; and for how many seconds a reader waits for the first.
 MOST_RECORDS: Final = 500
 WAIT: Final = 1.0
@@ -41,6 +43,15 @@ class Record:
     partition: str = ""
     offset: str = ""
     fault: str = ""
+    # The ID that version 0.2.0 gave the record, if it differs and that version may have stored the record.
+    previous_id: str = ""
+
+
+def record_id(position: str, body: bytes, timestamp: object = "") -> str:
+    """Return an ID that stays unique when a producer or a recreated topic reuses an ID or a position."""
+    digest = sha256(f"{timestamp}:".encode())
+    digest.update(body)
+    return f"{position}#{digest.hexdigest()[:24]}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +81,11 @@ class TopicError(Exception):
 
 
 class Reader(Protocol):
-    """Open connections that read one topic."""
+    """Open connections that read one topic.
+
+    A reader can also have an attribute `has_competitor`, which `lag()` updates. While it is true, reading
+    continues and the subscription shows the error `in_use`.
+    """
 
     def within(self, budget: Budget) -> None:
         """Bound what is asked next."""
@@ -107,3 +122,6 @@ class Source:
         Raises TopicError, what the broker's library does, and errors of the network.
         """
         raise NotImplementedError
+
+    def remove(self, place: Place, budget: Budget) -> None:
+        """Remove what `open()` created on the broker. This is called after the subscription is deleted."""

@@ -9,10 +9,12 @@ from datetime import datetime
 from typing import Any, Final
 
 from ...conf import current
+from ...core.envelope import max_input_bytes
 from ...core.faults import Fault
 from ...core.formats.cloudevents import STRUCTURED
 from ...core.ids import topic_event_id
 from ...core.strict_json import loads
+from ...core.times import parse_time
 from ...models import TopicSubscription
 from .base import Record
 
@@ -27,7 +29,7 @@ def arguments_of(subscription: TopicSubscription, record: Record) -> dict[str, A
     """Return what to give to `emit`, which checks the values. Raises Fault for what can be no event."""
     if record.fault:
         raise Fault("", record.fault)
-    if len(record.body) > 2 * current().MAX_BODY_BYTES:  # parsed, it would take many times its size
+    if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
         raise Fault("", "is too large")
     media_type = record.media_type.partition(";")[0].strip().lower()
     if media_type == STRUCTURED:
@@ -86,7 +88,9 @@ def _tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
 def _moment(name: str, value: object) -> datetime | None:
     if value is None:
         return None
+    if not isinstance(value, str):
+        raise Fault(name, "must be a time with zone, such as 2026-10-01T12:00:00Z")
     try:
-        return datetime.fromisoformat(value)  # type: ignore[arg-type]
-    except (TypeError, ValueError):
-        raise Fault(name, "must be a time with zone, such as 2026-10-01T12:00:00Z") from None
+        return parse_time(value)
+    except Fault as fault:
+        raise Fault(name, fault.message) from None

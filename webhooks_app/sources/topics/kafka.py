@@ -17,7 +17,7 @@ from ...destinations.broker import Place
 from ...destinations.kafka import Kafka as Destination
 from ...destinations.kafka_cluster import Cluster, Connection
 from ...net.sockets import Budget
-from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, TopicError
+from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, TopicError, record_id
 from .kafka_batches import MOST_BYTES, Unreadable, records_of
 
 _ATTRIBUTE: Final = "ce_"
@@ -139,8 +139,15 @@ class _Reader:
                     raise errors.for_code(each.error_code)
                 else:
                     self._take(each)
-        # What was to come next has been deleted by the topic's retention.
-        self._next |= self._offsets(lost, _FIRST)
+        for number, first in self._offsets(lost, _FIRST).items():
+            self._restart(number, first)
+
+    def _restart(self, partition: int, first: int) -> None:
+        """Continue at the oldest record, and report any gap that the topic's retention has left."""
+        expected, self._next[partition] = self._next[partition], first
+        if first > expected:
+            reason = f"offsets {expected} to {first - 1} were deleted before they were read"
+            self._fetched.append(_record(partition, Unreadable(first - 1, reason)))
 
     def _request(self, numbers: Collection[int], seconds: float) -> FetchRequest:
         Topic, most = FetchRequest.FetchTopic, min(USUAL_READ // 4, USUAL_READ // len(self._leaders))
@@ -194,7 +201,7 @@ def _record(partition: int, record: Any) -> Record:
         )
     headers = {name: (value or b"").decode("utf-8", "replace") for name, value in record.headers}
     return Record(
-        id=f"{partition}/{record.offset}",
+        id=record_id(f"{partition}/{record.offset}", record.value or b"", record.timestamp),
         partition=str(partition),
         offset=str(record.offset),
         body=record.value or b"",

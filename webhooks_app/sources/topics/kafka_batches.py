@@ -33,6 +33,10 @@ def records_of(batch: Any) -> list[Any]:
             return [Unreadable(batch.last_offset, "is in a batch that is too large when decompressed")]
     except (UnsupportedCodecError, ImportError):
         raise TopicError("unsupported_format") from None
+    except MemoryError:
+        raise
+    except Exception:  # Each codec has its own exceptions.
+        return [Unreadable(batch.last_offset, "is in a batch that cannot be decompressed")]
     found = list[Any]()
     while len(found) < batch.records_count:
         try:

@@ -1,14 +1,16 @@
 """NATS JetStream: `nats+tls://host/orders`, in which `orders` is a subject; `orders.%3E` are all below it.
 
-A durable consumer of our own keeps the position. What a dead worker had is handed out again after a while,
-and nothing is to overtake it.
+Each matching stream gets a durable consumer, which keeps the position. Messages that a dead worker had
+received are redelivered after a delay, and the reader waits for them to preserve the order.
 """
 
 import json
 import re
+from collections import deque
 from collections.abc import Mapping
+from contextlib import closing
 from time import monotonic, sleep
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from ...core.faults import Fault
@@ -20,6 +22,7 @@ from ...net.streams import connect
 from .base import (
     EARLIEST,
     FIRST_READ,
+    IN_USE,
     MOST_RECORDS,
     MOST_TRIES,
     WAIT,
@@ -28,6 +31,7 @@ from .base import (
     Source,
     TopicError,
     next_most,
+    record_id,
 )
 from .claims import CLAIM
 
@@ -35,6 +39,11 @@ _SUBJECT: Final = re.compile(r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f
 _API: Final = "$JS.API"
 _NANOSECONDS: Final = 1_000_000_000
 _ATTRIBUTE: Final = "ce-"
+# Seconds between polls of several idle streams. A single stream is read with a waiting request.
+_POLL_INTERVAL: Final = 0.2
+_CONSUMER_NOT_FOUND: Final = 10014
+# A work queue already has a consumer for these subjects.
+_CONSUMER_CONFLICTS: Final = (10099, 10100)
 
 
 class JetStream(Source):
@@ -48,23 +57,33 @@ class JetStream(Source):
             raise Fault("url", "must name a subject: …/orders")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
-        """Connect, and make the consumer if it is missing."""
-        stream = connect(place.target, budget, is_encrypted=False)  # a server begins in plain text
-        reader = _Reader(Client(stream, place, budget, is_encrypted=self.broker.is_encrypted(place)), place)
+        """Connect, and create the missing consumers."""
+        reader = self._connect(place, budget)
         try:
-            reader.make_consumer(beginning)
+            reader.start(beginning)
         except BaseException:
             reader.close()
             raise
         return reader
 
+    def remove(self, place: Place, budget: Budget) -> None:
+        """Delete the consumers, which would block a work queue or retain messages in an interest stream."""
+        with closing(self._connect(place, budget)) as reader:
+            reader.delete_consumers()
+
+    def _connect(self, place: Place, budget: Budget) -> "_Reader":
+        stream = connect(place.target, budget, is_encrypted=False)  # The server starts in plain text.
+        return _Reader(Client(stream, place, budget, is_encrypted=self.broker.is_encrypted(place)), place)
+
 
 class _Reader:
     def __init__(self, client: Client, place: Place) -> None:
         self._client, self._subject, self._name = client, place.path, place.name
-        self._stream = ""
+        self._streams = deque[str]()
+        self._config: dict[str, Any] = {}
         self._read: list[str] = []
-        self._most = FIRST_READ
+        # The batch size of each stream.
+        self._sizes: dict[str, int] = {}
         self._rests_until = 0.0
 
     def within(self, budget: Budget) -> None:
@@ -73,12 +92,8 @@ class _Reader:
     def close(self) -> None:
         self._client.close()
 
-    def make_consumer(self, beginning: Beginning) -> None:
-        names = self._ask("STREAM.NAMES", {"subject": self._subject}).get("streams")
-        if not names:
-            raise TopicError("target_missing")
-        self._stream = names[0]
-        config = {
+    def start(self, beginning: Beginning) -> None:
+        self._config = {
             "durable_name": self._name,
             "deliver_policy": "all" if beginning.start == EARLIEST else "by_start_time",
             "ack_policy": "explicit",
@@ -87,23 +102,62 @@ class _Reader:
             "filter_subject": self._subject,
         }
         if beginning.start != EARLIEST:
-            config["opt_start_time"] = beginning.since.isoformat()
-        self._ask(
-            f"CONSUMER.DURABLE.CREATE.{self._stream}.{self._name}",
-            {"stream_name": self._stream, "config": config},
-        )
-        if self._ask(f"CONSUMER.INFO.{self._stream}.{self._name}")["num_ack_pending"]:
-            self._rests_until = monotonic() + CLAIM.total_seconds()
+            self._config["opt_start_time"] = beginning.since.isoformat()
+        self._discover_streams()
+
+    def delete_consumers(self) -> None:
+        for stream in self._stream_names():
+            self._ask(f"CONSUMER.DELETE.{stream}.{self._name}", ignore=_CONSUMER_NOT_FOUND)
+
+    def _stream_names(self) -> list[str]:
+        names = list[str]()
+        while True:
+            page = self._ask("STREAM.NAMES", {"subject": self._subject, "offset": len(names)})
+            names += page.get("streams") or ()
+            if not page.get("streams") or len(names) >= page["total"]:
+                break
+        # A leading wildcard also matches the streams behind key-value and object stores.
+        internal = ("KV_", "OBJ_") if self._subject.startswith(("*", ">")) else ()
+        return [name for name in names if not name.startswith(internal)]
+
+    def _discover_streams(self) -> None:
+        """Update the list of matching streams, and create a consumer on each new one."""
+        names = self._stream_names()
+        if not names:
+            raise TopicError("target_missing")
+        self._streams = deque(stream for stream in self._streams if stream in names)
+        for stream in sorted(set(names) - set(self._streams)):
+            consumer = f"{stream}.{self._name}"
+            self._ask(f"CONSUMER.DURABLE.CREATE.{consumer}", {"stream_name": stream, "config": self._config})
+            self._streams.append(stream)
+            self._sizes[stream] = FIRST_READ
+            if self._ask(f"CONSUMER.INFO.{consumer}")["num_ack_pending"]:
+                self._rests_until = monotonic() + CLAIM.total_seconds()
+                self._sizes[stream] = 1
 
     def read(self) -> list[Record]:
         if monotonic() < self._rests_until:
             sleep(WAIT)
             return []
-        answers = self._next({"batch": self._most, "no_wait": True})
-        answers = answers or self._next({"batch": 1, "expires": round(WAIT * _NANOSECONDS)})
+        for _ in range(len(self._streams)):
+            self._streams.rotate(-1)
+            stream = self._streams[-1]
+            if records := self._fetch(stream, {"batch": self._sizes[stream], "no_wait": True}):
+                return records
+        if len(self._streams) == 1:
+            return self._fetch(self._streams[0], {"batch": 1, "expires": round(WAIT * _NANOSECONDS)})
+        sleep(_POLL_INTERVAL)
+        return []
+
+    def _fetch(self, stream: str, request: Mapping[str, Any]) -> list[Record]:
+        answers = self._next(stream, request)
         self._read = [each.reply for each in answers]
         records = [_record(each) for each in answers]
-        self._most = next_most(self._most, records)
+        if any(_metadata(each).deliveries > 1 for each in answers):
+            # Redeliveries are read singly, so that a message that fails uses up only its own attempts.
+            self._sizes[stream] = 1
+        elif records:
+            self._sizes[stream] = next_most(self._sizes[stream], records)
         return records
 
     def acknowledge(self) -> None:
@@ -114,12 +168,13 @@ class _Reader:
         self._client.answer()
 
     def lag(self) -> int | None:
-        info = self._ask(f"CONSUMER.INFO.{self._stream}.{self._name}")
-        return int(info["num_pending"]) + int(info["num_ack_pending"])
+        self._discover_streams()
+        consumers = [self._ask(f"CONSUMER.INFO.{stream}.{self._name}") for stream in self._streams]
+        return sum(int(info["num_pending"]) + int(info["num_ack_pending"]) for info in consumers)
 
-    def _next(self, request: Mapping[str, Any]) -> list[Answer]:
+    def _next(self, stream: str, request: Mapping[str, Any]) -> list[Answer]:
         """Return the next messages: as many as asked for, or as many as there are in time."""
-        subject = f"{_API}.CONSUMER.MSG.NEXT.{self._stream}.{self._name}"
+        subject = f"{_API}.CONSUMER.MSG.NEXT.{stream}.{self._name}"
         self._request(subject, json.dumps(request).encode())
         found = list[Answer]()
         while len(found) < request["batch"]:
@@ -129,14 +184,18 @@ class _Reader:
             found.append(answer)
         return found
 
-    def _ask(self, name: str, question: Mapping[str, Any] | None = None) -> Any:
+    def _ask(self, name: str, question: Mapping[str, Any] | None = None, *, ignore: int | None = None) -> Any:
         self._request(f"{_API}.{name}", json.dumps(question or {}).encode())
         answer = self._client.answer(most=JetStream.most_read)
         if answer.headers.startswith(b"NATS/1.0 503"):  # nobody answers: the account has no JetStream
             raise TopicError("target_missing")
         said = json.loads(answer.body)
         if error := said.get("error"):
-            raise NATSError("unavailable", str(int(error.get("err_code", 0))))
+            code = int(error.get("err_code", 0))
+            if code in _CONSUMER_CONFLICTS:
+                raise TopicError(IN_USE)
+            if code != ignore:
+                raise NATSError("unavailable", str(code))
         return said
 
     def _request(self, subject: str, body: bytes) -> None:
@@ -144,15 +203,28 @@ class _Reader:
         self._client.send(f"PUB {subject} {reply} {len(body)}\r\n".encode() + body + b"\r\n")
 
 
-def _record(answer: Answer) -> Record:
-    # $JS.ACK.[domain.account.]stream.consumer.deliveries.sequence.….….pending[.random]
+class _Metadata(NamedTuple):
+    stream: str
+    deliveries: int
+    sequence: str
+    timestamp: str
+
+
+def _metadata(answer: Answer) -> _Metadata:
+    # $JS.ACK.[domain.account.]stream.consumer.deliveries.sequence.consumer_sequence.time.pending[.random]
     parts = answer.reply.split(".")
-    deliveries, sequence = parts[4:6] if len(parts) == 9 else parts[6:8]
+    stream, _, deliveries, sequence, _, timestamp = parts[2:8] if len(parts) == 9 else parts[4:10]
+    return _Metadata(stream, int(deliveries), sequence, timestamp)
+
+
+def _record(answer: Answer) -> Record:
+    stream, deliveries, sequence, timestamp = _metadata(answer)
     lines = answer.headers.decode("utf-8", "replace").split("\r\n")[1:]
     pairs = (line.partition(":")[::2] for line in lines if line)
     headers = {name.strip().lower(): unquote(value.strip()) for name, value in pairs}
     return Record(
-        id=sequence,
+        id=record_id(f"{stream}/{sequence}", answer.body, timestamp),
+        previous_id=sequence if deliveries > 1 else "",
         body=answer.body,
         media_type=headers.get("content-type") or headers.get("ce-datacontenttype", ""),
         attributes={
@@ -161,5 +233,5 @@ def _record(answer: Answer) -> Record:
             if name.startswith(_ATTRIBUTE)
         },
         sent_as=headers.get("webhook-id", ""),
-        fault=f"could not be read in {MOST_TRIES} tries" if int(deliveries) > MOST_TRIES else "",
+        fault=f"could not be read in {MOST_TRIES} tries" if deliveries > MOST_TRIES else "",
     )

@@ -17,7 +17,19 @@ from ...destinations.rabbitmq import Client
 from ...destinations.rabbitmq import RabbitMQ as Destination
 from ...net.sockets import Budget
 from ...net.streams import connect, wait_for
-from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, TopicError
+from .base import (
+    EARLIEST,
+    IN_USE,
+    MOST_RECORDS,
+    USUAL_READ,
+    WAIT,
+    Beginning,
+    Record,
+    Source,
+    TopicError,
+    record_id,
+)
+from .rabbitmq_headers import UNREADABLE, tolerant_frame_handler
 
 # The AMQP binding of CloudEvents allows both.
 _ATTRIBUTES: Final = ("cloudEvents_", "cloudEvents:")
@@ -42,7 +54,7 @@ class RabbitMQQueues(Source):
             raise Fault("from", "must be earliest: a queue hands out all that waits in it")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
-        """Connect, and begin to consume."""
+        """Connect, and check that the queue exists and has no other consumer."""
         return _Reader(place, beginning, budget, is_encrypted=self.broker.is_encrypted(place))
 
 
@@ -50,28 +62,44 @@ class _Reader:
     def __init__(self, place: Place, beginning: Beginning, budget: Budget, *, is_encrypted: bool) -> None:
         trusted = place.certificates
         self._stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=trusted)
-        self._client = Client(self._stream, place, heartbeat=HEARTBEAT)
+        self._client = Client(self._stream, place, heartbeat=HEARTBEAT, frame_handler=tolerant_frame_handler)
         self._is_queue = "queue" in place.options
         self._name = place.options["queue" if self._is_queue else "stream"]
         self._arrived: list[Message] = []
         self._last_tag = 0
+        self._arguments = None if self._is_queue else {_OFFSET: _offset(beginning)}
+        self._is_consuming = self._has_single_active_consumer = self.has_competitor = False
         try:
             self._client.connect()
             self._channel = self._client.channel()
-            self._channel.auto_decode = False  # by an encoding that the sender names
-            self._channel.basic_qos(0, MOST_RECORDS, False)
-            arguments = None if self._is_queue else {_OFFSET: _offset(beginning)}
-            # Alone, or others would get a part of the messages, and a worker that is frozen would keep some.
-            self._channel.basic_consume(
-                self._name, exclusive=self._is_queue, callback=self._arrived.append, arguments=arguments
-            )
+            # Quorum queues ignore the exclusive flag, so the number of consumers is checked as well.
+            if self._is_queue and self._channel.queue_declare(self._name, passive=True).consumer_count:
+                raise TopicError(IN_USE)
+            if not self._is_queue:
+                self._consume(exclusive=False)
         except BaseException as error:
             self.close()
             if isinstance(error, NotFound):
                 raise TopicError("target_missing") from None
-            if isinstance(error, AccessRefused) and "exclusive" in str(error):
-                raise TopicError("in_use") from None
             raise
+
+    def _consume(self, *, exclusive: bool) -> None:
+        self._channel.auto_decode = False  # The encoding that the producer names is not trusted.
+        self._channel.basic_qos(0, MOST_RECORDS, False)
+        try:
+            self._channel.basic_consume(
+                self._name, exclusive=exclusive, callback=self._arrived.append, arguments=self._arguments
+            )
+        except AccessRefused as error:
+            if "in exclusive use" not in str(error):
+                raise
+            self._channel = self._client.channel()
+            if not exclusive or self._channel.queue_declare(self._name, passive=True).consumer_count:
+                raise TopicError(IN_USE) from None
+            # A classic queue with x-single-active-consumer rejects every exclusive consumer.
+            self._has_single_active_consumer = True
+            self._consume(exclusive=False)
+        self._is_consuming = True
 
     def within(self, budget: Budget) -> None:
         self._stream.budget = budget
@@ -81,6 +109,9 @@ class _Reader:
         self._stream.close()
 
     def read(self) -> list[Record]:
+        # Consuming starts late because unread, prefetched messages count towards a queue's delivery limit.
+        if not self._is_consuming:
+            self._consume(exclusive=True)
         self._client.send_heartbeat()
         size = 0
         while len(self._arrived) < MOST_RECORDS and size < USUAL_READ:
@@ -102,24 +133,39 @@ class _Reader:
         self._client.send_heartbeat()
         if not self._is_queue:
             return None  # for a stream the server says 0
-        return int(self._channel.queue_declare(self._name, passive=True).message_count)
+        queue = self._channel.queue_declare(self._name, passive=True)
+        others = queue.consumer_count - int(self._is_consuming)
+        self.has_competitor = others > 0 and not self._has_single_active_consumer
+        return int(queue.message_count)
 
     def _record(self, message: Message) -> Record:
-        headers: Mapping[str, Any] = message.headers or {}
+        headers = {_text(name): value for name, value in (message.headers or {}).items() if value is not None}
         offset = "" if self._is_queue else str(headers.get(_OFFSET, ""))
+        message_id = "" if offset else message.properties.get("message_id", "")
+        body = bytes(message.body or b"")  # py-amqp represents an empty body as a string.
         return Record(
-            # Without an id, a message that comes again cannot be told from another with the same words.
-            id=offset or message.properties.get("message_id") or str(uuid4()),
+            # Without an ID, a redelivery cannot be distinguished from another message with the same body.
+            id=record_id(message_id, body) if message_id else offset or str(uuid4()),
+            previous_id=message_id,
             offset=offset,
-            body=message.body,
+            body=body,
             media_type=message.properties.get("content_type", ""),
             attributes={
                 name[len(_ATTRIBUTES[0]) :]: _text(value)
                 for name, value in headers.items()
                 if name.startswith(_ATTRIBUTES)
             },
-            sent_as=str(headers.get("webhook-id", "")),
+            sent_as=_text(headers.get("webhook-id", "")),
+            fault=_header_error(headers.get(UNREADABLE)),
         )
+
+
+def _header_error(removed: object) -> str:
+    """Return the reason to reject a message if its event depends on a header that could not be decoded."""
+    for name in map(str, removed if isinstance(removed, list) else ()):
+        if name.startswith((*_ATTRIBUTES, "*")):
+            return f"has a header that cannot be decoded: {name}"
+    return ""
 
 
 def _offset(beginning: Beginning) -> Any:
@@ -131,4 +177,6 @@ def _offset(beginning: Beginning) -> Any:
 
 def _text(value: object) -> str:
     """Return the value of an attribute; AMQP has a type for times."""
+    if isinstance(value, bytes):
+        return value.decode(errors="backslashreplace")
     return value.replace(tzinfo=UTC).isoformat() if isinstance(value, datetime) else str(value)

@@ -21,7 +21,7 @@ from ...destinations.broker import Place
 from ...models import OutboxEntry, TopicSubscription
 from ...net.sockets import Budget
 from ...net.streams import budget_for
-from .base import Beginning, Reader, Record, Source, TopicError
+from .base import IN_USE, Beginning, Reader, Record, Source, TopicError
 from .claims import CLAIM, ClaimLostError, keep, release
 from .kinds import place_of, source_of
 from .store import store
@@ -33,6 +33,7 @@ STEP = 4.0
 EVERY = CLAIM.total_seconds() / 4
 # While more than so many events wait for fan-out, no more are read: they are safer where they are.
 MOST_WAITING = 20_000
+INTERNAL_ERROR = "internal_error"
 
 T = TypeVar("T")
 
@@ -67,9 +68,24 @@ def read_topic(
         error = "secret_unavailable"
     except (Fault, Refused):
         error = "invalid_url"
+    except Exception:
+        logger.exception("Reading subscription %s failed unexpectedly.", subscription)
+        error = INTERNAL_ERROR
     if error:
         logger.warning("subscription %s waits: %s", subscription, error)
     release(alias, subscription, error=error)
+
+
+def remove_from_broker(subscription: TopicSubscription) -> None:
+    """Remove the consumer of a deleted subscription from its broker. A failure is only logged."""
+    try:
+        source = source_of(subscription.url)
+        place = place_of(subscription, source)
+        budget = budget_for(place.net, until=monotonic() + STEP, connect_timeout=STEP, owner=place.owner)
+        source.remove(place, budget)
+    except Exception as error:
+        message = "Could not remove the consumer %s from its broker (%s). Remove it manually."
+        logger.warning(message, subscription, type(error).__name__)
 
 
 class _Reading:
@@ -102,16 +118,31 @@ class _Reading:
                         rest(1.0)
 
     def _is_stored(self, records: list[Record]) -> bool:
-        """Write records, unless the database has no time now: read again, they would count as unreadable."""
+        """Try to store the records, and return whether that succeeded.
+
+        After a failure, the caller keeps the records and the connection. Reconnecting would count as a failed
+        delivery, and brokers discard a message after too many of those.
+        """
         try:
             store(self._alias, self._subscription, records)
+        except ClaimLostError:
+            raise
         except (DatabaseError, InterfaceError) as error:
-            if not is_passing(self._alias, error):
-                raise
+            is_passing(self._alias, error)  # This closes a broken connection.
+            if self._error != "database":
+                # The database's message can contain the record's data.
+                logger.warning(
+                    "Could not store records of %s (%s).", self._subscription, type(error).__name__
+                )
             self._error = "database"
-            return False
-        self._error = ""
-        return True
+        except Exception:
+            if self._error != INTERNAL_ERROR:
+                logger.exception("Could not store records of %s.", self._subscription)
+                self._looks_at = 0.0
+            self._error = INTERNAL_ERROR
+        else:
+            self._error = ""
+        return not self._error
 
     def _is_full(self, reader: Reader) -> bool:
         """Now and then prolong the claim and note what waits; whether the outbox has enough for now."""
@@ -120,7 +151,10 @@ class _Reading:
         waiting = OutboxEntry.objects.using(self._alias).filter(dispatched_at=None, set_aside_at=None)
         is_full = waiting.order_by()[: MOST_WAITING + 1].count() > MOST_WAITING
         error = "outbox_full" if is_full else self._error
-        keep(self._alias, self._subscription, lag=self._ask(reader, reader.lag), error=error)
+        lag = self._ask(reader, reader.lag)
+        if getattr(reader, "has_competitor", False):
+            error = error or IN_USE
+        keep(self._alias, self._subscription, lag=lag, error=error)
         if not is_full:
             self._looks_at = monotonic() + EVERY
         return is_full

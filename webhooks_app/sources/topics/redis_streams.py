@@ -145,6 +145,8 @@ def _record(entry: bytes, fields: Sequence[bytes] | None) -> Record:
     given = {
         name.decode("utf-8", "replace"): value for name, value in zip(fields[::2], fields[1::2], strict=True)
     }
+    if 2 * len(given) < len(fields):
+        return Record(place, b" ".join(fields), offset=place, fault="has several fields with the same name")
     if "data" in given and ("content-type" in given or len(given) == 1):
         body = given.pop("data")
         headers = {name: value.decode("utf-8", "replace") for name, value in given.items()}

@@ -6,16 +6,18 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from django.db import DatabaseError, transaction
+from django.db import DatabaseError, DataError, IntegrityError, transaction
 
 from ...core.faults import Fault
-from ...core.ids import parse_id
+from ...core.ids import parse_id, topic_event_id
+from ...core.strict_json import loads
 from ...core.untrusted import printable
-from ...db.transactions import db_now, is_passing, reading
+from ...db.drivers import sqlstate
+from ...db.transactions import db_now, reading
 from ...events import emit_many
 from ...exceptions import InvalidEvent
-from ...models import Event, RefusedRecord, TopicSubscription
-from .base import Record
+from ...models import Event, OutboxEntry, RefusedRecord, TopicSubscription
+from .base import IN_USE, Record
 from .claims import CLAIM, ClaimLostError, held
 from .events import arguments_of
 
@@ -34,12 +36,12 @@ def store(alias: str, subscription: TopicSubscription, records: Sequence[Record]
 
     Raises:
         ClaimLostError: nothing was written.
-        DatabaseError: nothing was written, and the fault may pass.
+        DatabaseError: The error is not caused by a record. The caller should try again.
     """
     try:
         _write(alias, subscription, records)
     except DatabaseError as error:
-        if is_passing(alias, error):
+        if not _is_caused_by_data(error):
             raise
         if len(records) > 1:
             # A broker does not wait for long; one by one they would take it.
@@ -50,6 +52,13 @@ def store(alias: str, subscription: TopicSubscription, records: Sequence[Record]
         # The type alone: the database's own words may hold what the record says.
         logger.error("the database refuses a record of %s: %s", subscription, type(error).__name__)
         _write(alias, subscription, records, {0: "the database refuses it"})
+
+
+def _is_caused_by_data(error: DatabaseError) -> bool:
+    """Return whether a retry cannot succeed. Class 54 covers size limits, and P0001 is raised by triggers."""
+    return isinstance(error, DataError | IntegrityError) or (sqlstate(error) or "").startswith(
+        ("54", "P0001")
+    )
 
 
 def _write(
@@ -63,6 +72,13 @@ def _write(
                 events[place] = arguments_of(subscription, record)
             except Fault as fault:
                 refused[place] = str(fault)
+            except Exception as error:
+                logger.exception("Could not convert a record of subscription %s.", subscription)
+                refused[place] = (
+                    f"could not be converted because of an internal error ({type(error).__name__})"
+                )
+    for place in _stored_before_upgrade(alias, subscription, records, events):
+        del events[place]
     with transaction.atomic(using=alias):
         with reading(alias) as tx:
             if limits := tx.dialect.limits(durable=True):
@@ -82,8 +98,26 @@ def _write(
         row.refused += len(refused)
         row.repeats += len(records) - created - len(refused)
         row.last_event_at = now if created else row.last_event_at
-        row.next_at, row.error = now + CLAIM, ""
+        row.next_at, row.error = now + CLAIM, IN_USE if row.error == IN_USE else ""
         row.save(using=alias, update_fields=_WRITTEN)
+
+
+def _stored_before_upgrade(
+    alias: str,
+    subscription: TopicSubscription,
+    records: Sequence[Record],
+    events: Mapping[int, dict[str, Any]],
+) -> list[int]:
+    """Return the indexes of the records that version 0.2.0 stored under another ID but with the same data."""
+    ids = {
+        index: topic_event_id(subscription.public_id, "", records[index].previous_id)
+        for index in events
+        if records[index].previous_id
+    }
+    entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(ids.values()))
+    bodies = entries.values_list("event_id", "body")
+    data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
+    return [index for index, key in ids.items() if key in data and data[key] == events[index]["data"]]
 
 
 def _own(alias: str, records: Sequence[Record]) -> Collection[int]:
@@ -141,4 +175,6 @@ def _keep_refused(
 
 def _id_of(record: Record) -> str:
     text = printable(record.id)
-    return text if len(text) <= MAX_ID else hashlib.sha256(record.id.encode()).hexdigest()
+    return (
+        text if len(text) <= MAX_ID else hashlib.sha256(record.id.encode(errors="surrogatepass")).hexdigest()
+    )

@@ -156,6 +156,10 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
             raise not_found("subscription_not_found")
         audit.record(actor, "subscription.deleted", fresh)
         fresh.delete(using=alias)
+        if fresh.owner:  # A subscription that was never read has no consumer on the broker.
+            from .reading import remove_from_broker
+
+            transaction.on_commit(lambda: remove_from_broker(fresh), using=alias)
 
 
 def _change(subscription: TopicSubscription, given: Mapping[str, Any], faults: Faults) -> None:

@@ -1,0 +1,99 @@
+"""Recover RabbitMQ messages with properties that py-amqp cannot decode.
+
+Examples are a timestamp in milliseconds and a binary correlation ID. py-amqp raises an exception before it
+delivers such a message, so the message could never be acknowledged and would block its queue.
+"""
+
+import struct
+from collections.abc import Callable, Iterator
+from hashlib import sha256
+from typing import Any, Final
+
+from amqp.method_framing import frame_handler
+from amqp.serialization import dumps, loads
+
+# The header that lists the names of the headers that were removed. "*" stands for all properties.
+UNREADABLE: Final = "x-webhooks-unreadable"
+
+Frame = tuple[int, int, bytes]
+
+_CONTENT_HEADER_FRAME: Final = 2
+# The class ID, the weight and the body size precede the property flags.
+_FLAGS_OFFSET: Final = 12
+_CONTENT_TYPE, _HEADERS, _MESSAGE_ID = 0x8000, 0x2000, 0x0080
+# The delivery mode and the priority. The other properties up to the message ID start with their length.
+_OCTET_PROPERTIES: Final = (0x1000, 0x0800)
+# The sizes of table values by type. Strings, arrays and tables start with their length.
+_VALUE_SIZES: Final = {
+    code: size
+    for codes, size in ((b"V", 0), (b"tbB", 1), (b"sUu", 2), (b"Iif", 4), (b"D", 5), (b"LldT", 8))
+    for code in codes
+}
+
+
+def tolerant_frame_handler(connection: Any, callback: Any) -> Callable[[Frame], Any]:
+    """Return a frame handler for `amqp.Connection` that removes undecodable properties."""
+    handle = frame_handler(connection, callback)
+
+    def on_frame(frame: Frame) -> Any:
+        frame_type, channel, payload = frame
+        try:
+            return handle(frame)
+        except Exception:
+            if frame_type != _CONTENT_HEADER_FRAME:
+                raise
+        prefix, properties = payload[:_FLAGS_OFFSET], payload[_FLAGS_OFFSET:]
+        try:
+            return handle((frame_type, channel, prefix + _repair(properties)))
+        except Exception:
+            return handle((frame_type, channel, prefix + dumps("BF", [_HEADERS, {UNREADABLE: ["*"]}])))
+
+    return on_frame
+
+
+def _repair(data: bytes) -> bytes:
+    """Return the encoded content type, message ID and decodable headers. No other property is needed."""
+    properties = dict(_properties(data))
+    readable, removed = list[bytes](), list[str]()
+    for name, entry in _table_entries(properties.get(_HEADERS, b"")):
+        try:
+            loads("F", _table(entry), 0)
+            readable.append(entry)
+        except Exception:
+            removed.append(name.decode(errors="replace"))
+    readable.append(dumps("F", [{UNREADABLE: removed}])[4:])
+    flags = struct.pack(">H", _CONTENT_TYPE | _HEADERS | _MESSAGE_ID)
+    content_type = dumps("s", [properties.get(_CONTENT_TYPE, b"").decode(errors="ignore")])
+    try:
+        message_id = properties.get(_MESSAGE_ID, b"").decode()
+    except UnicodeDecodeError:
+        message_id = sha256(properties[_MESSAGE_ID]).hexdigest()
+    return b"".join((flags, content_type, _table(b"".join(readable)), dumps("s", [message_id])))
+
+
+def _properties(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the flag and raw value of each property, from the content type to the message ID."""
+    flags, offset, flag = int.from_bytes(data[:2]), 2, _CONTENT_TYPE
+    while flag >= _MESSAGE_ID:
+        if flags & flag and flag in _OCTET_PROPERTIES:
+            offset += 1
+        elif flags & flag:
+            start = offset + (4 if flag == _HEADERS else 1)
+            offset = start + int.from_bytes(data[offset:start])
+            yield flag, data[start:offset]
+        flag >>= 1
+
+
+def _table_entries(table: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the name and the complete encoding of each entry."""
+    start = 0
+    while start < len(table):
+        type_at = start + 1 + table[start]
+        value_at = type_at + 1
+        end = value_at + _VALUE_SIZES.get(table[type_at], 4 + int.from_bytes(table[value_at : value_at + 4]))
+        yield table[start + 1 : type_at], table[start:end]
+        start = end
+
+
+def _table(entries: bytes) -> bytes:
+    return struct.pack(">I", len(entries)) + entries

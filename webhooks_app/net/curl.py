@@ -6,6 +6,7 @@ alone. It keeps connections, and speaks HTTP/2 where the receiver does.
 
 import logging
 import os
+import re
 import select
 import socket
 import threading
@@ -49,6 +50,10 @@ MOST_NEWS: Final = 1_024
 
 # Who has opened a socket, for which of its requests, and at which host.
 Opened: TypeAlias = tuple[Transfer, int, Host]
+# Older versions of pycurl cannot call the callback once the handle that opened the socket is idle or closed,
+# so the socket would leak. There libcurl closes sockets itself, and a host's connection count can be too
+# high, which only delays the DNS lookup until libcurl asks for a new socket.
+USE_CLOSE_CALLBACK = tuple(map(int, re.findall(r"\d+", pycurl.version.split()[0]))) >= (7, 49, 1)
 
 
 class Loop:
@@ -184,7 +189,7 @@ class Loop:
             pycurl.HEADERFUNCTION: transfer.take_line,
             pycurl.WRITEFUNCTION: transfer.take_body,
             pycurl.OPENSOCKETFUNCTION: partial(self._open_socket, transfer),
-            pycurl.CLOSESOCKETFUNCTION: self._close_socket,
+            **({pycurl.CLOSESOCKETFUNCTION: self._close_socket} if USE_CLOSE_CALLBACK else {}),
             pycurl.PREREQFUNCTION: transfer.before_sending,
             pycurl.NOSIGNAL: 1,
             pycurl.POST: 1,
@@ -376,25 +381,32 @@ class Loop:
             return pycurl.SOCKET_BAD
         place = transfer.open_socket(address)
         if place != pycurl.SOCKET_BAD:
+            self._forget_socket(place)  # libcurl may have closed an earlier socket with this number.
             host = transfer.host
             host.connections += 1
             self._opened[place] = transfer, transfer.serial, host
         return place
 
     def _close_socket(self, place: int) -> int:
+        self._forget_socket(place)
+        os.close(place)
+        return 0
+
+    def _forget_socket(self, place: int) -> None:
         self._watched.pop(place, None)
         opened = self._opened.pop(place, None)
         if opened is not None:
             opened[2].connections -= 1
             self._forget_idle(opened[2])
-        os.close(place)
-        return 0
 
     def _watch(self, kind: int, place: int, multi: Any, data: Any) -> None:
         """Watch a socket for libcurl."""
         if kind == pycurl.POLL_REMOVE:
             self._news.pop(place, None)
             self._wanted.pop(place, None)
+            if not USE_CLOSE_CALLBACK and self._watched.pop(place, None) is not None:
+                with suppress(OSError):
+                    self._poll.unregister(place)
             return
         wanted = self._wanted[place] = _EVENTS[kind]
         watched = self._watched.get(place)

@@ -283,7 +283,7 @@ class Transfer:
 
     def _phase(self) -> str:
         ask = self.handle.getinfo
-        if ask(pycurl.PRETRANSFER_TIME):
+        if self.was_sent:  # Some versions of libcurl set PRETRANSFER_TIME after a failed handshake too.
             return "send" if ask(pycurl.SIZE_UPLOAD_T) < len(self.request.body) else "wait"
         return "tls" if ask(pycurl.CONNECT_TIME) else "connect"
 

@@ -1,5 +1,6 @@
 """Which library sends the requests: libcurl where it is installed and able, else `requests`."""
 
+import os
 import select
 import socket
 from functools import cache
@@ -48,12 +49,18 @@ def curl_lacks() -> str:
         return f"libcurl is {found[1]}, and must be {'.'.join(map(str, OLDEST))} or newer"
     if not found[5].startswith("OpenSSL"):
         return f"libcurl uses {found[5] or 'no TLS library'}, and must use OpenSSL"
-    return "" if hasattr(pycurl, "M_TIMERFUNCTION") else "pycurl is too old"
+    # A project can have an older pycurl than the extra requires, for example for Celery's SQS transport.
+    return "" if hasattr(pycurl, "ACTIVESOCKET") else "pycurl is too old; install version 7.46 or newer"
 
 
 def uses_curl(options: NetOptions) -> bool:
     """Whether requests go by libcurl; where it cannot be used `requests` sends them, and a check says why."""
-    return options.transport != REQUESTS and not curl_lacks()
+    if options.transport == REQUESTS or curl_lacks():
+        return False
+    import pycurl
+
+    # Given only a directory of certificates, libcurl before 8.24 can also load its built-in CA file.
+    return pycurl.version_info()[2] >= 0x08_18_00 or not os.path.isdir(options.ca_bundle or "")
 
 
 def build_transport(options: NetOptions) -> Transport:

@@ -1,0 +1,37 @@
+"""The app works with the pycurl that a project has pinned."""
+
+import os
+
+import pycurl
+import pytest
+
+from webhooks_app.core.ssrf import Rules
+from webhooks_app.net import curl
+from webhooks_app.net.request import NetOptions
+from webhooks_app.net.transport import curl_lacks, uses_curl
+
+from .sending import request_to
+from .servers import OK, answers, answers_once
+
+
+def test_pycurl_without_a_required_option_is_not_used(monkeypatch):
+    monkeypatch.delattr(pycurl, "ACTIVESOCKET")
+    assert "7.46 or newer" in curl_lacks.__wrapped__()
+
+
+def test_older_libcurl_is_not_used_with_a_certificate_directory(monkeypatch, tmp_path):
+    installed = pycurl.version_info()
+    monkeypatch.setattr(pycurl, "version_info", lambda: (installed[0], "8.21.0", 0x08_15_00, *installed[3:]))
+    assert uses_curl(NetOptions(rules=Rules(), transport="auto"))
+    assert not uses_curl(NetOptions(rules=Rules(), transport="auto", ca_bundle=str(tmp_path)))
+
+
+@pytest.mark.parametrize("transport_to", ["curl"], indirect=True)
+def test_connections_are_reused_and_closed_without_the_close_callback(monkeypatch, serve, transport_to):
+    monkeypatch.setattr(curl, "USE_CLOSE_CALLBACK", False)
+    keeping, closing = serve(answers(OK)), serve(answers_once(OK))
+    transport = transport_to(keeping, closing)
+    open_files = len(os.listdir("/proc/self/fd"))
+    assert all(transport.post(request_to(server)).ok for server in [keeping, closing] * 40)
+    assert (keeping.connections, len(closing.requests)) == (1, 40)
+    assert len(os.listdir("/proc/self/fd")) < open_files + 20

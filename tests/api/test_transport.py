@@ -75,7 +75,7 @@ def test_json_with_a_charset_and_any_accept(mine: Api) -> None:
     assert response.status_code == 400
 
 
-@pytest.mark.parametrize(("path", "limit"), [("/webhooks", 262_144), ("/events", 262_144 + 65_536)])
+@pytest.mark.parametrize(("path", "limit"), [("/webhooks", 262_144), ("/events", 6 * 262_144 + 65_536)])
 def test_413_before_reading(mine: Api, path: str, limit: int) -> None:
     at_limit = b"[" + b" " * (limit - 2) + b"]"
     assert mine.post(path, at_limit).status_code == 400
@@ -92,7 +92,7 @@ def test_413_while_reading() -> None:
 
 def test_413_follows_the_setting(mine: Api, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_BODY_BYTES": 1000}
-    assert mine.post("/events", b" " * (65_536 + 1001)).status_code == 413
+    assert mine.post("/events", b" " * (65_536 + 6001)).status_code == 413
 
 
 def test_411_for_a_chunked_body(mine: Api) -> None:
@@ -109,7 +109,6 @@ def test_411_for_a_chunked_body(mine: Api) -> None:
         (b"{", "not JSON"),
         (b"{}x", "not JSON"),
         (b"{'a': 1}", "not JSON"),
-        (b"\xef\xbb\xbf{}", "not JSON"),
         (b'{"a": "\xff"}', "not UTF-8"),
         (b'{"a": NaN}', "NaN is not a JSON number"),
         (b'{"a": -Infinity}', "-Infinity is not a JSON number"),

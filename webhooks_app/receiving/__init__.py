@@ -1,7 +1,7 @@
-"""For the other side: verify webhooks, and handle each event once.
+"""Verify webhooks on the receiving side, and handle each event once.
 
-`verify` needs nothing but the raw body and the headers. `webhook` and `WebhookMixin` are for views; they
-remember the events in the same transaction as what the view does.
+`verify()` needs only the raw body and the headers. `webhook` and `WebhookMixin` are for views, and record
+each event in the transaction in which the view runs.
 """
 
 import time
@@ -10,19 +10,16 @@ from dataclasses import asdict
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
-from ..core import verifying
 from ..core.headers import DELIVERY_ID, ENDPOINT_ID, ID
-from ..core.receipts import SCHEME, Receipt, sign_receipt
-from ..core.signing.keys import Secret
-from ..core.verifying import Received, VerificationError
 
 if TYPE_CHECKING:
+    from ..core.verifying import Received, VerificationError
     from .views import WebhookMixin, webhook
 
 __all__ = ["Received", "VerificationError", "WebhookMixin", "receipt_for", "verify", "webhook"]
 
 
-def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> Received:
+def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
     """Return what was received, if one of the keys has signed it within the last five minutes.
 
     Args:
@@ -36,11 +33,16 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
         VerificationError: its `code` says why.
         SecretError: a key is none.
     """
+    from ..core import verifying
+
     return verifying.verify(body, headers, keys, now=time.time(), **options)
 
 
 def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:
     """Return what to POST to the sender's `/v1/receipts` once an event is stored, if it wants receipts."""
+    from ..core.receipts import SCHEME, Receipt, sign_receipt
+    from ..core.signing.keys import Secret
+
     given = {name.lower(): value for name, value in headers.items()}
     receipt = Receipt(
         webhook_id=given[ID],
@@ -54,7 +56,11 @@ def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[st
 
 
 def __getattr__(name: str) -> Any:
-    """Load what needs Django's models on first use."""
+    """Import the names that need cryptography or Django's models on first use."""
+    if name in ("Received", "VerificationError"):
+        from ..core import verifying
+
+        return getattr(verifying, name)
     if name not in ("WebhookMixin", "webhook"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from . import views

@@ -1,0 +1,24 @@
+"""The modules that a project imports to receive webhooks load their dependencies on first use."""
+
+import subprocess
+import sys
+
+from tests.structure.sources import ROOT
+
+PROGRAM = """
+import sys
+from django.conf import settings
+
+settings.configure()
+import webhooks_app.receiving, webhooks_app.sources, webhooks_app.sources.urls
+
+print("webhooks_app.sources.providers" in sys.modules)
+import webhooks_app.sources.verify  # The system checks use it.
+
+print([name for name in ("cryptography", "requests", "urllib3", "pycurl") if name in sys.modules])
+"""
+
+
+def test_imports_load_no_provider_cryptography_or_http_client() -> None:
+    done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True)
+    assert (done.stdout, done.stderr) == ("False\n[]\n", "")

@@ -1,5 +1,6 @@
 """The code in the documentation works as it stands, on what was really sent."""
 
+import base64
 import json
 import os
 import re
@@ -7,13 +8,16 @@ import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
+from webhooks_app import endpoints
 from webhooks_app.actions.endpoints.register import Registered, register_endpoint
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
@@ -71,7 +75,9 @@ def sample(language: str, page: str = "receive.md") -> str:
 
 @pytest.fixture
 def made(db: None, consumer: Consumer, emit: Callable[..., str]) -> Registered:
+    """An endpoint in a key rotation. The receiver has the old key, whose signature is not the first."""
     found = register_endpoint(OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["v1a"])
+    endpoints.rotate(found.endpoint)
     emit({"name": "Jürgen 😊"})
     return found
 
@@ -81,8 +87,26 @@ def test_python(made: Registered, consumer: Consumer):
     exec(sample("python"), scope)
     (request,), (public,) = consumer.requests, made.keys.public_keys
     scope["verify"](request.body, request.headers, public)
+    scope["verify"](request.body, request.headers, endpoints.public_keys(made.endpoint)[0])
     with pytest.raises(InvalidSignature):
         scope["verify"](request.body + b" ", request.headers, public)
+
+
+def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer, emit: Callable[..., str]):
+    found = register_endpoint(OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["rfc9421"])
+    endpoints.rotate(found.endpoint)
+    emit({})
+    scope: dict[str, Any] = {}
+    exec(re.findall(r"```python\n(.*?)```", (HOWTO / "receive.md").read_text("utf-8"), re.DOTALL)[-1], scope)
+    (sent,), labels = consumer.requests, []
+    request = SimpleNamespace(method="POST", url=consumer.url, headers=sent.headers)
+    for public in endpoints.public_keys(found.endpoint):
+        key = Ed25519PublicKey.from_public_bytes(base64.b64decode(public.removeprefix("whpk_")))
+        resolver = SimpleNamespace(resolve_public_key=lambda key_id, key=key: key)
+        labels += [result.label for result in scope["verify"](request, sent.body, resolver)]
+        with pytest.raises(scope["InvalidSignature"]):
+            scope["verify"](request, sent.body + b" ", resolver)
+    assert labels == ["webhook", "webhook-2"]
 
 
 def test_javascript(made: Registered, consumer: Consumer, tmp_path: Path):

@@ -27,8 +27,10 @@ REQUIRES = "requires "
 # Public modules and their public names. None stands for `__all__`, or else for all that the module defines.
 PUBLIC = {
     "webhooks_app": None,
+    "webhooks_app.admin": "register unregister",
     "webhooks_app.agents.a2a": "METHODS answer create delete get list_all notify",
     "webhooks_app.agents.mcp": "METHODS Refusal answer list_types subscribe terminate unsubscribe",
+    "webhooks_app.api.urls": "app_name urlpatterns",
     "webhooks_app.db.routers": "DedicatedDatabaseRouter",
     "webhooks_app.destinations.broker": "Broker Connection Connections Place Record refused stored",
     "webhooks_app.destinations.memory": "forget records_in",
@@ -54,7 +56,7 @@ def public_names(path: str) -> list[str]:
     """Return the public names of a module in PUBLIC."""
     module = import_module(path)
     if PUBLIC[path]:
-        return PUBLIC[path].split()
+        return [name for name in PUBLIC[path].split() if hasattr(module, name)]
     return getattr(module, "__all__", None) or [
         name
         for name, value in vars(module).items()

@@ -1,6 +1,7 @@
 """Record a release in `tests/compat/data`: `python -m tests.compat.regenerate [VERSION ...]`.
 
-The script runs the release's own code, so it needs the git history. For a new release, add its commit to
+The script runs the release's own code, so it needs the git history and PostgreSQL. The keys in the files
+belong to these test databases only. For a new release, add its commit to
 `releases.RELEASES` first. Never edit the recorded files.
 """
 
@@ -9,6 +10,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+from scripts.postgres_server import Postgres
+
+from .dumps import dump
 from .releases import DATA, RELEASES, ROOT, run_module
 
 
@@ -19,6 +23,12 @@ def record(version: str, source: Path) -> None:
     target.mkdir(parents=True, exist_ok=True)
     interface = run_module("tests.compat.interface", source=source, database_url="sqlite://:memory:")
     (target / "interface.json").write_text(interface)
+    with Postgres(durable=False) as server:
+        urls = {"sqlite": f"sqlite:///{source}/db.sqlite3", "postgresql": server.create_database("release")}
+        for vendor, url in urls.items():
+            manifest = run_module("tests.compat.fill", source=source, database_url=url, version=version)
+            (target / f"{vendor}.json").write_text(manifest)
+            dump(url, target / f"{vendor}.sql.gz")
 
 
 if __name__ == "__main__":

@@ -183,10 +183,9 @@ def test_copies_and_events_of_another_database_belong_to_their_emit(
 
 
 @pytest.mark.django_db
-def test_baggage_and_the_headers_of_a_row_by_hand_do_not_leave(spans: Spans, receiver: Receiver):
-    """Customers cannot enter such headers; see tests/core/test_headers.py."""
+def test_request_has_the_real_traceparent_and_no_baggage(spans: Spans, receiver: Receiver):
+    """Version 0.1.0 allowed a custom header named traceparent."""
     forged = [{"name": "Traceparent", "value": f"00-{1:032x}-{1:016x}-01"}]
-    emit_for(plain := EndpointFactory())
     emit_for(EndpointFactory(headers=forged))
     token = context.attach(baggage.set_baggage("user", "ann"))
     try:
@@ -194,9 +193,8 @@ def test_baggage_and_the_headers_of_a_row_by_hand_do_not_leave(spans: Spans, rec
     finally:
         context.detach(token)
     [request] = receiver.requests
-    assert request.url == plain.url
     assert headers_of(request).keys() & {"traceparent", "tracestate", "baggage"} == {"traceparent"}
-    assert Delivery.objects.exclude(endpoint=plain).get().last_error == "invalid_url"
+    assert headers_of(request)["traceparent"] != forged[0]["value"]
 
 
 def test_off_means_no_import_no_header_and_nothing_stored(

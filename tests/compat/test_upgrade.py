@@ -1,0 +1,126 @@
+"""Upgrade databases that the releases filled, then let a real worker finish their pending work."""
+
+import json
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+import pytest
+from standardwebhooks import Webhook
+
+from tests.migrations.databases import made
+from webhooks_app.receiving import verify
+
+from .dumps import read_tables, restore
+from .receiver import receiving
+from .releases import DATA, RELEASES, ROOT, environment, run_module
+
+# The scheduled retries are due after this time.
+DOWNTIME = timedelta(minutes=10)
+WORKER_TIMEOUT = 120
+CASES = [f"{version}/{vendor}" for version in RELEASES for vendor in ("sqlite", "postgresql")]
+
+
+@pytest.fixture(scope="module", params=CASES)
+def upgrade(request, tmp_path_factory):
+    manifest_path = DATA / f"{request.param}.json"
+    manifest = json.loads(manifest_path.read_text())
+    with ExitStack() as stack:
+        if request.param.endswith("sqlite"):
+            url = f"sqlite:///{tmp_path_factory.mktemp('upgrade')}/db.sqlite3"
+        else:
+            url = stack.enter_context(made(request.getfixturevalue("postgres_url")))
+        receiver = stack.enter_context(receiving())
+        project = {"database_url": url, "port": receiver.server_port}
+        shift = datetime.now(UTC) - DOWNTIME - datetime.fromisoformat(manifest["filled_at"])
+        restore(url, DATA / f"{request.param}.sql.gz", shift=shift, port=receiver.server_port)
+        before = read_tables(url)
+        run_module("django", "migrate", **project)
+        after = read_tables(url)
+        results = json.loads(run_module("tests.compat.resume", str(manifest_path), **project))
+        run_worker(project)
+        return SimpleNamespace(
+            before=before,
+            after=after,
+            final=read_tables(url),
+            requests=receiver.requests,
+            **manifest,
+            **results,
+        )
+
+
+def run_worker(project):
+    command = [sys.executable, "-m", "django", "webhooks_run"]
+    deadline = time.monotonic() + WORKER_TIMEOUT
+    with subprocess.Popen(command, cwd=ROOT, env=environment(**project)) as worker:
+        try:
+            idle_polls = 0
+            # The tables are not read in one snapshot, so a single idle poll can miss work in transit.
+            while idle_polls < 2 and worker.poll() is None and time.monotonic() < deadline:
+                time.sleep(0.2)
+                idle_polls = 0 if has_work(read_tables(project["database_url"])) else idle_polls + 1
+        finally:
+            worker.terminate()
+
+
+def has_work(tables):
+    return (
+        any(row["dispatched_at"] is None for row in tables["outboxentry"])
+        or any(row["finished_at"] is None for row in tables["job"])
+        or any(row["state"] == "pending" for row in tables["delivery"])
+    )
+
+
+def test_migrations_keep_every_stored_value(upgrade):
+    assert all(upgrade.before[table] for table in ("attempt", "auditentry", "delivery", "job", "outboxentry"))
+    for table, rows in upgrade.before.items():
+        for row in rows:
+            assert any(row.items() <= kept.items() for kept in upgrade.after[table]), (table, row)
+
+
+def test_pending_events_arrive_exactly_once_and_in_order_where_required(upgrade):
+    for name, endpoint in upgrade.endpoints.items():
+        arrange = list if name in ("fifo", "subject") else sorted
+        received = arrange(headers["webhook-id"] for headers, _ in upgrade.requests[name])
+        assert received == arrange([*endpoint["pending"], upgrade.emitted[name]["id"]]), name
+    assert {row["state"] for row in upgrade.final["delivery"]} == {"delivered"}
+    assert {row["state"] for row in upgrade.final["job"]} == {"succeeded"}
+
+
+def test_requests_verify_with_every_old_key(upgrade):
+    for name, endpoint in upgrade.endpoints.items():
+        assert upgrade.requests[name], name
+        for headers, body in upgrade.requests[name]:
+            for key in endpoint["keys"]:
+                if endpoint["signing"] == ["v1"]:
+                    Webhook(key).verify(body, headers)
+                else:
+                    url = f"http://{headers['host']}/{name}"
+                    verify(body, headers, key, schemes=endpoint["signing"], method="POST", url=url)
+
+
+def test_requests_keep_their_format_data_and_custom_headers(upgrade):
+    for name, endpoint in upgrade.endpoints.items():
+        for headers, body in upgrade.requests[name]:
+            payload = json.loads(body)
+            assert ("specversion" in payload) == (endpoint["format"] == "cloudevents"), name
+            data = payload["data"] if endpoint["format"] in ("envelope", "cloudevents") else payload
+            assert data == {"customer": "Zoë", "tenant": name}
+            assert all(headers[header["name"].lower()] == header["value"] for header in endpoint["headers"])
+
+
+def test_sequences_continue(upgrade):
+    for name, endpoint in upgrade.endpoints.items():
+        assert upgrade.emitted[name]["sequence"] == endpoint["sequence"] + 1
+
+
+def test_old_event_ids_and_idempotency_keys_still_deduplicate(upgrade):
+    assert upgrade.repeated == ["order-1001", False]
+    assert upgrade.reposted == upgrade.posted
+
+
+def test_admin_opens_the_old_rows(upgrade):
+    assert upgrade.pages == dict.fromkeys(upgrade.pages, 200)

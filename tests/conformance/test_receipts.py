@@ -14,6 +14,7 @@ from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer, Request
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
 from tests.net.servers import reply
+from tests.ops.test_metrics import scrape
 from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import claim, send, tick
 from webhooks_app.actions.deliveries.attempt import resend
@@ -105,6 +106,7 @@ def test_another_body_ends_it(wanting: Endpoint, emit: Emit, consumer: Consumer)
     assert sent(receipt) == (409, "receipt_mismatch")
     assert (delivery().state, delivery().last_error) == ("failed_permanent", "receipt_mismatch")
     assert attempts()[0].status == "dead"
+    assert scrape()["webhook_deliveries_finished_total{failed_permanent}"] == 1
 
 
 @pytest.mark.parametrize("is_same", [True, False])

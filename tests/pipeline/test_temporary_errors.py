@@ -177,7 +177,7 @@ def test_pruning_skips_tenant_with_unknown_retention(hooks: Any, receiver: Recei
 
 @pytest.mark.django_db
 def test_exponential_policy_outlasts_an_outage_of_71_hours(receiver: Receiver, clock: Clock):
-    created = EndpointFactory.create_batch(8, tenant_id="acme", policy="exponential")
+    created = EndpointFactory.create_batch(20, tenant_id="acme", policy="exponential")
     recovery = timedelta(hours=71)
     for endpoint in created:
         receiver.always(endpoint, lambda _: reply(200 if clock.ahead > recovery else 500))
@@ -186,7 +186,7 @@ def test_exponential_policy_outlasts_an_outage_of_71_hours(receiver: Receiver, c
     while delivery := Delivery.objects.filter(state="pending").order_by("due_at").first():
         clock.ahead = max(clock.ahead, delivery.due_at - timezone.now()) + timedelta(seconds=5)
         inline.deliver()
-    assert Counter(Delivery.objects.values_list("state", flat=True)) == {"delivered": 8}
+    assert Counter(Delivery.objects.values_list("state", flat=True)) == {"delivered": 20}
 
 
 @pytest.fixture

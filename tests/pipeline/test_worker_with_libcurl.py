@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.actions.builders import make_endpoint
+from tests.destinations.test_key_service import Kms
 from tests.patience import PATIENCE
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery
@@ -70,6 +72,26 @@ def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], Non
     server.close()
     events.run_until_complete(asyncio.sleep(0))
     events.close()
+
+
+def test_stalled_key_service_does_not_delay_other_endpoints(
+    slow, worker, until, configure, monkeypatch
+) -> None:
+    port, answer = slow
+    answer()
+    called, resume, sign = threading.Event(), threading.Event(), Kms.sign
+    monkeypatch.setattr(Kms, "sign", lambda *args: (called.set(), resume.wait(), sign(*args))[-1])
+    configure(KEY_SERVICE=f"{Kms.__module__}.Kms")
+    emit_for(make_endpoint(url=f"http://signed.test:{port}/in", signing=["rfc9421-es256"]))
+    delivered = Delivery.objects.filter(state="delivered")
+    worker()
+    try:
+        until(called.is_set)
+        emit_for(EndpointFactory(url=f"http://other.test:{port}/in"))
+        until(delivered.exists)
+    finally:
+        resume.set()
+    until(lambda: delivered.count() == 2)
 
 
 def test_a_warm_shutdown_with_a_thousand_open_waits_for_all_and_repeats_none(

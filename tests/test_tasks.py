@@ -8,7 +8,7 @@ from django.conf import settings as django_settings
 
 from webhooks_app import tasks
 from webhooks_app.tasks import refuse_to_start
-from webhooks_app.worker import topics
+from webhooks_app.worker import loop, topics
 from webhooks_app.worker.background import OfProcess
 
 
@@ -28,6 +28,23 @@ def test_an_error_in_the_settings_ends_the_worker_and_says_how_to_mend_it(settin
     assert "MASTER_KEYS" in str(caught.value)
 
 
+def test_silenced_check_does_not_stop_the_worker(settings: Any):
+    settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
+    settings.SILENCED_SYSTEM_CHECKS = ["webhooks_app.E002"]
+    assert refuse_to_start(worker()) is None
+
+
+@pytest.mark.parametrize(
+    ("pool", "limit", "warns"),
+    [("prefork", 10, True), ("prefork", 1_000, False), ("prefork", None, False), ("solo", 10, False)],
+)
+def test_frequent_recycling_logs_a_warning(pool: str, limit: int | None, warns: bool, caplog: Any):
+    sender = worker(pool)
+    sender.max_tasks_per_child = limit
+    refuse_to_start(sender)
+    assert ("max-tasks-per-child" in caplog.text) is warns
+
+
 def test_a_worker_of_other_queues_is_not_our_business(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
     refuse_to_start(worker(pool="gevent", queue="mail"))
@@ -45,7 +62,7 @@ def test_green_threads_are_refused(pool: str):
 def test_a_process_of_the_pool_begins_at_once(monkeypatch: pytest.MonkeyPatch, queue: str, begins: bool):
     """Not when a message reaches it: while there is little to do, they all go to the same process."""
     begun: list[bool] = []
-    monkeypatch.setattr(tasks, "worker", lambda place: begun.append(True))
+    monkeypatch.setattr(loop, "worker", lambda place: begun.append(True))
     monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
     tasks.begin()
     assert bool(begun) is begins
@@ -55,7 +72,7 @@ def test_topics_are_read_where_webhooks_are_sent(monkeypatch: pytest.MonkeyPatch
     """By one set of threads in each process, and by none where there are no topics."""
     begun: list[str] = []
     threads = SimpleNamespace(is_alive=True)
-    monkeypatch.setattr(tasks, "worker", lambda *_: SimpleNamespace(wake=lambda: None))
+    monkeypatch.setattr(loop, "worker", lambda *_: SimpleNamespace(wake=lambda: None))
     made = OfProcess(lambda: begun.append("threads") or threads)
     monkeypatch.setattr(topics, "threads", made)
     tasks.wake_worker()

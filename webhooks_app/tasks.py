@@ -1,44 +1,45 @@
-"""Celery tasks. Most only wake this process's worker; none retries, as the schedule is in the database."""
+"""Celery tasks and worker signals. No task retries, because the retry schedule is in the database.
+
+Celery imports this module in every process, so the worker modules are imported only inside functions.
+"""
 
 import gc
 import logging
-import time
+import sys
 from typing import Any
 
 from billiard import current_process  # type: ignore[import-untyped]
-from celery import current_app, shared_task, signals
+from celery import current_app, current_task, shared_task, signals
 from django.core.checks import run_checks
 
 from . import conf
+from .pipeline import publisher
 from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, PRUNE, RUN_JOBS, TICK
-from .worker import inbound, jobs, topics
-from .worker.loop import shut_down, worker
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# The longest request an operator may allow, and time to record it.
-DRAIN_SECONDS = 65.0
 PRUNE_SECONDS = 60.0
 GREEN_POOLS = ("gevent", "eventlet")
+# Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
+MIN_TASKS_PER_CHILD = 1_000
 
 
 @shared_task(name=FAN_OUT, ignore_result=True, acks_late=False)
 def wake_worker() -> None:
-    """Wake this process's worker, which looks for work."""
-    worker().wake()
-    read_topics()
+    """Wake this process's worker, which then polls for work."""
+    _wake(FAN_OUT)
 
 
 @shared_task(name=DELIVER, ignore_result=True, acks_late=False)
 def deliver(*_: Any) -> None:
-    """Wake the worker, for messages that an earlier version queued."""
-    wake_worker()
+    """Wake the worker. This task handles messages that an earlier version queued."""
+    _wake(FAN_OUT)
 
 
 @shared_task(name=TICK, ignore_result=True, acks_late=False)
 def tick() -> None:
-    """Wake the worker; beat runs this every few seconds."""
-    wake_worker()
+    """Wake the worker. Beat runs this task every few seconds."""
+    _wake(FAN_OUT)
 
 
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
@@ -59,23 +60,55 @@ def alert() -> None:
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)
 def run_jobs(*_: Any) -> None:
-    """Have the process's threads for jobs, and for webhooks of providers, look for some."""
-    jobs.thread.get().wake()
-    if conf.current().INBOUND_SECRETS:
-        inbound.threads.get().wake()
+    """Wake the threads that run jobs and handle providers' webhooks."""
+    _wake(RUN_JOBS)
+
+
+def _wake(task: str) -> None:
+    if current_task and current_task.request.is_eager:
+        # A background thread would outlive the test or request that called the task.
+        publisher.publisher().run_eagerly(task)
+    else:
+        _WorkerThreads().publish(task)
+
+
+class _WorkerThreads:
+    """A queue that passes wake-ups to this process's threads, and starts them if necessary."""
+
+    def publish(self, task: str) -> None:
+        from .worker import inbound, jobs, loop
+
+        if task == RUN_JOBS:
+            jobs.thread.get().wake()
+            if conf.current().INBOUND_SECRETS:
+                inbound.threads.get().wake()
+        else:
+            loop.worker().wake()
+            read_topics()
+
+
+def _avoid_inline_delivery() -> None:
+    """Keep a real worker's threads from delivering inline, in the middle of their own transactions."""
+    if conf.current().QUEUE == "inline" or publisher.is_eager():
+        publisher.install(_WorkerThreads())
 
 
 def read_topics() -> None:
-    """Have the process's threads for topics begin, where there are topics."""
+    """Start the threads that read topics, if any topic source is enabled."""
     if conf.current().TOPIC_SOURCES:
+        from .worker import topics
+
         topics.threads.get()
 
 
 @signals.worker_process_init.connect(dispatch_uid="webhooks_app.begin")
 def begin(**_: Any) -> None:
-    """Start the worker of a new process: while there is little to do, messages all go to the same one."""
+    """Start the worker of a new pool process, which may receive no message while the load is low."""
     if conf.current().QUEUE_NAME in current_app.amqp.queues.consume_from:
-        gc.freeze()  # else requests wait while each full collection walks through all loaded code
+        from .worker.loop import worker
+
+        gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
+        _avoid_inline_delivery()
         worker(getattr(current_process(), "index", None))
         read_topics()
 
@@ -83,17 +116,13 @@ def begin(**_: Any) -> None:
 @signals.worker_process_shutdown.connect(dispatch_uid="webhooks_app.drain")
 @signals.worker_shutdown.connect(dispatch_uid="webhooks_app.drain")
 def drain(**_: Any) -> None:
-    """At a warm shutdown: lease nothing more, give back what was not sent, record what is open."""
-    until = time.monotonic() + DRAIN_SECONDS
-    found = jobs.thread.present, inbound.threads.present, topics.threads.present
-    background = [each for each in found if each is not None]
-    for each in background:
-        each.stop()
-    if not shut_down(DRAIN_SECONDS):
-        logger.error("some requests were not recorded in time; they are sent again")
-    for each in background:
-        if not each.join(max(0.0, until - time.monotonic())):
-            logger.error("the %s did not end in time; another worker goes on", each.name)
+    """Finish the work that this process has started, during a warm shutdown."""
+    if "webhooks_app.worker.background" not in sys.modules:
+        return  # This process serves other queues.
+    from .worker import inbound, jobs, loop, shutdown, topics
+
+    threads = jobs.thread.present, inbound.threads.present, topics.threads.present
+    shutdown.drain(loop.running.present, [thread for thread in threads if thread is not None])
 
 
 @signals.worker_init.connect(dispatch_uid="webhooks_app.start")
@@ -108,7 +137,7 @@ def refuse_to_start(sender: Any, **_: Any) -> None:
     ours = {settings.QUEUE_NAME, settings.BULK_QUEUE_NAME}
     if ours.isdisjoint(sender.app.amqp.queues.consume_from):
         return
-    errors = [each for each in run_checks(tags=["webhooks"]) if each.is_serious()]
+    errors = [each for each in run_checks(tags=["webhooks"]) if each.is_serious() and not each.is_silenced()]
     if errors:
         raise SystemExit("\n".join(f"{each.id}: {each.msg}\n\t{each.hint}" for each in errors))
     pool = sender.pool_cls if isinstance(sender.pool_cls, str) else sender.pool_cls.__module__
@@ -117,3 +146,16 @@ def refuse_to_start(sender: Any, **_: Any) -> None:
             f"webhooks_app: a {pool} pool cannot send webhooks. Serve the queue {conf.current().QUEUE_NAME} "
             "with a prefork, threads or solo worker, and keep it out of this worker's -Q."
         )
+    max_tasks = getattr(sender, "max_tasks_per_child", None)
+    if max_tasks and max_tasks < MIN_TASKS_PER_CHILD and "prefork" in pool:
+        logger.warning(
+            "max-tasks-per-child is %d. A process that is being replaced waits for its slowest receiver and "
+            "sends nothing new, which delays other endpoints. Remove the limit from the workers of the "
+            "queue %s, or raise it to at least %d.",
+            max_tasks,
+            settings.QUEUE_NAME,
+            MIN_TASKS_PER_CHILD,
+        )
+    _avoid_inline_delivery()
+    # Import these before the pool forks. Celery kills a child that needs more than four seconds to start.
+    from .worker import inbound, jobs, shutdown, topics  # noqa: F401

@@ -19,7 +19,6 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture(autouse=True)
 def _own_listeners(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "_listeners", [])
-    # The threads of earlier tests' workers still listen at the process's own.
     monkeypatch.setattr(listeners, "_waiting", listeners.queue.Queue())
 
 

@@ -289,7 +289,7 @@ def test_an_outbox_that_never_ends_leaves_the_next_one_its_turn(
 def test_a_look_survives_an_outbox_whose_connection_is_closed(
     monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]
 ):
-    def closed(_: str) -> bool:
+    def closed(_: str, skip: object) -> bool:
         raise InterfaceError("connection already closed")
 
     waiting(EndpointFactory())

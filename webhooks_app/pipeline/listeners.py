@@ -1,7 +1,7 @@
-"""Functions of the host that hear of each event once it is fanned out, for example to notify people.
+"""Call the project's `on_event` functions after each event is fanned out.
 
-They run in a thread of their own, after the event's deliveries are made, and can neither delay nor repeat
-these. Nothing is tried again: what fails or does not fit into the queue is logged, and the event goes on.
+They run in their own thread, so they cannot delay or duplicate deliveries. A call is not retried: one that
+fails, does not fit into the queue or is left over at the shutdown deadline is logged.
 """
 
 import json
@@ -9,7 +9,8 @@ import logging
 import os
 import queue
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -17,6 +18,8 @@ from django.db import connections
 
 from ..core.faults import Fault
 from ..core.matching import EVERYTHING, check_patterns, matches
+from ..db.drivers import bypass_pools
+from ..db.reconnect import close_broken_connections
 from ..exceptions import ConfigurationError
 from ..models import OutboxEntry
 from .fan_out.match import Planned
@@ -74,28 +77,57 @@ def on_event(*patterns: str) -> Callable[[L], L]:
     return register
 
 
-_waiting: queue.Queue[tuple[Listener, FannedOut]] = queue.Queue(MOST)
+# None only wakes the thread.
+_waiting: queue.Queue[tuple[Listener, FannedOut] | None] = queue.Queue(MOST)
 
 
-def begin() -> None:
-    """Start the thread that calls listeners; for workers, once in a process."""
-    threading.Thread(target=_run, args=[_waiting], name="webhooks-listeners", daemon=True).start()
+class ListenerThread:
+    """The thread that calls listeners in a worker process."""
 
+    def __init__(self) -> None:
+        self._stopping = False
+        self._thread = threading.Thread(target=self._run, name="webhooks-listeners", daemon=True)
+        self._thread.start()
 
-def _run(waiting: queue.Queue[tuple[Listener, FannedOut]]) -> None:
-    while True:
-        _call(*waiting.get())
-        if waiting.empty():
-            connections.close_all()
+    def stop(self) -> None:
+        """Let the thread exit when the queue is empty."""
+        self._stopping = True
+        with suppress(queue.Full):
+            _waiting.put_nowait(None)
+
+    def join(self, seconds: float) -> bool:
+        """Wait for the queued calls and return whether all finished. The others are logged and discarded."""
+        self._thread.join(seconds)
+        if not self._thread.is_alive():
+            return True
+        for _, event in _take_queued():
+            _log(event, "the worker shut down before the call")
+        return False
+
+    def _run(self) -> None:
+        bypass_pools()
+        while not (self._stopping and _waiting.empty()):
+            with suppress(queue.Empty):
+                # The timeout matters only if another consumer takes the wake-up of `stop`.
+                if call := _waiting.get(timeout=1):
+                    _call(*call)
+            if _waiting.empty():
+                connections.close_all()
+            else:
+                close_broken_connections()
 
 
 def run_waiting() -> None:
-    """Call listeners here and now with everything that waits; for tests and scripts."""
-    while True:
-        try:
-            _call(*_waiting.get_nowait())
-        except queue.Empty:
-            return
+    """Make all queued calls in the current thread."""
+    for call in _take_queued():
+        _call(*call)
+
+
+def _take_queued() -> Iterator[tuple[Listener, FannedOut]]:
+    with suppress(queue.Empty):
+        while True:
+            if call := _waiting.get_nowait():
+                yield call
 
 
 def _call(listener: Listener, event: FannedOut) -> None:

@@ -13,6 +13,7 @@ import threading
 import time
 from typing import Any, Protocol
 
+from django.conf import settings as django_settings
 from django.db import transaction
 
 from ..conf import current
@@ -92,6 +93,17 @@ def _connection(app: Any) -> Any:
     return app.connection_for_write(transport_options=options, connect_timeout=0.5, heartbeat=0)
 
 
+def is_eager() -> bool:
+    """Return whether Celery runs tasks in the calling process, in which case no broker may exist."""
+    if getattr(django_settings, "CELERY_TASK_ALWAYS_EAGER", False):
+        return True
+    if "celery" not in sys.modules:
+        return False
+    from celery import current_app
+
+    return bool(current_app.conf.task_always_eager)
+
+
 def ping(timeout: float) -> None:
     """Reach the broker within `timeout` seconds.
 
@@ -118,7 +130,7 @@ def scheduled_tasks() -> frozenset[str] | None:
 
 
 class InlineQueue:
-    """Does the work at once in the calling thread; for tests."""
+    """Does the work immediately in the calling thread, for development and tests."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, None] = {}
@@ -158,6 +170,7 @@ class Publisher:
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
+        self._eager_queue = InlineQueue()
         self._lock = threading.Lock()
         self._waiting: dict[str, None] = {}
         self._called = threading.Event()
@@ -171,6 +184,10 @@ class Publisher:
         if isinstance(self._queue, InlineQueue):
             self._queue.publish(task)
             return
+        # This is checked on every call, because test suites change the setting at run time.
+        if isinstance(self._queue, CeleryQueue) and is_eager():
+            self.run_eagerly(task)
+            return
         with self._lock:
             self._waiting[task] = None
             self._idle.clear()
@@ -178,6 +195,13 @@ class Publisher:
             self._called.set()
         elif time.monotonic() >= self._silent_until and not self._publish():
             self._silent_until = time.monotonic() + SILENCE
+
+    def run_eagerly(self, task: str) -> None:
+        """Do the task's work in the calling thread. As with a worker, an error does not reach the caller."""
+        try:
+            self._eager_queue.publish(task)
+        except Exception:
+            logger.exception("Could not run %s eagerly. Its work remains pending.", task)
 
     def flush(self, seconds: float) -> bool:
         """Wait until everything so far is published, at most `seconds`."""

@@ -8,6 +8,8 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from django.db import connections
 
+from ..db.drivers import bypass_pools
+
 logger = logging.getLogger("webhooks_app.pipeline")
 
 
@@ -43,6 +45,7 @@ class Background:
         return self._thread.is_alive()
 
     def _run(self) -> None:
+        bypass_pools()
         while not self._stopping.is_set() or self._is_busy():
             self._called.wait(self._every)
             self._called.clear()

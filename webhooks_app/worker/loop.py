@@ -81,6 +81,7 @@ class Worker:
         self._failing: dict[str | None, float] = {}
         self._tick_at = time.monotonic() + TICK_SECONDS
         self._stopping = threading.Event()
+        self._listeners = listeners.ListenerThread()
         self._thread = threading.Thread(target=self._run, name="webhooks-worker", daemon=True)
         self._thread.start()
 
@@ -93,14 +94,15 @@ class Worker:
         return self._stopping.is_set()
 
     def drain(self, seconds: float) -> bool:
-        """Stop leasing, give back what was not sent, wait for open requests and record them.
+        """Stop claiming, release unsent deliveries, and finish open requests and queued `on_event` calls.
 
-        Returns whether everything was recorded within `seconds`.
+        Return whether everything finished within `seconds`.
         """
+        deadline = time.monotonic() + seconds
         self._stopping.set()
         self.senders.put(None)
         self._thread.join(seconds)
-        return not self._thread.is_alive()
+        return self._listeners.join(max(0.0, deadline - time.monotonic())) and not self._thread.is_alive()
 
     @property
     def is_alive(self) -> bool:
@@ -110,11 +112,11 @@ class Worker:
     def _run(self) -> None:
         try:
             allow_many_files()
-            listeners.begin()
             dedicate_all((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and not self._in_flight):
                 self._turn()
         finally:
+            self._listeners.stop()
             self.senders.close()
             connections.close_all()
 
@@ -135,7 +137,9 @@ class Worker:
 
     def _patience(self) -> float:
         """How long to wait for changes, in seconds."""
-        if not self.is_stopping() and self._has_work():
+        if self.is_stopping():
+            return GATHER  # A draining worker does not poll, so its poll deadlines are in the past.
+        if self._has_work():
             return 0.0
         wait = max(0.0, min(self._watch.at, self._tick_at) - time.monotonic())
         return min(GATHER, wait) if self._in_flight else wait

@@ -2,7 +2,6 @@
 
 import gc
 import threading
-import time
 from collections.abc import Sequence
 
 from ..conf import current
@@ -11,9 +10,9 @@ from .background import Background
 from .inbound import InboundThreads
 from .jobs import JobThread
 from .loop import Worker
+from .shutdown import drain
 from .topics import TopicThreads
 
-DRAIN_SECONDS = 65.0
 LOOK_EVERY = 1.0
 
 
@@ -47,9 +46,4 @@ def run(stop: threading.Event, *, interval: float) -> bool:
         background.append(TopicThreads())
     publisher.install(LocalQueue(worker, background))
     stop.wait()
-    until = time.monotonic() + DRAIN_SECONDS
-    for each in background:
-        each.stop()
-    ended = [worker.drain(DRAIN_SECONDS)]
-    ended += [each.join(max(0.0, until - time.monotonic())) for each in background]
-    return all(ended)
+    return drain(worker, background)

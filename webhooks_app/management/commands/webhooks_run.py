@@ -21,6 +21,10 @@ logger = logging.getLogger("webhooks_app.pipeline")
 PRUNE_EVERY = 3600.0
 PRUNE_SECONDS = 60.0
 ALERT_EVERY = 60.0
+# Alerts wait for the worker's first periodic sweep. Otherwise they would report that no worker is running.
+FIRST_ALERT_AFTER = 10.0
+# How long shutdown waits for each periodic task. The next run continues an interrupted pruning.
+PERIODIC_GRACE = 5.0
 
 
 class Command(DatabaseCommand):
@@ -46,15 +50,33 @@ class Command(DatabaseCommand):
         stop = threading.Event()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: stop.set())
-        for each in ((PRUNE_EVERY, lambda: prune(max_seconds=PRUNE_SECONDS)), (ALERT_EVERY, tell_people)):
-            threading.Thread(target=_repeat, args=(stop, *each), name="webhooks-beat", daemon=True).start()
+        periodic = [
+            _start(stop, lambda: prune(max_seconds=PRUNE_SECONDS), first=0.0, every=PRUNE_EVERY),
+            _start(stop, tell_people, first=min(FIRST_ALERT_AFTER, ALERT_EVERY), every=ALERT_EVERY),
+        ]
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
-        if not standalone.run(stop, interval=interval):
-            raise CommandError("some requests were not recorded in time; they are sent again")
+        finished = standalone.run(stop, interval=interval)
+        for thread in periodic:
+            thread.join(PERIODIC_GRACE)
+        if not finished:
+            raise CommandError(
+                "Some work did not finish before the shutdown deadline. See the log for details."
+            )
 
 
-def _repeat(stop: threading.Event, seconds: float, work: Callable[[], object]) -> None:
-    while not stop.wait(seconds):
+def _start(
+    stop: threading.Event, work: Callable[[], object], *, first: float, every: float
+) -> threading.Thread:
+    thread = threading.Thread(
+        target=_repeat, args=(stop, work, first, every), name="webhooks-beat", daemon=True
+    )
+    thread.start()
+    return thread
+
+
+def _repeat(stop: threading.Event, work: Callable[[], object], delay: float, every: float) -> None:
+    while not stop.wait(delay):
+        delay = every
         try:
             work()
         except Exception:  # whatever it is, the deliveries go on and the next time tries again

@@ -105,6 +105,9 @@ def check_broker() -> Iterator[Finding]:
     if current().QUEUE != "celery":
         yield ok("broker", f'not used: QUEUE is "{current().QUEUE}"')
         return
+    if publisher.is_eager():
+        yield ok("broker", "not used: task_always_eager is set, so events are sent on commit")
+        return
     faults: list[Exception] = []
     answered = threading.Event()
     threading.Thread(target=_ping, args=(faults, answered), name="webhooks-doctor", daemon=True).start()

@@ -1,0 +1,95 @@
+"""A graceful shutdown finishes queued work without a busy loop."""
+
+import signal
+import threading
+import time
+from typing import Any
+
+import pytest
+from django.core.management import call_command
+
+from tests.patience import PATIENCE
+from webhooks_app import on_event, tasks
+from webhooks_app.models import Delivery, Event
+from webhooks_app.pipeline import inline, listeners
+from webhooks_app.worker import loop, standalone
+
+from .driving import committed
+from .factories import EndpointFactory, emit_for
+from .receiver import OK
+
+pytestmark = committed
+
+
+@pytest.fixture(autouse=True)
+def _no_listeners(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listeners, "_listeners", [])
+
+
+def test_queued_listener_calls_run_before_exit(worker: Any, until: Any):
+    running, called = worker(), []
+
+    @on_event()
+    def slow(event: Any) -> None:
+        until(lambda: not running.is_alive)
+        time.sleep(0.01)
+        called.append(event.event_id)
+
+    events = emit_for("acme", 20)
+    until(Event.objects.exists)
+    tasks.drain()
+    assert called == [event.id for event in events]
+
+
+def test_calls_left_at_the_deadline_are_logged(worker: Any, until: Any, caplog: Any):
+    started, resume = threading.Event(), threading.Event()
+    on_event()(lambda _: (started.set(), resume.wait(PATIENCE)))
+    _, *left = emit_for("acme", 3)
+    running = worker()
+    until(started.is_set)
+    until(lambda: not running.drain(0.01) and all(event.id in caplog.text for event in left))
+    resume.set()
+    assert caplog.text.count("shut down before the call") == 2
+
+
+def test_draining_worker_blocks_while_it_waits(worker: Any, until: Any, receiver: Any, monkeypatch: Any):
+    endpoint, respond = EndpointFactory(), threading.Event()
+    receiver.always(endpoint, lambda _: respond.wait(PATIENCE) and OK)
+    emit_for(endpoint)
+    running = worker()
+    until(lambda: receiver.requests)
+    running.drain(0)
+    timeouts, take = [], running.senders.take
+    monkeypatch.setattr(running.senders, "take", lambda seconds: timeouts.append(seconds) or take(seconds))
+    until(lambda: len(timeouts) > 50)
+    respond.set()
+    assert running.drain(PATIENCE)
+    assert min(timeouts[1:]) > 0
+    assert Delivery.objects.get().state == "delivered"
+
+
+def test_shutdown_outlasts_the_longest_allowed_request(worker: Any, configure: Any, monkeypatch: Any):
+    configure(POLICY_BOUNDS={"max_total_timeout": 300})
+    allowed, drain = [], loop.Worker.drain
+    monkeypatch.setattr(
+        loop.Worker, "drain", lambda self, seconds: allowed.append(seconds) or drain(self, seconds)
+    )
+    worker()
+    tasks.drain()
+    assert allowed == [315]
+
+
+def test_run_command_prunes_at_startup(clock: Any, until: Any, monkeypatch: Any):
+    emit_for("acme")
+    inline.run()
+    clock.advance(days=40)
+
+    def run(stop: threading.Event, **_: Any) -> bool:
+        until(lambda: not Event.objects.exists())
+        stop.set()
+        return True
+
+    monkeypatch.setattr(standalone, "run", run)
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    call_command("webhooks_run")
+    assert not Event.objects.exists()

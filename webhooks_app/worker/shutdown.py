@@ -1,0 +1,45 @@
+"""Graceful shutdown of a worker process, under Celery or `webhooks_run`."""
+
+import logging
+import time
+from collections.abc import Sequence
+
+from .. import conf
+from ..pipeline.lease.claim import MARGIN
+from .background import Background
+from .loop import Worker
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+# Short request timeouts must not reduce the time that callbacks and handlers get.
+MIN_DRAIN_SECONDS = 65.0
+
+
+def drain_seconds() -> float:
+    """Return how long a shutdown may wait: the longest allowed request timeout, plus time to record it."""
+    timeouts = [policy.total_timeout for policy in conf.policies().values()]
+    longest = max(conf.current().POLICY_BOUNDS.max_total_timeout, *timeouts)
+    return max(MIN_DRAIN_SECONDS, longest + MARGIN.total_seconds())
+
+
+def drain(worker: Worker | None, background: Sequence[Background]) -> bool:
+    """Stop the threads, wait for the work that they have started, and return whether all of it finished."""
+    if worker is None and not background:
+        return True
+    seconds = drain_seconds()
+    deadline = time.monotonic() + seconds
+    for thread in background:
+        thread.stop()
+    finished = worker is None or worker.drain(seconds)
+    if not finished:
+        logger.error(
+            "Requests or on_event calls did not finish within %.0f s. Unrecorded requests are sent again.",
+            seconds,
+        )
+    for thread in background:
+        if not thread.join(max(0.0, deadline - time.monotonic())):
+            logger.error(
+                "The %s thread did not finish in time. Another worker will resume its work.", thread.name
+            )
+            finished = False
+    return finished

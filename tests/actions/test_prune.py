@@ -109,7 +109,7 @@ def test_an_open_delivery_past_the_retention_ends_first_and_its_event_later():
     row.refresh_from_db()
     assert (row.state, row.last_error, row.due_at) == (EXPIRED, "event_unavailable", None)
     assert Event.objects.exists()
-    assert prune(now=timezone.now() + 31 * DAY) == Pruned(events=1, deliveries=1)
+    assert prune(now=timezone.now() + 31 * DAY) == Pruned(events=1, deliveries=1, statistics=1)
 
 
 def test_what_is_held_past_the_retention_ends_however_young_its_delivery():

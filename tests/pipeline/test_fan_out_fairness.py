@@ -262,8 +262,8 @@ def test_what_commits_while_shares_are_counted_breaks_no_order(
     hidden.update(dispatched_at=timezone.now())
     real = entries._found
 
-    def found(*values: Any) -> Any:
-        wanted = real(*values)
+    def found(*values: Any, **options: Any) -> Any:
+        wanted = real(*values, **options)
         hidden.update(dispatched_at=None)
         emit_for("a", owner=("order", "1"))
         return wanted

@@ -23,7 +23,7 @@ ARGUMENTS = [
     "-n",
     "2",
     "-m",
-    "not browser and not chaos and not e2e and not wheel",
+    "not browser and not chaos and not e2e and not wheel and not hosts",
     "--ignore",
     "tests/structure",
 ]

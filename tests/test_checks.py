@@ -70,6 +70,8 @@ CASES: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
     ("W011", {"DENY_HOSTS": ["*"]}, {"ALLOWED_HOSTS": ["*"]}),
     ("W011", {"DENY_HOSTS": ["[::1]"]}, {}),
     ("W011", {"NAT64_PREFIXES": ["64:ff9b:1::/48"]}, {}),
+    ("W012", {"POLICIES": {"p": {"base": "standard", "reply_bytes": 16384}}}, {}),
+    ("W012", {"POLICIES": {"p": {"base": "strict", "breaker": {"open_seconds": 5}}}}, {}),
     ("W013", {"QUEUE": "inline"}, {}),
     ("E017", {}, {"TENANT_APPS": ["webhooks_app.apps.WebhooksAppConfig"]}),
     ("E017", {}, {"HAS_MULTI_TYPE_TENANTS": True, "TENANT_TYPES": {"shop": {"APPS": ["webhooks_app"]}}}),

@@ -8,6 +8,7 @@ from django.core.checks import CheckMessage
 from .. import conf
 from ..conf.development import is_development
 from ..core.matching import matches
+from ..core.overrides import clamping_warnings
 from ..core.policies import PRESETS
 from .messages import build_message
 
@@ -47,6 +48,16 @@ def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
+def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
+    for name, policy in settings.POLICIES.items():
+        for text in clamping_warnings(django_settings.WEBHOOKS["POLICIES"][name], policy):
+            yield build_message(
+                "W012",
+                f'WEBHOOKS["POLICIES"]["{name}"]: {text}',
+                "Change the value, or set that bound in POLICY_BOUNDS.",
+            )
+
+
 def check_url_proof(settings: conf.Settings) -> Iterator[CheckMessage]:
     if settings.URL_PROOF == "handshake" and settings.SITE_URL is None:
         yield build_message(
@@ -78,4 +89,10 @@ def check_redaction(settings: conf.Settings) -> Iterator[CheckMessage]:
                 yield build_message("W006", text, hint)
 
 
-CHECKS = (check_retired_settings, check_default_policy, check_url_proof, check_redaction)
+CHECKS = (
+    check_retired_settings,
+    check_default_policy,
+    check_clamped_policies,
+    check_url_proof,
+    check_redaction,
+)

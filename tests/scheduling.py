@@ -15,6 +15,8 @@ TOGETHER = (
     "tests/structure/test_wheel.py",
     "tests/structure/test_image.py",
     "tests/project/test_demo.py",
+    "tests/compat/",
+    "tests/hosts/",
     "tests/destinations/",
     "tests/sources/topics/",
 )

@@ -15,11 +15,6 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
 VERSION: Final = "whs1"
 KEY_BYTES: Final = 32
 NONCE_BYTES: Final = 12
@@ -64,6 +59,9 @@ class Keyring:
 
     def __init__(self, keys: Sequence[bytes]) -> None:
         """Raise SealingError `bad_key` when there is no key or one is not 32 bytes long."""
+        # The library is imported on first use, because most management commands never need it.
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
         self._ciphers = {kid: AESGCM(key) for kid, key in _by_kid(keys).items()}
         self.kid = kid_of(keys[0])
 
@@ -86,6 +84,8 @@ class Keyring:
         cipher = self._ciphers.get(match[1])
         if cipher is None:
             raise SealingError("unknown_key")
+        from cryptography.exceptions import InvalidTag
+
         try:
             return cipher.decrypt(nonce, ciphertext, aad)
         except InvalidTag:
@@ -102,6 +102,9 @@ class Fingerprints:
 
     def __init__(self, keys: Sequence[bytes], purpose: str) -> None:
         """Raise SealingError `bad_key` when there is no key or one is not 32 bytes long."""
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
         context = f"{VERSION}|{purpose}".encode()
         self._keys = {
             kid: HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=context).derive(key)

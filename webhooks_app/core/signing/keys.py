@@ -1,23 +1,13 @@
 """Keys that sign webhooks: a `whsec_` is shared with the receiver, of a pair it gets the public half.
 
 Standard Webhooks 1.0.0, "Signature scheme". Of all texts that mean the same key only one is stored and shown.
+`cryptography` is imported on first use, because Django loads this module at startup.
 """
 
 import base64
 import hmac
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final, Protocol, Self
-
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    PublicFormat,
-    load_der_public_key,
-    load_pem_public_key,
-)
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
 # What a new key is made of; more than P-256 needs, so that no scalar is likelier than another.
@@ -80,6 +70,8 @@ class Ed25519:
     __slots__ = ("_private", "public", "text")
 
     def __init__(self, seed: bytes) -> None:
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
         self._private = Ed25519PrivateKey.from_private_bytes(seed)
         self.text, self.public = self.PREFIX + _to_text(seed), public_text(self._private.public_key())
 
@@ -112,6 +104,8 @@ class Es256:
     __slots__ = ("_private", "public", "text")
 
     def __init__(self, scalar: bytes) -> None:
+        from cryptography.hazmat.primitives.asymmetric import ec
+
         self._private = ec.derive_private_key(int.from_bytes(scalar), ec.SECP256R1())
         self.text, self.public = self.PREFIX + _to_text(scalar), public_text(self._private.public_key())
 
@@ -127,6 +121,9 @@ class Es256:
 
     def sign(self, content: bytes) -> bytes:
         """Return the signature, of 64 bytes."""
+        from cryptography.hazmat.primitives.asymmetric import ec
+        from cryptography.hazmat.primitives.hashes import SHA256
+
         return plain_es256(self._private.sign(content, ec.ECDSA(SHA256())))
 
 
@@ -154,6 +151,8 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
 
 def plain_es256(signature: bytes) -> bytes:
     """Return an ECDSA signature as its two numbers of 32 bytes, which services tend to give as DER."""
+    from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
+
     if len(signature) == 64:
         return signature
     return b"".join(number.to_bytes(32) for number in decode_dss_signature(signature))
@@ -164,6 +163,15 @@ def public_text(key: object) -> str:
 
     `key` is one of the library's, or its DER or PEM. Raises SecretError for a key of another kind.
     """
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+    from cryptography.hazmat.primitives.serialization import (
+        Encoding,
+        PublicFormat,
+        load_der_public_key,
+        load_pem_public_key,
+    )
+
     if isinstance(key, bytes):
         try:
             key = load_pem_public_key(key) if key.startswith(b"-----") else load_der_public_key(key)

@@ -57,7 +57,9 @@ def test_without_the_package_it_says_what_to_install(
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     response = api("platform").get(PATH)
     check_problem(response)
-    assert response.json()["fix"] == 'Install it with pip install "django-webhooks-app[prometheus]".'
+    assert (
+        response.json()["fix"] == 'Install the [prometheus] extra: pip install "prometheus-client>=0.15,<1"'
+    )
 
 
 def test_so_many_queries_however_many_webhooks(api: Callable[..., Api]) -> None:

@@ -170,6 +170,9 @@ def test_receivers_of_development_are_an_error_in_production_but_not_in_the_host
     ("celery", "expected"),
     [
         ({}, ["W004"]),
+        ({"task_always_eager": True}, []),
+        ({"beat_schedule": beat_schedule(), "worker_max_tasks_per_child": 10}, ["W014"]),
+        ({"beat_schedule": beat_schedule(), "worker_max_tasks_per_child": 1000}, []),
         ({"beat_schedule": {"other": {"task": "other", "schedule": 5.0}}}, ["W004"]),
         ({"beat_schedule": {"any name": {"task": "webhooks_app.tick", "schedule": 5.0}}}, []),
         ({"beat_scheduler": "django_celery_beat.schedulers:DatabaseScheduler"}, []),
@@ -279,7 +282,7 @@ def test_the_reference_explains_exactly_the_ids_of_the_code() -> None:
 
 def test_every_check_id_has_a_case_here() -> None:
     in_code = set(re.findall(r'"([EW]\d{3})"', SOURCE))
-    elsewhere = {"E004", "E015", "W002", "W003", "W004", "W005", "W006", "W007"}
+    elsewhere = {"E004", "E015", "W002", "W003", "W004", "W005", "W006", "W007", "W014"}
     assert in_code == {case[0] for case in CASES} | elsewhere
 
 

@@ -14,14 +14,12 @@ from django.core.checks import run_checks
 
 from . import conf
 from .pipeline import publisher
-from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, PRUNE, RUN_JOBS, TICK
+from .pipeline.publisher import ALERT, DELIVER, FAN_OUT, MIN_TASKS_PER_CHILD, PRUNE, RUN_JOBS, TICK
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 PRUNE_SECONDS = 60.0
 GREEN_POOLS = ("gevent", "eventlet")
-# Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
-MIN_TASKS_PER_CHILD = 1_000
 
 
 @shared_task(name=FAN_OUT, ignore_result=True, acks_late=False)
@@ -158,4 +156,5 @@ def refuse_to_start(sender: Any, **_: Any) -> None:
         )
     _avoid_inline_delivery()
     # Import these before the pool forks. Celery kills a child that needs more than four seconds to start.
+    from .net import http  # noqa: F401
     from .worker import inbound, jobs, shutdown, topics  # noqa: F401

@@ -190,5 +190,15 @@ def test_readme_steps_end_in_a_verified_delivery(environment: Path, tmp_path: Pa
     assert "No changes detected" in run("python manage.py makemigrations --check")
 
 
+def test_system_checks_do_not_import_heavy_libraries(environment: Path, tmp_path: Path):
+    _run([environment / "django-admin", "startproject", "shop", tmp_path], tmp_path)
+    _append(tmp_path / "shop/settings.py", SETTINGS.format(key=base64.b64encode(bytes(32)).decode()))
+    _append(tmp_path / "shop/urls.py", URLS)
+    script = "import sys; from django.core.checks import run_checks; run_checks(); print(*sys.modules)"
+    modules = set(_run([environment / "python", "manage.py", "shell", "-c", script], tmp_path).split())
+    assert {"webhooks_app.urls", "webhooks_app.admin"} <= modules
+    assert modules & {"cryptography", "drf_spectacular", "pycares", "requests", "rest_framework"} == set()
+
+
 def test_the_transports_of_the_brokers_can_be_imported(environment: Path, tmp_path: Path):
     _run([environment / "python", "-c", "from kombu.transport import filesystem, pyamqp, redis"], tmp_path)

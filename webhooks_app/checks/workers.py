@@ -5,7 +5,14 @@ from collections.abc import Iterator
 from django.core.checks import CheckMessage
 
 from .. import conf
-from ..pipeline.publisher import ALERT, TICK, scheduled_tasks
+from ..pipeline.publisher import (
+    ALERT,
+    MIN_TASKS_PER_CHILD,
+    TICK,
+    get_max_tasks_per_child,
+    is_eager,
+    scheduled_tasks,
+)
 from .messages import build_message
 
 
@@ -29,7 +36,7 @@ def check_threads(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
-    if settings.QUEUE != "celery":
+    if settings.QUEUE != "celery" or is_eager():
         return
     required = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
     if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
@@ -45,4 +52,16 @@ def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
-CHECKS = (check_threads, check_beat_schedule)
+def check_worker_recycling(settings: conf.Settings) -> Iterator[CheckMessage]:
+    limit = get_max_tasks_per_child() if settings.QUEUE == "celery" else None
+    if limit and limit < MIN_TASKS_PER_CHILD:
+        yield build_message(
+            "W014",
+            f"Celery's worker_max_tasks_per_child is {limit}. A process that is being replaced waits for its "
+            "slowest receiver, which delays other endpoints.",
+            f"Start the webhook workers with --max-tasks-per-child {MIN_TASKS_PER_CHILD} or more, and then "
+            "silence this check.",
+        )
+
+
+CHECKS = (check_worker_recycling, check_threads, check_beat_schedule)

@@ -24,8 +24,9 @@ from urllib3.poolmanager import PoolManager
 
 from ..core.ssrf import Target
 from . import guard, sockets
+from .prepared import Prepared
 from .proxy import first_choice, proxy_at
-from .request import Certificates, NetOptions, Prepared
+from .request import Certificates, NetOptions
 from .sockets import GuardedSocket, dial
 from .tls import GuardedTLSSocket, client_context
 

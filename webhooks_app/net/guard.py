@@ -11,13 +11,14 @@ from collections.abc import Iterable
 from concurrent.futures import Future
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import NamedTuple
-
-import pycares
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..core.ssrf import Refused, Target, check_addresses, check_name, is_admitted, parse_url, rules_for
 from ..exceptions import OutOfResources
 from .request import NetOptions, StaticHosts
+
+if TYPE_CHECKING:
+    import pycares
 
 
 def target_of(url: str, options: NetOptions) -> Target:
@@ -137,11 +138,11 @@ QUESTIONS = 5
 # Of an answer that has more the rest is neither checked nor dialled.
 MOST_ADDRESSES = 32
 _DETAILS = {
-    pycares.errno.ARES_ENOTFOUND: "not_found",
-    pycares.errno.ARES_ENODATA: "not_found",
-    pycares.errno.ARES_ESERVFAIL: "temporary",
-    pycares.errno.ARES_ECONNREFUSED: "temporary",
-    pycares.errno.ARES_ETIMEOUT: "dns_timeout",
+    "ARES_ENOTFOUND": "not_found",
+    "ARES_ENODATA": "not_found",
+    "ARES_ESERVFAIL": "temporary",
+    "ARES_ECONNREFUSED": "temporary",
+    "ARES_ETIMEOUT": "dns_timeout",
 }
 
 
@@ -183,6 +184,8 @@ class LookUps:
 
         The trailing dot makes the name absolute: search domains, which lead to internal names, are not tried.
         """
+        import pycares
+
         question: Future[Answer] = Future()
 
         def note(result: pycares.AddrInfoResult | None, error: int | None) -> None:
@@ -190,7 +193,8 @@ class LookUps:
             if self._open.get(host) is question:
                 self._open.pop(host, None)
             if result is None:
-                question.set_result(Answer(failure=_DETAILS.get(error, "failed")))
+                name = pycares.errno.errorcode.get(error or 0, "")
+                question.set_result(Answer(failure=_DETAILS.get(name, "failed")))
             else:
                 nodes = result.nodes[:MOST_ADDRESSES]
                 question.set_result(Answer(tuple(node.addr[0].decode() for node in nodes)))

@@ -14,8 +14,9 @@ from ..exceptions import OutOfResources
 from ..scrubbing import unrecorded
 from . import guard
 from .connections import GuardedAdapter
+from .prepared import Prepared, prepared
 from .replies import failure_of, kept_headers, read_body
-from .request import NetOptions, Prepared, Request, prepared
+from .request import NetOptions, Request
 from .sockets import Budget, running
 
 _KNOWN_URLS = 4_096

@@ -8,9 +8,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-import requests
-import urllib3
-
 from ..core.ssrf import Refused
 from ..core.untrusted import HIDDEN, SEARCHED, Part, is_searchable, repeats
 from . import sockets
@@ -140,6 +137,9 @@ def _what_is_wrong(error: http.client.HTTPException) -> str:
 
 def _of_libraries(error: BaseException, phase: str) -> Failure | None:
     """What is left: bare exceptions of the libraries, as tests that mock the adapter raise them."""
+    import requests
+    import urllib3
+
     if isinstance(error, requests.ConnectTimeout):
         return Failure("connect", "connect_timeout")
     if isinstance(error, requests.Timeout):

@@ -4,11 +4,9 @@ import re
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-import requests
-
 from .. import __version__
 from ..core.headers import OF_TRANSPORT
-from ..core.ssrf import Rules, Target
+from ..core.ssrf import Rules
 
 StaticHosts = tuple[tuple[str, tuple[str, ...]], ...]
 
@@ -105,15 +103,6 @@ def _checked_name(name: str) -> str:
     return name.lower()
 
 
-class Prepared(requests.PreparedRequest):
-    """A prepared request that remembers its target."""
-
-    def __init__(self, target: Target, certificates: Certificates | None) -> None:
-        super().__init__()
-        self.target, self.certificates = target, certificates
-        self.url = target.url
-
-
 def checked_headers(request: Request) -> dict[str, str]:
     """Return the headers of a request but for its length. Raises BadRequestError.
 
@@ -137,15 +126,3 @@ def checked_headers(request: Request) -> dict[str, str]:
         headers["User-Agent"] = USER_AGENT
     headers["Accept-Encoding"] = "identity"
     return headers
-
-
-def prepared(request: Request, target: Target) -> Prepared:
-    """Build the request that `requests` sends to `target`. Raises BadRequestError."""
-    headers = checked_headers(request)
-    headers["Content-Length"] = str(len(request.body))
-    result = Prepared(target, request.certificates)
-    result.method = request.method
-    # Nobody looks names up in another case; a CaseInsensitiveDict costs a tenth of the whole request.
-    result.headers = headers  # type: ignore[assignment]
-    result.body = request.body
-    return result

@@ -13,14 +13,6 @@ from threading import Lock
 from time import monotonic, thread_time
 from typing import Any
 
-from cryptography.hazmat.primitives.serialization import (
-    BestAvailableEncryption,
-    Encoding,
-    PrivateFormat,
-    load_pem_private_key,
-)
-from requests.utils import DEFAULT_CA_BUNDLE_PATH
-
 from .request import Certificates
 from .sockets import DeadlineExceeded, GuardedSocket
 
@@ -152,6 +144,8 @@ class GuardedTLSSocket(GuardedSocket):
 
 def bundle_of(ca_bundle: str | None) -> str:
     """Return the file or folder of the certificates that are trusted."""
+    from requests.utils import DEFAULT_CA_BUNDLE_PATH
+
     return ca_bundle or DEFAULT_CA_BUNDLE_PATH
 
 
@@ -197,6 +191,13 @@ def client_context(
 
 def _present(context: ssl.SSLContext, certificates: Certificates) -> None:
     """Have a context present a certificate. Python reads keys from files alone: this one is encrypted."""
+    from cryptography.hazmat.primitives.serialization import (
+        BestAvailableEncryption,
+        Encoding,
+        PrivateFormat,
+        load_pem_private_key,
+    )
+
     key, password = load_pem_private_key(certificates.key.encode(), None), os.urandom(32).hex()
     encrypted = key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(password.encode())

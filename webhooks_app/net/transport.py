@@ -8,7 +8,6 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ..core.states import AttemptResult
-from .http import HttpTransport
 from .request import NetOptions, Request
 from .tls import client_context
 
@@ -77,6 +76,8 @@ def build_transport(options: NetOptions) -> Transport:
         from .curl import CurlTransport
 
         return CurlTransport(options)
+    from .http import HttpTransport
+
     return HttpTransport(options)
 
 

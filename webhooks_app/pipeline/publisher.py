@@ -29,6 +29,8 @@ ALERT = "webhooks_app.alert"
 
 # Seconds. The shortest time between two wakes: a worker that was woken looks on for longer.
 GAP = 0.05
+# Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
+MIN_TASKS_PER_CHILD = 1_000
 EXIT_PATIENCE = 0.5
 # After a failure: before the next try, and without threads for how long the broker is left alone.
 BACKOFF, SILENCE = 1.0, 5.0
@@ -102,6 +104,14 @@ def is_eager() -> bool:
     from celery import current_app
 
     return bool(current_app.conf.task_always_eager)
+
+
+def get_max_tasks_per_child() -> int | None:
+    """Return the number of tasks after which the project's Celery app replaces a pool process."""
+    from celery import current_app
+
+    limit = str(current_app.conf.worker_max_tasks_per_child)
+    return int(limit) if limit.isdecimal() else None
 
 
 def ping(timeout: float) -> None:

@@ -5,17 +5,7 @@ their own. The private key and the client secret are sealed; nobody can read the
 """
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final
-
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
-)
-from cryptography.x509 import Certificate, load_pem_x509_certificates
+from typing import TYPE_CHECKING, Any, Final
 
 from ... import conf
 from ...core.faults import Fault
@@ -28,6 +18,9 @@ from ...destinations.sealing import CREDENTIALS, open_credential, seal_credentia
 from ...exceptions import InvalidRequest
 from ..access.actor import Actor
 from ..access.quotas import checked_url
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
 
 NAME: Final = "authentication"
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
@@ -144,6 +137,9 @@ def _members(
 
 
 def _client_certificate(public_id: str, given: object, kept: Stored) -> dict[str, Any]:
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
     path = f"{NAME}/client_certificate"
     given = _members(path, given, required=("certificate",), optional=("key", "expires_at"))
     chain = _certificates(f"{path}/certificate", given["certificate"])
@@ -174,6 +170,14 @@ def _kept_key(public_id: str, path: str, kept: Stored) -> str:
 
 
 def _private_key(path: str, given: object) -> str:
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import (
+        Encoding,
+        NoEncryption,
+        PrivateFormat,
+        load_pem_private_key,
+    )
+
     try:
         key = load_pem_private_key(_bytes(path, given, at_most=MAX_KEY), None)
     except TypeError:
@@ -183,14 +187,18 @@ def _private_key(path: str, given: object) -> str:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def _certificates(path: str, given: object) -> list[Certificate]:
+def _certificates(path: str, given: object) -> list["Certificate"]:
+    from cryptography.x509 import load_pem_x509_certificates
+
     try:
         return load_pem_x509_certificates(_bytes(path, given))
     except ValueError:
         raise Fault(path, "must be certificates as PEM text: -----BEGIN CERTIFICATE-----") from None
 
 
-def _pem(certificates: Collection[Certificate]) -> str:
+def _pem(certificates: Collection["Certificate"]) -> str:
+    from cryptography.hazmat.primitives.serialization import Encoding
+
     return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
 
 

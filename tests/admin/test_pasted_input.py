@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from django.test import Client
+from django.utils import translation
 
 from tests.admin import rows
 from tests.admin.pages import fields_of, list_url, listed, settings_url, verb_url
@@ -12,6 +13,7 @@ from tests.admin.test_failure_reporting import customer
 from tests.portal.conftest import visitor
 from webhooks_app import event_types
 from webhooks_app.models import Endpoint, Tenant
+from webhooks_app.portal.forms import SinceForm
 
 __all__ = ["customer", "visitor"]
 
@@ -99,3 +101,25 @@ def test_portal_groups_types_with_any_separator(customer: Client, monkeypatch: p
         event_types.event_type(name)
     groups = customer.get("/portal/add/").context["form"].groups
     assert [(title, len(types)) for title, types in groups] == [("Orders", 2), ("Orders2", 1)]
+
+
+@pytest.mark.parametrize(
+    ("language", "since"),
+    [
+        ("de", "24.09.2026 00:00"),
+        ("de", "24.09.26"),
+        ("en", "09/24/2026 00:00"),
+        ("en", "September 24, 2026"),
+        ("tr", "24/09/2026"),
+    ],
+)
+def test_formats_of_the_active_language(language: str, since: str) -> None:
+    with translation.override(language):
+        assert SinceForm().fields["since"].clean(since) == datetime(2026, 9, 23, 22, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("since", "cause"), [("01/02/2026", "such as"), ("10/25/2026 02:30", "daylight saving")]
+)
+def test_ambiguous_localized_time_is_rejected(since: str, cause: str) -> None:
+    assert cause in SinceForm({"since": since}).errors["since"][0]

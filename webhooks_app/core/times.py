@@ -19,8 +19,8 @@ _AGE: Final = re.compile(r"([0-9]{1,6})([smhdw])")
 _CLOCK: Final = r"(?P<clock>\d\d?:\d\d?(?::\d\d?)?|(?:\d\d){1,3})(?:[.,](?P<fraction>\d+))?(?P<zone>.*)"
 _MONTH: Final = f"(?P<month>{'|'.join(_MONTHS)})"
 _WEEKDAY: Final = r"(?:(?:mon|tue|wed|thu|fri|sat|sun),? +)?"
-_FORMATS: Final = tuple(
-    re.compile(rf"{date}(?:(?:[T_]| +){_CLOCK})?", _FLAGS)
+_DATE_FIRST: Final = tuple(
+    rf"{date}(?:(?:[T_]| +){_CLOCK})?"
     for date in (
         r"(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)",
         r"(?P<iso>\d{8}|\d{4}-?W\d\d(?:-?\d)?)",  # ISO 8601 basic format and week dates
@@ -28,12 +28,22 @@ _FORMATS: Final = tuple(
         rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?),? (?P<year>\d{{4}})",  # JavaScript's Date.toString()
     )
 )
+_CTIME: Final = rf"{_WEEKDAY}{_MONTH} +(?P<day>\d\d?) (?P<clock>\d\d:\d\d:\d\d)(?P<fraction>)"
+_FORMATS: Final = tuple(
+    re.compile(pattern, _FLAGS)
+    for pattern in (
+        *_DATE_FIRST,
+        rf"(?P<day>\d\d)/{_MONTH}/(?P<year>\d{{4}}):{_CLOCK}",  # Web server access logs
+        rf"{_CTIME} (?P<year>\d{{4}})(?P<zone>.*)",  # Git
+        rf"{_CTIME}(?P<zone> +\S+) (?P<year>\d{{4}})",  # The date command
+    )
+)
 # A space stands for "+", because that is how a query string decodes an unencoded plus sign.
 # Go, Java and JavaScript append the name of the zone, which adds nothing to the offset.
 _OFFSET: Final = re.compile(
     r" *(?:UTC|GMT)?(?P<sign>[-+ \u2212])(?P<hours>\d\d|\d(?!\d))"
     r"(?::?(?P<minutes>[0-5]\d)(?::?(?P<seconds>[0-5]\d))?)?"
-    r"(?: [A-Z]{3,5}| \([A-Z ]+\)|\[[\w/+-]+\])?",
+    r"(?: [A-Z]{3,5}| \([^()]+\)|(?<=\d{4}) [-+](?P=hours)(?P=minutes)?|\[[\w/+-]+\])?",
     _FLAGS,
 )
 _UTC: Final = re.compile(r" *(?:Z|UTC?|GMT)(?:\[[\w/+-]+\])?", _FLAGS)

@@ -16,6 +16,8 @@ from ..core.trimming import trim
 from ..exceptions import ActionError, InvalidRequest
 from .texts import translated
 
+_MONTHS_PER_YEAR = 12
+
 
 def refuse(form: forms.BaseForm, error: ActionError, *, told: str = "") -> None:
     """Show an action's refusal at the fields that it names; where it names none, `told` may say it better."""
@@ -54,7 +56,7 @@ def _parse_time(text: str, now: datetime | None = None) -> datetime:
 
 
 class MomentField(forms.DateTimeField):
-    """A time in any format that the API accepts. Without an offset, the current time zone applies."""
+    """A time in a format of the API or the active language, by default in the current time zone."""
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local", "step": 1}, format="%Y-%m-%dT%H:%M:%S")
 
@@ -66,7 +68,23 @@ class MomentField(forms.DateTimeField):
     def to_python(self, value: Any) -> datetime | None:
         """Return the time in UTC, or None for empty input."""
         text = trim(str(value or ""))
-        return _parse_time(text, timezone.now() if self.allow_age else None) if text else None
+        if not text:
+            return None
+        try:
+            return _parse_time(text, timezone.now() if self.allow_age else None)
+        except ValidationError:
+            if localized := self._parse_localized(text):
+                return _parse_time(localized.isoformat())
+            raise
+
+    def _parse_localized(self, text: str) -> datetime | None:
+        for input_format in self.input_formats:
+            with suppress(ValueError):
+                parsed: datetime = self.strptime(text, input_format)
+                # The meaning of 01/02/2026 depends on the reader's country, not only on the language.
+                can_be_swapped = parsed.day <= _MONTHS_PER_YEAR and parsed.day != parsed.month
+                return None if can_be_swapped and input_format.startswith("%m") else parsed
+        return None
 
 
 class SplitMomentField(forms.SplitDateTimeField):

@@ -127,3 +127,23 @@ def test_documented_beat_line_schedules_expiring_tasks(existing):
     assert set(app.conf.beat_schedule) == expected
     options = app.conf.beat_schedule["webhooks-tick"]["options"]
     assert (options["expires"], options["expire_seconds"]) == (5, 5)
+
+
+@pytest.mark.django_db
+def test_master_key_works_in_development_without_a_secret_key(settings):
+    settings.DEBUG, settings.SECRET_KEY = True, ""
+    settings.WEBHOOKS = {"DEV_RECEIVERS": True, "MASTER_KEYS": [NEW_KEY]}
+    _, secret = create_endpoint("http://localhost:9000/", ["*"], tenant="acme")
+    assert read_stored_secret() == secret
+
+
+@pytest.mark.django_db
+def test_derived_key_follows_secret_key_fallbacks(settings):
+    settings.DEBUG, settings.WEBHOOKS = True, {"DEV_RECEIVERS": True}
+    _, secret = create_endpoint("http://localhost:9000/", ["*"], tenant="acme")
+    settings.SECRET_KEY, settings.SECRET_KEY_FALLBACKS = "rotated", [settings.SECRET_KEY, "rotated"]
+    assert read_stored_secret() == secret
+
+
+def read_stored_secret():
+    return open_secret(*EndpointSecret.objects.values_list("endpoint__public_id", "version", "sealed").get())

@@ -11,7 +11,7 @@ from ..core.overrides import BOUND_LIMITS, Bounds, bounds_of
 from ..core.policies import Policy
 from ..core.rate import Rate, parse_rate
 from . import parsers as parse
-from .development import derive_key, is_development, is_test_run
+from .development import derive_keys, is_development, is_test_run
 
 QUEUES = ("celery", "inline", "poll")
 URL_CHANGES = ("keep", "disable")
@@ -197,4 +197,4 @@ class Settings:
         The derived key encrypts only if there is no master key. It stays available for decryption, so that
         endpoints keep working after a developer adds a master key.
         """
-        return (*self.MASTER_KEYS, derive_key()) if is_development() else self.MASTER_KEYS
+        return (*self.MASTER_KEYS, *derive_keys()) if is_development() else self.MASTER_KEYS

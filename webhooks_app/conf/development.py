@@ -3,6 +3,7 @@
 from django.apps import apps
 from django.conf import settings
 from django.core import mail
+from django.core.exceptions import ImproperlyConfigured
 from django.utils.crypto import salted_hmac
 
 
@@ -18,6 +19,13 @@ def is_development() -> bool:
     return is_test_run() and getattr(apps.app_configs.get("webhooks_app"), "debug_at_startup", False)
 
 
-def derive_key() -> bytes:
-    """Return a 32-byte key that is the same in every process with this SECRET_KEY."""
-    return salted_hmac("webhooks_app.development_key", "", algorithm="sha256").digest()
+def derive_keys() -> tuple[bytes, ...]:
+    """Return a 32-byte key for SECRET_KEY and for each entry of SECRET_KEY_FALLBACKS."""
+    try:
+        secrets = dict.fromkeys((settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS))
+    except ImproperlyConfigured:  # Scripts and workers can run without a SECRET_KEY.
+        return ()
+    return tuple(
+        salted_hmac("webhooks_app.development_key", "", secret, algorithm="sha256").digest()
+        for secret in secrets
+    )

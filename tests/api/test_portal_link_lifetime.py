@@ -1,9 +1,10 @@
-"""A portal link and its session end when the API key that created the link loses access."""
+"""A portal link and its session end when the API key or staff user that created the link loses access."""
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
 import pytest
+from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import timezone
 
@@ -56,3 +57,18 @@ def test_link_reports_the_earlier_expiry_of_its_key(mine: Api) -> None:
     expires_at = timezone.now().replace(microsecond=0) + timedelta(minutes=10)
     ApiKey.objects.update(expires_at=expires_at)
     assert datetime.fromisoformat(mine.post("/portal-links", LINK).json()["expires_at"]) == expires_at
+
+
+@pytest.mark.parametrize("way", ["deactivated", "deleted"])
+def test_links_end_with_the_staff_account_that_created_them(admin_client: Client, way: str) -> None:
+    staff, session = Api(client=admin_client), Client()
+    unused = create_link(staff)
+    assert session.get(create_link(staff), follow=True).status_code == 200
+
+    if way == "deleted":
+        User.objects.all().delete()
+    else:
+        User.objects.update(is_active=False)
+
+    assert Client().get(unused).status_code == 403
+    assert session.get("/portal/").status_code in (302, 403)

@@ -140,7 +140,7 @@ def active_keys(now: datetime) -> QuerySet[ApiKey]:
 
 
 def active_links(now: datetime) -> QuerySet[Any]:
-    """Return the active portal links, each annotated with the `creator_id` of the actor that created it.
+    """Return the active portal links, annotated with their `creator_id` and `creator_kind`.
 
     The creator comes from the audit entry that is committed with the link, so it is also known for links
     that an older version creates during an upgrade.
@@ -149,7 +149,10 @@ def active_links(now: datetime) -> QuerySet[Any]:
         target_type="api_key", target_id=OuterRef("public_id"), action="portal_link.created"
     )
     links = active_keys(now).filter(public_id__startswith=f"{LINK_PREFIX}_")
-    return links.annotate(creator_id=Subquery(created.values("actor_id")[:1]))
+    return links.annotate(
+        creator_id=Subquery(created.values("actor_id")[:1]),
+        creator_kind=Subquery(created.values("actor_kind")[:1]),
+    )
 
 
 def key_actor(row: ApiKey, *, request_id: str = "") -> Actor:

@@ -2,6 +2,7 @@
 
 A link is stored as an API key that only opens the portal, so it is listed and revoked like other keys. If an
 API key created the link, the link and its session work only while that key has access to the link's owner.
+If a staff user created it, they work only while that user is active.
 """
 
 import secrets
@@ -10,6 +11,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final, cast
 
+from django.contrib.auth import get_user_model
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
 
 from ... import conf
@@ -142,7 +145,17 @@ def _find_valid_link(credential: str) -> ApiKey | None:
         key = active_keys(now).filter(public_id=link.creator_id).first()
         if key is None or not _may_see(key_actor(key), link):
             return None
+    if link.creator_kind == "staff" and not _is_active_user(link.creator_id):
+        return None
     return cast(ApiKey, link)
+
+
+def _is_active_user(user_id: str) -> bool:
+    try:
+        return bool(get_user_model()._default_manager.get(pk=user_id).is_active)
+    except (ObjectDoesNotExist, ValidationError, ValueError):
+        # ACTOR_RESOLVER can return staff actors that are not Django users.
+        return conf.current().ACTOR_RESOLVER is not None
 
 
 def enter(token: str) -> str | None:

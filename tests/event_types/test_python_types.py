@@ -210,3 +210,40 @@ def test_serializer_can_contain_itself(send):
     assert send(NodeSerializer(Node([Node([])])).data) == {"kids": [{"kids": []}]}
     with pytest.raises(InvalidEvent):
         send({"kids": [{"kids": [1]}]})
+
+
+class Price(pydantic.BaseModel):
+    amount: int
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "sent"),
+    [
+        (Price, Price(amount=1), {"amount": 1}),
+        (tuple[str, int], ("a", 1), ["a", 1]),
+        (list[tuple[str, int]] | None, [("a", 1)], [["a", 1]]),
+    ],
+)
+def test_method_field_with_a_structured_hint(send, hint, value, sent):
+    class Summary(serializers.Serializer):
+        total = serializers.SerializerMethodField()
+
+        def get_total(self, instance) -> hint:
+            return value
+
+    event_type("a.b", schema=Summary)
+    assert send(Summary(object()).data) == {"total": sent}
+    with pytest.raises(InvalidEvent):
+        send({"total": 1})
+
+
+def test_field_for_a_queryset_annotation_is_optional(send):
+    class Member(serializers.ModelSerializer):
+        order_count = serializers.IntegerField(read_only=True)
+
+        class Meta:
+            model = User
+            fields = ("id", "order_count")
+
+    assert event_type("a.b", schema=Member).schema["required"] == ["id"]
+    assert send(Member(User(pk=1)).data) == {"id": 1}

@@ -8,7 +8,7 @@ infer. Events are validated against the result, so this module corrects both.
 import json
 import re
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, get_args, get_origin
 
 from django.core.validators import RegexValidator
 from drf_spectacular.drainage import GENERATOR_STATS, get_override, has_override
@@ -81,9 +81,11 @@ class _OutputSchema(AutoSchema):
 
     def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
         """Keep serializers apart that share a name but not their class or fields."""
-        if not serializer.context:
+        # drf-spectacular also passes the classes that its extensions describe, such as pydantic models.
+        if getattr(serializer, "context", None) == {}:
             serializer.context.update(request=None)
-        key = type(serializer), *getattr(serializer, "fields", ())
+        is_class = isinstance(serializer, type)
+        key = (serializer,) if is_class else (type(serializer), *getattr(serializer, "fields", ()))
         if key not in self.names:
             name = super()._get_serializer_name(serializer, direction, bypass_extensions)
             self.names[key] = unique_name(name, self.names.values())
@@ -117,9 +119,10 @@ class _OutputSchema(AutoSchema):
                 resolve_type_hint(hint)
         except (KeyError, NameError, UnableToProceedError):
             return {}
-        if _contains_decimal(hint):
-            return _decimals_as_strings(super()._map_response_type_hint(method))
-        return super()._map_response_type_hint(method)
+        schema = super()._map_response_type_hint(method)
+        if _contains_mixed_tuple(hint):
+            schema = _without_tuple_item_types(schema)
+        return _decimals_as_strings(schema) if _contains_decimal(hint) else schema
 
     def _insert_field_validators(self, field: Any, schema: Any) -> None:
         super()._insert_field_validators(field, schema)
@@ -131,6 +134,21 @@ class _OutputSchema(AutoSchema):
         ):
             for branch in schema.get("oneOf", [schema]):
                 branch.pop("pattern", None)
+
+
+def _contains_mixed_tuple(hint: Any) -> bool:
+    arguments = get_args(hint)
+    is_mixed = get_origin(hint) is tuple and any(each not in (arguments[0], ...) for each in arguments)
+    return is_mixed or any(map(_contains_mixed_tuple, arguments))
+
+
+def _without_tuple_item_types(schema: Any) -> Any:
+    """Allow any items in a tuple, because drf-spectacular gives all of them the type of the first."""
+    if not isinstance(schema, dict):
+        return schema
+    result = map_subschemas(schema, _without_tuple_item_types)
+    is_tuple = "items" in result and result.keys() & {"maxItems", "maxLength"}
+    return result | {"items": {}} if is_tuple else result
 
 
 def _contains_decimal(hint: Any) -> bool:
@@ -200,10 +218,13 @@ def _is_nullable(model_field: Any) -> bool:
 
 
 def _can_be_omitted(field: Any) -> bool:
-    """Return whether DRF can skip the field because an object along its source is None."""
-    if field.required or field.allow_null or len(field.source_attrs) <= 1:
+    """Return whether DRF can skip the field because its source is missing or passes through None."""
+    if field.required or field.allow_null or not field.source_attrs:
         return False
     steps = _follow_source(field)
+    if len(field.source_attrs) == 1:
+        # An attribute that the model lacks is usually an annotation, which only some querysets have.
+        return not steps and isinstance(field.parent, serializers.ModelSerializer)
     return not steps or any(map(_is_nullable, steps[:-1]))
 
 

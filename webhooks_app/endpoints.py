@@ -19,11 +19,13 @@ from .actions.deliveries.attempt import send_test
 from .actions.deliveries.replay import Replayed
 from .actions.deliveries.replay import replay as replay_events
 from .actions.endpoints import advice, fields, keys, lifecycle
+from .actions.endpoints.pasted import trim_value
 from .actions.endpoints.register import register_endpoint
 from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
-from .actions.python_caller import PYTHON, Reference, argument_names, reference_id
+from .actions.python_caller import PYTHON, Reference, argument_names, plain_value, reference_id
+from .core.trimming import trim
 from .exceptions import InvalidRequest
 from .models import Attempt, Endpoint, Job
 
@@ -66,7 +68,7 @@ class EndpointWithSecret(NamedTuple):
 
 class _Options(TypedDict, total=False):
     description: str | None
-    identity_ids: Sequence[Reference] | None
+    identity_ids: Collection[Reference] | None
     policy: str
     policy_overrides: Mapping[str, Any] | None
     method: Literal["POST", "PUT", "PATCH"]
@@ -97,7 +99,7 @@ class UpdateOptions(_Options, total=False):
     """The fields that `update()` can change."""
 
     url: str
-    event_types: Sequence[str]
+    event_types: Collection[str]
     enabled: bool
     acknowledged_fields: Sequence[str]
     retarget_pending: bool
@@ -106,7 +108,7 @@ class UpdateOptions(_Options, total=False):
 @sensitive_variables()
 def create_endpoint(
     url: str,
-    event_types: Sequence[str],
+    event_types: Collection[str],
     tenant: Reference | None = None,
     *,
     partner: Reference | None = None,
@@ -160,6 +162,7 @@ def get(endpoint: EndpointRef, *, tenant: Reference | EllipsisType = ..., actor:
     if isinstance(endpoint, int):
         found = rows.filter(pk=endpoint).first()
     else:
+        endpoint = trim(endpoint)
         # PostgreSQL rejects NUL characters and lone surrogates with an error.
         found = rows.filter(public_id=endpoint).first() if endpoint.isprintable() else None
     if found is None:
@@ -274,7 +277,7 @@ test.__test__ = False  # type: ignore[attr-defined]
 
 def replay(
     endpoint: EndpointRef,
-    event_ids: Sequence[str] | None = None,
+    event_ids: Collection[str] | None = None,
     *,
     since: datetime | None = None,
     until: datetime | None = None,
@@ -296,7 +299,7 @@ def replay(
     return replay_events(
         actor,
         get(endpoint, actor=actor),
-        event_ids=event_ids,
+        event_ids=trim_value(plain_value(event_ids)),
         since=since,
         until=until,
         status=status,
@@ -329,7 +332,7 @@ def _check_keywords(function: str, given: Collection[str], allowed: frozenset[st
 
 def _action_fields(actor: Actor, options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert keyword arguments to the JSON values that the actions validate."""
-    values = dict(options)
+    values = {name: plain_value(value) for name, value in options.items()}
     if "event_types" in values:
         values["events"] = values.pop("event_types")
     if isinstance(values.get("headers"), Mapping):

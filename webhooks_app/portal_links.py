@@ -1,6 +1,6 @@
 """Create and revoke single-use links to the customer portal."""
 
-from collections.abc import Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Literal, cast
@@ -14,7 +14,7 @@ from . import conf
 from .actions.access.actor import WEBHOOKS_READ
 from .actions.access.portal_links import LONGEST, create_link, revoke_link
 from .actions.endpoints import fields
-from .actions.python_caller import PYTHON, Reference, argument_names, reference_id
+from .actions.python_caller import PYTHON, Reference, argument_names, plain_value, reference_id
 from .exceptions import ConfigurationError
 from .routing import reverse_url
 
@@ -37,7 +37,7 @@ def create_portal_link(
     tenant: Reference | None = None,
     *,
     partner: Reference | None = None,
-    permissions: Sequence[str] = (WEBHOOKS_READ,),
+    permissions: Collection[str] = (WEBHOOKS_READ,),
     expires_in: int = LONGEST,
     environment: Literal["live", "test"] = "live",
     request: HttpRequest | None = None,
@@ -69,7 +69,7 @@ def create_portal_link(
             replace(PYTHON, environment=environment),
             tenant_id=reference_id("tenant", tenant),
             partner_id=reference_id("partner", partner),
-            permissions=permissions,
+            permissions=plain_value(permissions),
             expires_in=expires_in,
         )
     url = urljoin(site, reverse_url(_VIEW, [link.token], request=request))

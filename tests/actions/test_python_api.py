@@ -9,13 +9,14 @@ import pytest
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
 from django.utils import timezone
+from django.utils.translation import gettext_lazy
 from standardwebhooks import Webhook, WebhookVerificationError
 
 from tests.patience import PATIENCE
 from webhooks_app import Actor, create_endpoint, create_portal_link, emit, endpoints, revoke_portal_link
 from webhooks_app.actions.access import quotas
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest, NotFound, PermissionDenied
-from webhooks_app.models import ApiKey, AuditEntry
+from webhooks_app.models import ApiKey, AuditEntry, Event
 from webhooks_app.pipeline import inline
 from webhooks_app.receiving import verify
 
@@ -217,3 +218,35 @@ def test_portal_link_needs_an_owner_and_the_portal_urls(settings):
     with pytest.raises(ConfigurationError, match="not in the URLconf"):
         create_portal_link("acme")
     assert not ApiKey.objects.exists()
+
+
+def test_sets_querysets_and_lazy_text_are_accepted(url):
+    member = Group.objects.create(name="Member")
+    endpoint, _ = create_endpoint(
+        url,
+        {"order.sent", "order.paid"},
+        "acme",
+        identity_ids=Group.objects.all(),
+        description=gettext_lazy("Orders"),
+    )
+    endpoint = endpoints.get(f"{endpoint.public_id}\n")
+    assert endpoint.events == ["order.paid", "order.sent"]
+    assert (endpoint.identity_ids, endpoint.description) == ([str(member.pk)], "Orders")
+    link = create_portal_link("acme", permissions={"webhooks:manage"})
+    assert ApiKey.objects.get(public_id=link.id).permissions == ["webhooks:manage"]
+
+
+def test_replay_accepts_a_queryset_or_pasted_ids(url, receiver):
+    endpoint, secret = create_endpoint(url, ["*"], "acme")
+    event_id = deliver()
+    for event_ids in (Event.objects.values_list("public_id", flat=True), [f"{event_id}\n"]):
+        endpoints.replay(endpoint, event_ids, webhook_id="same")
+        inline.run()
+    assert verified_ids(receiver, secret) == [event_id] * 3
+
+
+def test_receiver_verifies_with_a_pasted_secret(url, receiver):
+    _, secret = create_endpoint(url, ["*"], "acme")
+    event_id = deliver()
+    [(headers, body)] = receiver.requests
+    assert verify(body, headers, f"\ufeff{secret}\u200b").id == event_id

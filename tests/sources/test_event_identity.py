@@ -226,3 +226,9 @@ def test_raw_path_is_used_only_if_it_names_the_same_tenant() -> None:
     raw = {"RAW_URI": "/webhooks/in/twilio/a%2bb@c/", "headers": twilio_headers("a%2bb@c/")}
     assert post_twilio("a%2bb@c/", **raw).status_code == 200
     assert post_twilio("other/", **raw).status_code == 401
+
+
+def test_provider_secret_is_trimmed(settings: Any) -> None:
+    settings.WEBHOOKS = {"INBOUND_SECRETS": {"github": f"\ufeff{SECRET}\u200b\n"}}
+    post("github", "{}", headers_of("github", "1", "{}"))
+    assert [event.id for event in handled("github")] == ["1"]

@@ -1,11 +1,12 @@
 """The actor and the argument handling that the functions of the Python API share."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from contextlib import contextmanager
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from django.db.models import Model
+from django.db.models import Model, QuerySet
+from django.utils.functional import Promise
 
 from ..core.ids import id_text
 from ..exceptions import InvalidRequest
@@ -27,6 +28,15 @@ def reference_id(argument: str, value: object) -> str | None:
     if text is None or isinstance(text, str):
         return text
     raise InvalidRequest([(argument, "must be a string, an integer, a UUID or a saved model instance")])
+
+
+def plain_value(value: Any) -> Any:
+    """Convert a set or QuerySet to a list, and lazy text to a string. Return other values unchanged."""
+    if isinstance(value, Set):
+        return sorted(value, key=str)
+    if isinstance(value, QuerySet):
+        return list(value)
+    return str(value) if isinstance(value, Promise) else value
 
 
 _ARGUMENTS: Final = {

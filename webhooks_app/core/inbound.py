@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from .trimming import trim
+
 # As in the URL: a provider, or one at a tenant.
 NAME: Final = re.compile(r"[a-z0-9-]{1,64}(/[^/\x00]{1,128})?")
 
@@ -34,7 +36,7 @@ def account_of(name: str, value: Any) -> Account:
     # None: the variable of the environment that it is read from is not set. An empty secret verifies nothing.
     if not all(isinstance(each, str | None) for each in secrets):
         raise TypeError(f"must have a secret, or a list of them, at {name}")
-    return Account(scheme, tuple(secret.strip() for secret in secrets if secret and secret.strip()))
+    return Account(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
 
 
 def accounts_of(value: Any) -> Mapping[str, Account] | str:

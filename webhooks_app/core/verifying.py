@@ -21,6 +21,7 @@ from .headers import ID, SIGNATURE, TIMESTAMP
 from .signing import sha256
 from .signing.base import Unsigned
 from .signing.keys import PUBLIC_PREFIX, Secret, SecretError
+from .trimming import trim
 
 # Seconds. Every library of Standard Webhooks allows as much, both ways.
 TOLERANCE: Final = 300
@@ -116,8 +117,8 @@ class _Ring:
     """The receiver's keys: secrets, and public keys of the sender."""
 
     def __init__(self, keys: Sequence[str]) -> None:
-        self._secrets = [Secret.parse(key.strip()) for key in keys if key.strip().startswith(Secret.PREFIX)]
-        self._public = [_public(key.strip()) for key in keys if not key.strip().startswith(Secret.PREFIX)]
+        self._secrets = [Secret.parse(trim(key)) for key in keys if trim(key).startswith(Secret.PREFIX)]
+        self._public = [_public(trim(key)) for key in keys if not trim(key).startswith(Secret.PREFIX)]
         if not keys:
             raise SecretError("there is no key to verify with")
 

@@ -11,6 +11,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 from ..core.headers import DELIVERY_ID, ENDPOINT_ID, ID
+from ..core.trimming import trim
 
 if TYPE_CHECKING:
     from ..core.verifying import Received, VerificationError
@@ -51,7 +52,7 @@ def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[st
         body_sha256=sha256(body).hexdigest(),
         timestamp=int(time.time()),
     )
-    signature = sign_receipt(receipt, Secret.parse(secret.strip()))
+    signature = sign_receipt(receipt, Secret.parse(trim(secret)))
     return {"scheme": SCHEME, **asdict(receipt), "signature": signature}
 
 

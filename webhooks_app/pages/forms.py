@@ -78,7 +78,7 @@ class MomentField(forms.DateTimeField):
             raise
 
     def _parse_localized(self, text: str) -> datetime | None:
-        for input_format in self.input_formats:
+        for input_format in self.input_formats or ():
             with suppress(ValueError):
                 parsed: datetime = self.strptime(text, input_format)
                 # The meaning of 01/02/2026 depends on the reader's country, not only on the language.

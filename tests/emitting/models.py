@@ -51,3 +51,10 @@ class Gift(Order):
 class RushOrder(Order):
     class Meta(Base.Meta):
         proxy = True
+
+
+class Price(Base):
+    euros = models.IntegerField()
+    cents = models.GeneratedField(
+        expression=models.F("euros") * 100, output_field=models.IntegerField(), db_persist=True
+    )

@@ -1,6 +1,6 @@
 """The registry of connected models."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -35,9 +35,9 @@ class Binding:
         pk = self.model._meta.pk
         return pk.to_python(getattr(instance, pk.attname))
 
-    def emit_arguments(self, event_type: str, instance: Model) -> dict[str, Any]:
-        """Serialize `instance` and return the arguments for `emit()`."""
-        values = {name: getter(instance) for name, getter in self.getters.items()}
+    def emit_arguments(self, event_type: str, instance: Model, *, omit: Collection[str]) -> dict[str, Any]:
+        """Serialize `instance` and return the arguments for `emit()`, except those in `omit`."""
+        values = {name: getter(instance) for name, getter in self.getters.items() if name not in omit}
         return {"type": event_type, "data": self.serializer(instance), **values}
 
 

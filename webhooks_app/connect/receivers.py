@@ -182,7 +182,7 @@ def _lock(binding: Binding, condition: Q, using: str, instance: Model | None = N
     # Without an instance, only the default manager says which rows a proxy stands for.
     manager = model._default_manager if model._meta.proxy and instance is None else model._base_manager
     rows = model._base_manager.using(using).filter(pk__in=manager.filter(condition).values("pk"))
-    if connections[using].features.has_select_for_no_key_update:
+    if UPDATED in binding.events and connections[using].features.has_select_for_no_key_update:
         rows = rows.select_for_update(no_key=True)
     return [_Row(model, pk, instance) for pk in rows.order_by("pk").values_list("pk", flat=True)]
 

@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from django.db import connections, transaction
+from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.models import Model
 from django.utils.functional import cached_property
 
@@ -28,6 +28,8 @@ logger = logging.getLogger("webhooks_app.pipeline")
 
 OUTBOX_VENDORS: Final = ("postgresql", "sqlite")
 _PREFETCH_CACHE: Final = "_prefetched_objects_cache"
+# These come from columns such as a version or a modification time, which a relation change does not update.
+_SAVE_ARGUMENTS: Final = ("event_id", "occurred_at")
 
 
 @dataclass
@@ -42,6 +44,7 @@ class _RowEvent:
     event_id: str | None = None
     # Whether an event that is written after the commit must be serialized again.
     is_stale: bool = False
+    omitted_arguments: tuple[str, ...] = ()
 
     def load(self, using: str) -> Model | None:
         """Read the row from the database. Return None if it no longer exists."""
@@ -51,7 +54,7 @@ class _RowEvent:
         return instance
 
     def draft(self, instance: Model, using: str) -> Draft:
-        return prepare(self.binding.emit_arguments(self.type, instance), using)
+        return prepare(self.binding.emit_arguments(self.type, instance, omit=self.omitted_arguments), using)
 
 
 @dataclass(frozen=True)
@@ -62,7 +65,26 @@ class _Deletion:
     type: str | None
 
 
+@dataclass
+class _Failure:
+    """A many-to-many change that could not be serialized. A later event about the row resolves it."""
+
+    binding: Binding
+    pk: Any
+    error: Exception
+    is_resolved: bool = False
+
+    def report(self) -> None:
+        if not self.is_resolved:
+            logger.error(
+                "No event includes the many-to-many change of %s %s, because it could not be serialized.",
+                *(self.binding.model._meta.label, self.pk),
+                exc_info=self.error,
+            )
+
+
 _history: TransactionHistory[_RowEvent | _Deletion] = TransactionHistory()
+_failures: TransactionHistory[_Failure] = TransactionHistory()
 
 
 def row_key(model: type[Model], pk: Any) -> Hashable:
@@ -103,13 +125,33 @@ def record_deletion(instance: Model, using: str) -> None:
 
 
 def record_related_change(binding: Binding, pk: Any, using: str, instance: Model | None = None) -> None:
-    """Update the row's last event in this transaction, or emit an "updated" event if there is none."""
+    """Update the row's last event in this transaction, or emit an "updated" event if there is none.
+
+    Without `related`, the project has not asked for its serializer to run between saves, for example halfway
+    through `set()`. An error then does not fail the change. It is logged on commit unless it was resolved.
+    """
+    try:
+        _amend_or_write(binding, pk, using, instance)
+    except Exception as error:
+        if binding.related or isinstance(error, DatabaseError | InterfaceError):
+            raise
+        failure = _Failure(binding, pk, error)
+        _failures.add(using, (binding, pk), failure)
+        transaction.on_commit(failure.report, using=using)
+
+
+def _resolve_failures(event: _RowEvent, using: str) -> None:
+    for failure in _failures.newest_first(using, (event.binding, event.pk)):
+        failure.is_resolved = True
+
+
+def _amend_or_write(binding: Binding, pk: Any, using: str, instance: Model | None) -> None:
     key = row_key(binding.model, pk)
     last = next((each for each in _history.newest_first(using, key) if _covers(each, binding)), None)
     if isinstance(last, _Deletion) or (last and _amend(last, using)) or UPDATED not in binding.events:
         return
     attributes = {} if instance is None else _custom_attributes(instance)
-    event = _RowEvent(binding, binding.events[UPDATED], pk, attributes)
+    event = _RowEvent(binding, binding.events[UPDATED], pk, attributes, omitted_arguments=_SAVE_ARGUMENTS)
     if (loaded := event.load(using)) is not None:
         _write(event, loaded, using)
         _history.add(using, key, event)
@@ -123,6 +165,7 @@ def _covers(entry: _RowEvent | _Deletion, binding: Binding) -> bool:
 
 def _write(event: _RowEvent, instance: Model, using: str) -> None:
     draft = event.draft(instance, using)
+    _resolve_failures(event, using)
     if connections[using].vendor in OUTBOX_VENDORS:
         (ref,) = record_drafts([draft], using)
         # A duplicate refers to an earlier event, which must not be changed.
@@ -155,11 +198,15 @@ def _amend(event: _RowEvent, using: str) -> bool:
         return True
     if event.event_id is None or (loaded := event.load(using)) is None:
         return False
-    return replace_data(using, event.event_id, event.draft(loaded, using), current())
+    draft = event.draft(loaded, using)
+    _resolve_failures(event, using)
+    return replace_data(using, event.event_id, draft, current())
 
 
 def _is_stale(instance: Model) -> bool:
-    """Return whether the instance holds prefetched rows, cached properties or expressions such as F()."""
+    """Return whether the instance holds prefetched rows, cached properties or database-computed values."""
+    if any(each.generated for each in instance._meta.concrete_fields):
+        return True
     return any(
         name == _PREFETCH_CACHE
         or hasattr(type(value), "resolve_expression")

@@ -1,0 +1,94 @@
+"""Events about relation changes do not break models that were connected with only saves in mind."""
+
+import threading
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from tests.emitting.models import Order, Price, Tag
+from tests.emitting.test_model_events import connect, events, names, tags, updates
+from tests.patience import PATIENCE
+from tests.pipeline.driving import in_threads
+from webhooks_app.models import OutboxEntry
+
+__all__ = ["tags"]
+
+
+def test_relation_change_of_an_old_row_occurs_now(tags: list[Tag]):
+    order, start = Order.objects.create(), timezone.now()
+    connect(names("tags"), occurred_at=lambda _: start - timedelta(days=400))
+    with transaction.atomic():
+        order.tags.add(tags[0])
+        order.tags.add(tags[1])
+    assert updates() == ["ab"]
+    assert OutboxEntry.objects.get().occurred_at >= start
+
+
+def test_relation_change_is_not_a_duplicate_of_the_last_save(tags: list[Tag]):
+    connect(names("tags"), event_id=lambda order: f"version-{order.total}")
+    Order.objects.create().tags.add(tags[0])
+    assert events() == [("created", ""), ("updated", "a")]
+
+
+def test_relation_change_does_not_suppress_the_next_save(tags: list[Tag]):
+    order = Order.objects.create(name="draft")
+    connect(lambda order: order.name, event_id=lambda _: "request-1")
+    with transaction.atomic():
+        order.tags.add(tags[0])
+        order.name = "paid"
+        order.save()
+    assert updates()[-1] == "paid"
+
+
+@pytest.mark.parametrize("saves_first", [False, True])
+def test_serializer_can_fail_halfway_through_set(tags: list[Tag], caplog: Any, saves_first: bool):
+    order = Order.objects.create()
+    order.tags.add(tags[0])
+    connect(lambda order: order.tags.get().name)
+    with transaction.atomic():
+        if saves_first:
+            order.save()
+        order.tags.set([tags[1]])
+    assert updates() == ["b"]
+    assert "many-to-many" not in caplog.text
+
+
+def test_serializer_can_depend_on_an_attribute_set_before_the_save(tags: list[Tag], caplog: Any):
+    order = Order.objects.create()
+    connect(lambda order: [order.editor, names("tags")(order)])
+    with transaction.atomic():
+        order.tags.set(tags)
+        order.editor = "import"
+        order.save()
+    assert updates() == [["import", "ab"]]
+    assert "many-to-many" not in caplog.text
+
+    tags[0].delete()
+    assert order.tags.count() == 1
+    assert f"No event includes the many-to-many change of emitting.Order {order.pk}" in caplog.text
+    assert "no attribute 'editor'" in caplog.text
+
+
+@pytest.mark.pg
+def test_rows_without_an_updated_event_are_not_locked(tags: list[Tag]):
+    order, barrier = Order.objects.create(), threading.Barrier(2, timeout=PATIENCE / 2)
+    connect(names("tags"), events={"created": "created"})
+
+    @transaction.atomic
+    def add(tag: Tag) -> None:
+        order.tags.add(tag)
+        barrier.wait()
+
+    in_threads(lambda: add(tags[0]), lambda: add(tags[1]))
+    assert (order.tags.count(), events()) == (2, [])
+
+
+def test_generated_fields_are_current(tables: None):
+    connect(lambda price: price.cents, Price)
+    price = Price.objects.create(euros=1)
+    price.euros = 2
+    price.save()
+    assert events() == [("created", 100), ("updated", 200)]

@@ -54,7 +54,7 @@ def emit(
         owner: The object whose sequence numbers the event, as `(kind, id)` or a saved model instance. Its
             counter stays locked until the transaction ends.
         subject: What the event is about, in at most 256 characters. Events without an owner are numbered and
-            ordered by their subject.
+            ordered by their subject. The worker assigns those numbers, so the returned `sequence` is None.
         event_id: Your own ID, with 1 to 64 characters of `A-Z a-z 0-9 _ -`. Using it again in the same tenant
             and environment returns the existing event.
         occurred_at: An aware datetime within the retention period and at most 1 hour ahead. Defaults to now.

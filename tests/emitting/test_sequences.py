@@ -1,14 +1,19 @@
 """Sequence numbers of model instances and subjects."""
 
+import json
+import threading
 from typing import Any
 
 import pytest
 from django.db import transaction
 
 from tests.emitting.models import Gift, Order, RushOrder
-from tests.pipeline.driving import in_threads
+from tests.patience import PATIENCE
+from tests.pipeline.driving import committed, committed_in_both, in_threads
 from webhooks_app import emit, emit_many
-from webhooks_app.models import OutboxEntry
+from webhooks_app.models import Event, OutboxEntry
+from webhooks_app.pipeline import inline
+from webhooks_app.pipeline.fan_out import batch
 
 
 @transaction.atomic
@@ -50,19 +55,65 @@ def test_concurrent_emits_through_different_classes(same_row: list[Order]):
     assert sorted(each for numbers in found for each in numbers) == list(range(1, 16))
 
 
+def sent_numbers(alias: str = "default") -> list[int | None]:
+    """Fan out, and return the numbers in the bodies after comparing them with those of the rows."""
+    inline.fan_out()
+    entries = OutboxEntry.objects.using(alias).order_by("id")
+    numbers = [json.loads(bytes(entry.body))["sequence"] for entry in entries]
+    assert numbers == [entry.sequence for entry in entries]
+    assert numbers == [event.sequence for event in Event.objects.order_by("outbox_id")]
+    return numbers
+
+
 def test_subject_numbers_events_without_an_owner(db: None):
     subject = "é" * 256
-    assert [number(subject=subject) for _ in range(3)] == [1, 2, 3]
-    assert not OutboxEntry.objects.filter(owner_id__isnull=False).exists()
-    for other in (
-        {"tenant": "b"},
-        {"environment": "test"},
-        {"owner": ("order", 7)},
-        {"subject": subject[1:]},
-    ):
-        assert number(**{"subject": subject, **other}) == 1
+    assert [number(subject=subject) for _ in range(2)] == [None, None]
+    assert sent_numbers() == [1, 2]
+    assert not Event.objects.filter(owner_kind__isnull=False).exists()
+    others = [{"tenant": "b"}, {"environment": "test"}, {"owner": ("order", 7)}, {"subject": subject[1:]}]
+    for other in ({}, *others):
+        number(**{"subject": subject, **other})
+    assert sent_numbers() == [1, 2, 3, 1, 1, 1, 1]
+
+
+def test_numbering_changes_no_other_byte(db: None):
+    emit("order.paid", {"sequence": None, "data": "я\\"}, subject="a", identity='é"sequence":null')
+    before = bytes(OutboxEntry.objects.get().body)
+    assert sent_numbers() == [1]
+    assert bytes(OutboxEntry.objects.get().body) == before.replace(b',"sequence":null', b',"sequence":1')
+
+
+@committed
+@pytest.mark.pg
+def test_subjects_in_opposite_order_do_not_deadlock():
+    barrier = threading.Barrier(2, timeout=PATIENCE)
+
+    @transaction.atomic
+    def transfer(source: str, target: str) -> None:
+        emit("account.debited", {}, subject=source)
+        barrier.wait()
+        emit("account.credited", {}, subject=target)
+
+    in_threads(lambda: transfer("a", "b"), lambda: transfer("b", "a"))
+    assert sorted(sent_numbers()) == [1, 1, 2, 2]
+
+
+@committed_in_both
+@pytest.mark.parametrize("alias", ["default", "second"])
+def test_failed_fan_out_leaves_no_gap(settings: Any, monkeypatch: pytest.MonkeyPatch, alias: str):
+    def fail_once(*_: Any) -> None:
+        monkeypatch.setattr(batch, "write_events", write_events)
+        raise RuntimeError
+
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
+    write_events = batch.write_events
+    monkeypatch.setattr(batch, "write_events", fail_once)
+    with transaction.atomic(using=alias):
+        emit_many([{"type": "order.paid", "data": {}, "subject": "a"}] * 3, using=alias)
+    assert sent_numbers(alias) == [1, 2, 3]
 
 
 def test_subject_sequences_can_be_disabled(db: None, settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "SUBJECT_SEQUENCES": False}
-    assert number(subject="order/7") is None
+    number(subject="order/7")
+    assert sent_numbers() == [None]

@@ -4,6 +4,7 @@ import hashlib
 from typing import Final
 
 # The owner kind of events that have only a subject. Callers cannot use it, because kinds must not be empty.
+# An outbox entry has this kind, and no owner ID, until fan-out gives it a sequence number.
 SUBJECT_KIND: Final = ""
 
 

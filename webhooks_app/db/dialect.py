@@ -95,6 +95,12 @@ class Dialect(Protocol):
     def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         """Return a FROM item `v` with the columns of `types`, and its parameters."""
 
+    def replace_first(self, column: str, old: str, new: str) -> str:
+        """Return the expression for a UTF-8 binary column with its first `old` replaced by `new`.
+
+        Both are SQL text expressions, and the column must contain `old`.
+        """
+
     def carried(self, column: str) -> str:
         """Return the expression for a moment that is only passed on: as text, which `time` lets through."""
 
@@ -170,6 +176,10 @@ class PostgreSQL:
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
         return f"unnest({arrays}) AS v({', '.join(types)})", _columns(types, rows)
 
+    def replace_first(self, column: str, old: str, new: str) -> str:
+        old, new = f"convert_to({old}, 'UTF8')", f"convert_to({new}, 'UTF8')"
+        return f"overlay({column} PLACING {new} FROM position({old} IN {column}) FOR length({old}))"
+
     def carried(self, column: str) -> str:
         return f"{column}::text"
 
@@ -242,6 +252,12 @@ class SQLite:
         names = ", ".join(f"column{place} AS {name}" for place, name in enumerate(types, 1))
         marks = ", ".join([f"({', '.join(['%s'] * len(types))})"] * len(rows))
         return f"(SELECT {names} FROM (VALUES {marks})) AS v", [value for row in rows for value in row]
+
+    def replace_first(self, column: str, old: str, new: str) -> str:
+        text = f"CAST({column} AS TEXT)"
+        start = f"instr({text}, {old})"
+        before, after = f"substr({text}, 1, {start} - 1)", f"substr({text}, {start} + length({old}))"
+        return f"CAST({before} || {new} || {after} AS BLOB)"
 
     def carried(self, column: str) -> str:
         return f"CAST({column} AS TEXT)"

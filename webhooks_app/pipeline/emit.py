@@ -20,7 +20,7 @@ from ..conf import Settings
 from ..core import envelope
 from ..core.ids import IdError, check_event_id, id_text
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, OWN
-from ..core.ordering import subject_owner
+from ..core.ordering import SUBJECT_KIND
 from ..core.strict_json import Unfit
 from ..core.trimming import trim
 from ..core.untrusted import shown
@@ -76,12 +76,14 @@ class Draft:
         """The deduplication key, or None if the caller gave no event ID."""
         return None if self.event_id is None else EventKey(self.event_id, self.tenant_id, self.environment)
 
-    def sequence_owner(self, settings: Settings) -> SequenceOwner | None:
-        """Return the counter that numbers this event, or None if the event is not numbered."""
-        owner = self.owner
-        if owner is None and self.subject is not None and settings.SUBJECT_SEQUENCES:
-            owner = subject_owner(self.subject, self.environment)
-        return None if owner is None else SequenceOwner((self.tenant_id or "", *owner), self.owner_kinds)
+    def sequence_owner(self) -> SequenceOwner | None:
+        """Return the counter of the event's owner, or None if it has no owner."""
+        return SequenceOwner((self.tenant_id or "", *self.owner), self.owner_kinds) if self.owner else None
+
+    def owner_columns(self, settings: Settings) -> tuple[str | None, str | None]:
+        """Return the `owner_kind` and `owner_id` of the outbox entry."""
+        is_numbered_later = self.subject is not None and settings.SUBJECT_SEQUENCES
+        return self.owner or (SUBJECT_KIND if is_numbered_later else None, None)
 
 
 def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "") -> Draft:
@@ -240,7 +242,7 @@ def append(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[Even
     """
     if all(draft.event_id is None for draft in drafts):
         with reading(alias) as tx:
-            owner = drafts[0].sequence_owner(settings)
+            owner = drafts[0].sequence_owner()
             if len(drafts) == 1 and owner is not None and not owner.kinds and tx.dialect.at_once:
                 return [_append_one(tx, drafts[0], owner.key, settings)]
             return _append(tx, drafts, settings)
@@ -257,7 +259,7 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
 
     Return False without changing anything if the draft has a different audience, owner or subject.
     """
-    kind, owner_id = draft.owner or (None, None)
+    kind, owner_id = draft.owner_columns(settings)
     entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)
     labels = ("tenant_id", "identity_id", "subject", "environment")
     entry = entries.defer("body").first()
@@ -283,7 +285,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
     rest = (draft.occurred_at, draft.expires_at, draft.traceparent)
-    owner = draft.owner or (None, None)
+    owner = draft.owner_columns(settings)
     tx.execute(_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
     return EventRef(event_id, tx.row()[0], True)
 
@@ -300,11 +302,12 @@ def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRe
             new.setdefault(event_id, index)
     # Serializing comes first, so that invalid data does not use up a sequence number.
     parts = {event_id: serialize(event_id, drafts[index], settings) for event_id, index in new.items()}
-    numbers = allocate(tx, [drafts[index].sequence_owner(settings) for index in new.values()])
+    numbers = allocate(tx, [drafts[index].sequence_owner() for index in new.values()])
     rows = []
     for (event_id, index), number in zip(new.items(), numbers, strict=True):
         stored[event_id] = StoredEvent(drafts[index].type, number)
-        rows.append(_row(tx.dialect, event_id, drafts[index], _body(parts[event_id], number), number=number))
+        body = _body(parts[event_id], number)
+        rows.append(_row(tx.dialect, event_id, drafts[index], body, number=number, settings=settings))
     _insert(tx, rows)
     for event_id, each in zip(ids, drafts, strict=True):
         if stored[event_id].type != each.type and _is_first_warning(f"duplicate={each.type}"):
@@ -391,9 +394,9 @@ def _body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
 
 
 def _row(
-    dialect: Dialect, event_id: str, draft: Draft, body: bytes, *, number: int | None
+    dialect: Dialect, event_id: str, draft: Draft, body: bytes, *, number: int | None, settings: Settings
 ) -> tuple[Any, ...]:
-    kind, owner_id = draft.owner or (None, None)
+    kind, owner_id = draft.owner_columns(settings)
     return (
         event_id,
         draft.type,

@@ -27,6 +27,7 @@ from ..work import Lease
 from .entries import MAX_EVENTS, Entry, Turn, mark_dispatched, read_entry, read_turn, remove, set_aside
 from .faults import blame, partner_lookups, passes, postponed_tenants, sift
 from .match import MAX_DELIVERIES, Item, Plan, Planned, Subscribers, in_turn, plan, read_subscribers
+from .subjects import number_subjects
 from .write import Known, read_known, read_unfanned, write_deliveries, write_events
 
 OWN_EVENTS = "own events"
@@ -267,6 +268,7 @@ def _write(
     subscribers = _subscribers(tx, outbox_alias, items, now, needs_room=needs_room)
     planned = plan(items, subscribers)
     events = sorted(planned.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
+    events = number_subjects(tx, outbox_alias, events)
     keys = write_events(tx, outbox_alias, events, now)
     done = FanOutResult(events=len(events), planned=events, now=now)
     done.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]

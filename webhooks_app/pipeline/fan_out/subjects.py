@@ -1,0 +1,63 @@
+"""Number the events that have a subject but no owner.
+
+Locking a subject's counter in `emit()` would make the project's transactions wait for each other and
+deadlock. Only one worker at a time fans out an outbox, so the counters are uncontended here.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from ...core.ordering import SUBJECT_KIND, subject_owner
+from ...db.transactions import Tx, run_transaction
+from ..sequences import SequenceOwner, allocate
+from .entries import Entry
+from .match import Planned
+
+_NUMBER_TYPES: Final = {"entry_id": "bigint", "number": "bigint"}
+_LOCK: Final = "SELECT id, sequence FROM webhooks_app_outboxentry WHERE {} ORDER BY id {}"
+# The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
+_UPDATE: Final = """UPDATE webhooks_app_outboxentry SET owner_kind = NULL, sequence = v.number, body = {}
+FROM {} WHERE id = v.entry_id AND {}"""
+
+
+def number_subjects(tx: Tx, outbox_alias: str, events: list[Planned]) -> list[Planned]:
+    """Store the missing sequence numbers in the outbox, and return the events with their numbers.
+
+    In another database, the numbers are committed immediately and are reused if `tx` is rolled back.
+    """
+    entries = [entry for each in events if (entry := each.item.entry) and entry.owner_kind == SUBJECT_KIND]
+    if not entries:
+        return events
+    if tx.alias == outbox_alias:
+        numbers = _store_numbers(tx, entries)
+    else:
+        numbers = run_transaction(outbox_alias, lambda outbox: _store_numbers(outbox, entries))
+
+    def with_number(event: Planned) -> Planned:
+        entry = event.item.entry
+        if entry is None or entry.id not in numbers:
+            return event
+        entry = replace(entry, owner_kind=None, sequence=numbers[entry.id])
+        return replace(event, item=replace(event.item, entry=entry))
+
+    return [with_number(event) for event in events]
+
+
+def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
+    condition, ids = tx.dialect.among("id", [entry.id for entry in entries])
+    # A retry after a lost connection can find that the previous attempt was committed.
+    tx.execute(_LOCK.format(condition, tx.dialect.lock_row), ids)
+    stored: dict[int, int | None] = dict(tx.rows())
+    owners = {
+        entry.id: SequenceOwner((entry.tenant_id or "", *subject_owner(entry.subject, entry.environment)))
+        for entry in entries
+        if entry.subject is not None and entry.id in stored and stored[entry.id] is None
+    }
+    numbers = dict(zip(owners, allocate(tx, list(owners.values())), strict=True))
+    if numbers:
+        source, params = tx.dialect.values(_NUMBER_TYPES, list(numbers.items()))
+        # The first match is the envelope's field, because quotes in the values before it are escaped.
+        body = tx.dialect.replace_first("body", """'"sequence":null'""", """'"sequence":' || v.number""")
+        tx.execute(_UPDATE.format(body, source, condition), [*params, *ids])
+    return stored | numbers

@@ -12,6 +12,6 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("customer/<str:token>/", enter, name="customer"),
     path("webhooks/portal/", include("webhooks_app.portal.urls")),
-    path("webhooks/in/", include("webhooks_app.sources.urls")),
+    path("webhooks/in/", include("webhooks_app.inbound.urls")),
     path("", include("webhooks_app.urls")),
 ]

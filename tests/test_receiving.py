@@ -16,8 +16,8 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 
 from webhooks_app.core.signing.keys import SecretError
+from webhooks_app.inbound import WebhookMixin, webhook
 from webhooks_app.models import ReceivedEvent
-from webhooks_app.receiving import WebhookMixin, webhook
 
 SECRET = "whsec_" + "QUJD" * 8
 BODY = json.dumps({"id": "evt_1", "type": "order.paid", "data": {"name": "acme"}})

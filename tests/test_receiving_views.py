@@ -19,8 +19,8 @@ from django.utils.decorators import method_decorator
 from django.views import View
 from rest_framework.decorators import api_view, authentication_classes, permission_classes
 
+from webhooks_app.inbound import WebhookMixin, webhook
 from webhooks_app.models import InboundEvent, ReceivedEvent
-from webhooks_app.receiving import WebhookMixin, webhook
 
 pytestmark = [pytest.mark.urls(__name__), pytest.mark.django_db]
 
@@ -112,7 +112,7 @@ urlpatterns = [
     *(path(f"async/{name}", view) for name, view in ASYNC_VIEWS.items()),
     path("tenant/<tenant>", webhook(lambda request: SECRET)(respond)),
     path("plain/<version>", signed(respond)),
-    path("in/", include("webhooks_app.sources.urls")),
+    path("in/", include("webhooks_app.inbound.urls")),
 ]
 
 

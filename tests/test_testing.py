@@ -10,9 +10,9 @@ from tests.pipeline.driving import committed
 from tests.testapp.models import Customer
 from webhooks_app import emit, emit_many
 from webhooks_app.models import Delivery, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.testing import CapturedEvents, captured_events
 from webhooks_app.testing.fixtures import webhook_events
+from webhooks_app.worker import inline
 
 __all__ = ["webhook_events"]
 

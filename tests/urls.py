@@ -6,6 +6,6 @@ from django.urls import include, path
 urlpatterns = [
     path("admin/", admin.site.urls),
     path("portal/", include("webhooks_app.portal.urls")),
-    path("webhooks/in/", include("webhooks_app.sources.urls")),
+    path("webhooks/in/", include("webhooks_app.inbound.urls")),
     path("webhooks/", include("webhooks_app.urls")),
 ]

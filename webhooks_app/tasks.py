@@ -51,7 +51,7 @@ def prune() -> None:
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
 def alert() -> None:
     """Tell the operators what is new; the worker's thread goes on meanwhile."""
-    from .ops.alerts import tell_people
+    from .ops.alerts.sending import tell_people
 
     tell_people()
 

@@ -22,7 +22,7 @@ from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.destinations.sealing import seal_credential
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
-from webhooks_app.sources.topics.subscriptions import create_subscription
+from webhooks_app.topics.subscriptions import create_subscription
 
 STREAM = "orders"
 GUEST = "guest"

@@ -15,7 +15,7 @@ from bench.results import Result, at_most
 from bench.rows import Run
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import EndpointState
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.write import give_back
 from webhooks_app.worker import loop, tick

@@ -29,7 +29,7 @@ def insert(request: HttpRequest) -> HttpResponse:
     return HttpResponse()
 
 
-urlpatterns = [path("insert/", insert), path("in/", include("webhooks_app.sources.urls"))]
+urlpatterns = [path("insert/", insert), path("in/", include("webhooks_app.inbound.urls"))]
 
 
 def beside_an_insert(run: Run) -> Iterator[Result]:

@@ -2,7 +2,7 @@
 
 from project.shop.models import Order
 from project.shop.services import pay_order
-from webhooks_app.sources import InboundWebhook, webhook_handler
+from webhooks_app.inbound import InboundWebhook, webhook_handler
 
 
 @webhook_handler("stripe", "payment_intent.succeeded")

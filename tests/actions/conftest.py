@@ -9,7 +9,7 @@ from tests.actions.receiving import endpoint, receiver
 from webhooks_app.actions.jobs import rows
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
-from webhooks_app.worker import pace
+from webhooks_app.worker import throttle
 
 __all__ = ["endpoint", "network", "receiver", "wakes"]
 
@@ -45,7 +45,7 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def no_live_work() -> Iterator[None]:
     """What one test saw of live work is not the next one's."""
     yield
-    pace.pace._live_until = 0.0
+    throttle.pace._live_until = 0.0
 
 
 @pytest.fixture(autouse=True)

@@ -26,8 +26,8 @@ from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED, PENDING
 from webhooks_app.exceptions import NotFound, PermissionDenied
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, EndpointSecret, EndpointState
-from webhooks_app.pipeline import inline
 from webhooks_app.signals import delivery_ended
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

@@ -16,8 +16,8 @@ from webhooks_app.actions.retention.erase_outbox import MAX_ERROR, Progress
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
 from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db

@@ -34,8 +34,8 @@ from webhooks_app.destinations import https
 from webhooks_app.events import emit
 from webhooks_app.exceptions import Conflict
 from webhooks_app.models import Attempt, Delivery, Event, Job, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.worker import inline
 
 pytestmark = committed
 pg = pytest.mark.pg

@@ -26,7 +26,7 @@ from webhooks_app.events import emit
 from webhooks_app.exceptions import ActionError
 from webhooks_app.models import Delivery, Endpoint, Event, Job, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = [committed_in_both, pytest.mark.pg]

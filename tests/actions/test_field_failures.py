@@ -18,7 +18,7 @@ from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import EXHAUSTED, PENDING
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db

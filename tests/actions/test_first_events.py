@@ -9,7 +9,7 @@ from tests.actions.builders import make_endpoint
 from tests.pipeline.driving import committed
 from webhooks_app.events import emit
 from webhooks_app.models import Delivery, Endpoint, Event
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 
 def emitted(number: int) -> str:

@@ -23,8 +23,8 @@ from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.matching import EventFacts
 from webhooks_app.exceptions import Conflict, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Job, Partner, Tenant
-from webhooks_app.pipeline import inline
 from webhooks_app.signals import endpoint_disabled
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

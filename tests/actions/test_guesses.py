@@ -21,7 +21,7 @@ from webhooks_app.core.signing import SigningKey, Unsigned, sign_request
 from webhooks_app.core.signing.keys import parse_key
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Endpoint, Event, IdempotencyRecord, OutboxEntry
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

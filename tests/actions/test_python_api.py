@@ -16,9 +16,9 @@ from tests.patience import PATIENCE
 from webhooks_app import Actor, create_endpoint, create_portal_link, emit, endpoints, revoke_portal_link
 from webhooks_app.actions.access import quotas
 from webhooks_app.exceptions import ConfigurationError, InvalidRequest, NotFound, PermissionDenied
+from webhooks_app.inbound import verify
 from webhooks_app.models import ApiKey, AuditEntry, Event
-from webhooks_app.pipeline import inline
-from webhooks_app.receiving import verify
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 # A URLconf without the portal.

@@ -11,7 +11,8 @@ from webhooks_app import emit
 from webhooks_app.actions.retention.erase_outbox import release_entries
 from webhooks_app.exceptions import PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, OutboxEntry
-from webhooks_app.pipeline import inline, publisher
+from webhooks_app.pipeline import publisher
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db(databases=["default", "second"])
 

@@ -24,9 +24,9 @@ from webhooks_app.db.transactions import reading
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out.write import read_unfanned
 from webhooks_app.pipeline.send import read_payloads
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

@@ -20,7 +20,7 @@ from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
 from webhooks_app.worker.jobs import run_jobs, take_turn
-from webhooks_app.worker.pace import LONGEST_REST, pace
+from webhooks_app.worker.throttle import LONGEST_REST, pace
 
 pytestmark = pytest.mark.django_db
 

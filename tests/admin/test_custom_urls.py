@@ -17,7 +17,7 @@ from tests.api.rows import job, subscription
 from tests.portal.conftest import visitor
 from webhooks_app import admin as webhooks_admin
 from webhooks_app.models import Endpoint, Partner, Tenant
-from webhooks_app.ops.people import admin_url
+from webhooks_app.ops.alerts.channels import admin_url
 
 __all__ = ["visitor"]
 

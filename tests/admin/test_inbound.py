@@ -7,8 +7,8 @@ from django.test import Client
 
 from tests.admin import rows
 from tests.admin.pages import list_url, listed, page_url
+from webhooks_app.inbound import handlers
 from webhooks_app.models import AuditEntry, InboundEvent
-from webhooks_app.sources import handlers
 
 pytestmark = pytest.mark.django_db
 State = InboundEvent.State

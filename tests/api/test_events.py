@@ -13,7 +13,7 @@ from tests.api.client import Api, errors
 from webhooks_app import emit
 from webhooks_app.core.ids import tenant_event_id
 from webhooks_app.models import Event, OutboxEntry, Partner, Tenant
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

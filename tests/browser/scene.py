@@ -12,7 +12,7 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.models import Endpoint, Statistic
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 from webhooks_app.worker.tick import tick
 
 OPERATOR = operator("command", "tests")

@@ -14,7 +14,7 @@ from webhooks_app.destinations import https
 from webhooks_app.destinations.policy import policy_of
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 from .client import Api
 from .receiver import receiving

@@ -22,7 +22,7 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.core.evidence import faults_in
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery, Event, Evidence, Job
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 Emit = Callable[..., str]
 

@@ -35,8 +35,8 @@ from webhooks_app.core.formats import FORMATS
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.core.verifying import SCHEMES as SEEN
 from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.inbound import verify
 from webhooks_app.models import AuditEntry, Endpoint
-from webhooks_app.receiving import verify
 
 Emit = Callable[..., str]
 REFUSED = (

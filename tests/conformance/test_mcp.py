@@ -21,7 +21,7 @@ from webhooks_app.actions.jobs import job
 from webhooks_app.agents import mcp
 from webhooks_app.models import Endpoint
 from webhooks_app.pages.tries import try_of
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 CLIENT = tenant()
 NONCE = "a nonce"

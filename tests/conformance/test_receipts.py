@@ -28,9 +28,9 @@ from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.evidence import faults_in
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
+from webhooks_app.inbound import receipt_for
 from webhooks_app.models import Endpoint, EndpointState, Event, Receipt, Statistic
-from webhooks_app.pipeline import inline
-from webhooks_app.receiving import receipt_for
+from webhooks_app.worker import inline
 
 Emit = Callable[..., str]
 

@@ -11,7 +11,7 @@ from tests.conformance.driving import attempts, delivery, let_due, now
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.once
 

@@ -13,8 +13,8 @@ from tests.conformance.consumer import Consumer
 from tests.conformance.driving import delivery
 from webhooks_app.models import Endpoint, OutboxEntry
 from webhooks_app.ops.doctor.flow import check_set_aside
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.worker import inline
 
 Emit = Callable[..., str]
 LIST = "admin:webhooks_app_outboxentry_changelist"

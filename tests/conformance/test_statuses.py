@@ -12,7 +12,7 @@ from tests.conformance.driving import SECRET, attempts, delivery, let_due
 from tests.net.servers import OK, Server, answers, reply
 from tests.pipeline.conftest import Clock
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.once
 

@@ -16,7 +16,7 @@ from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.destinations import memory
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

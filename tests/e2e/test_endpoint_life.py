@@ -7,7 +7,7 @@ from tests.e2e.receiver import Reply
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, enable
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 
 def queue_without_sending(stage, count):

@@ -18,7 +18,7 @@ WINDOW = 4
 
 # Each row: the call, and whether the process dies before or after it.
 OUTSIDE_OF_REQUESTS = [
-    ("webhooks_app.worker.watch:look", "after"),
+    ("webhooks_app.worker.polling:look", "after"),
     ("webhooks_app.pipeline.fan_out.batch:mark_dispatched", "before"),
     ("webhooks_app.worker.loop:fan_out_batch", "after"),
     ("webhooks_app.pipeline.lease.claim:_mark", "after"),

@@ -9,8 +9,8 @@ from tests.e2e.broker import redis_broker
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Receiver, Reply
 from tests.e2e.stage import QUICK
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.publisher import DELIVER
+from webhooks_app.worker import inline
 
 
 def test_messages_may_come_many_times(stage):

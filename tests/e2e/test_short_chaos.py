@@ -6,7 +6,7 @@ from tests.chaos.monkey import BRIEF
 from tests.chaos.story import tell
 from tests.e2e.broker import Broker
 from tests.e2e.invariants import AlarmWatch
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 # Whoever waits for a row gets it, and no tick mends what has no alarm: so none may be late at any moment.
 STRICT = {"webhooks_app.db.dialect:BRIEF_WAIT": "8s", "webhooks_app.worker.tick:SWEPT": 0}

@@ -14,7 +14,7 @@ from tests.net.servers import OK, Connection, Server
 from webhooks_app import emit
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.management.commands import webhooks_listen
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 SECRET = "whsec_" + "QUJD" * 8
 

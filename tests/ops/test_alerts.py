@@ -20,8 +20,8 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Alert, Endpoint, OutboxEntry
-from webhooks_app.ops import people
-from webhooks_app.ops.alerts import CLAIM, tell_people
+from webhooks_app.ops.alerts import channels
+from webhooks_app.ops.alerts.sending import CLAIM, tell_people
 from webhooks_app.worker import tick as ticks
 
 __all__ = ["clock", "receiver"]
@@ -36,7 +36,7 @@ OPERATOR = operator("command", "tests")
 def chat(monkeypatch: pytest.MonkeyPatch) -> Receiver:
     """The operators' chat, without a network."""
     scripted = Receiver()
-    monkeypatch.setattr(people, "build_transport", lambda options: scripted)
+    monkeypatch.setattr(channels, "build_transport", lambda options: scripted)
     return scripted
 
 
@@ -241,7 +241,7 @@ def test_a_mail_server_that_hangs_is_left_alone(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Django itself would wait for ever."""
-    monkeypatch.setattr(people, "SECONDS", 0.1)
+    monkeypatch.setattr(channels, "SECONDS", 0.1)
     webhooks(1, receiver)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host, port = silent.getsockname()
@@ -258,7 +258,7 @@ def test_a_worker_that_dies_before_it_has_noted_it_has_it_repeated(
 ) -> None:
     webhooks(2, receiver)
     with monkeypatch.context() as patch:
-        patch.setattr("webhooks_app.ops.alerts._note", fail)
+        patch.setattr("webhooks_app.ops.alerts.sending._note", fail)
         with pytest.raises(OSError, match="S3CRET"):
             pass_by(20, step=5)
     assert len(mail.outbox) == 1

@@ -11,7 +11,7 @@ from tests.net.servers import OK, Authority, answers
 from tests.net.servers import reply as answer
 from webhooks_app.destinations.network import check_endpoint_url
 from webhooks_app.exceptions import InvalidRequest
-from webhooks_app.ops import people
+from webhooks_app.ops.alerts import channels
 
 __all__ = ["authority", "serve"]
 
@@ -26,12 +26,12 @@ def test_the_chat_is_reached_where_customers_are_not_let(
     network(ALERT_SECRET_URL=url, CA_BUNDLE=str(authority.bundle), DENY_HOSTS=[HOST])
     with pytest.raises(InvalidRequest):
         check_endpoint_url(url)
-    tell = people.places()["chat"]
+    tell = channels.places()["chat"]
     tell("Subject", "<!channel> it is down")
     [(head, body)] = server.requests
     assert head.startswith(b"POST /hooks/S3CRET HTTP/1.1\r\n")
     assert json.loads(body) == {"text": "&lt;!channel&gt; it is down"}
     server.behaviour = answers(answer("404 Not Found"))
-    with pytest.raises(people.NotTaken) as refused:
+    with pytest.raises(channels.NotTaken) as refused:
         tell("Subject", "text")
     assert "S3CRET" not in str(refused.value)

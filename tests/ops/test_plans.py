@@ -11,8 +11,8 @@ from django.utils import timezone
 from tests.actions.builders import make_attempt, make_delivery, make_endpoint
 from tests.plans import explained
 from webhooks_app.models import Endpoint
+from webhooks_app.ops.alerts.detection import look
 from webhooks_app.ops.health import Health
-from webhooks_app.ops.troubles import look
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
 

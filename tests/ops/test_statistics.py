@@ -16,8 +16,8 @@ from webhooks_app.destinations import https
 from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
 from webhooks_app.ops.statistics import TooMuch, statistics
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline import statistics as counting
+from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
 

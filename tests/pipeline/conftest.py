@@ -13,7 +13,7 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import backoff, publisher
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.worker import loop, pace
+from webhooks_app.worker import loop, throttle
 
 from .receiver import Receiver
 
@@ -83,7 +83,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker
     yield loop.worker
     ended = loop.shut_down(PATIENCE)
     loop.running.present = None
-    pace.pace._live_until = 0.0
+    throttle.pace._live_until = 0.0
     assert ended, "the worker did not end"
 
 

@@ -12,13 +12,13 @@ from tests.patience import PATIENCE
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.base import carry_out
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, begin
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.write import Recorded
 from webhooks_app.pipeline.send import Configs, post
 from webhooks_app.pipeline.work import Lease, Unit
+from webhooks_app.worker import inline
 from webhooks_app.worker import tick as ticks
 
 from .factories import emit_for

@@ -31,12 +31,12 @@ from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import ENDED
 from webhooks_app.ids import new_id
+from webhooks_app.inbound import handlers, webhook_handler
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry, TopicSubscription
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.record import write
-from webhooks_app.sources import handlers, webhook_handler
-from webhooks_app.sources.topics.base import Record
-from webhooks_app.sources.topics.store import store
+from webhooks_app.topics.base import Record
+from webhooks_app.topics.store import store
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import ALIAS, tick

@@ -12,8 +12,8 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints import lifecycle as enabling
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable
 from webhooks_app.models import Attempt, Delivery, EndpointSecret, EndpointState, OutboxEntry, Partner, Tenant
-from webhooks_app.pipeline import inline
 from webhooks_app.signals import breaker_changed
+from webhooks_app.worker import inline
 
 from .breakers import (
     OPEN_SECONDS,

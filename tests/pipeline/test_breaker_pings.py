@@ -8,7 +8,7 @@ import pytest
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.models import Attempt, Delivery, Event
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 from .breakers import OPEN_SECONDS, PROBES, breaker_of, health_of, looked, opened
 from .conftest import Clock

@@ -13,7 +13,7 @@ from webhooks_app.actions.endpoints.lifecycle import resume
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 from .breakers import PROBES, breaker_of, changes, opened, state_of, triggers, untouched
 from .conftest import Clock

@@ -16,7 +16,7 @@ from tests.patience import PATIENCE
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Event
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.signals import breaker_changed, endpoint_disabled

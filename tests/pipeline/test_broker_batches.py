@@ -12,7 +12,7 @@ from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.gates import BATCH_IN_ALL
+from webhooks_app.pipeline.admission import BATCH_IN_ALL
 
 from .driving import attempt, claim, claimed, waiting
 from .factories import EndpointFactory

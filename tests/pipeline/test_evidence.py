@@ -12,8 +12,8 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint
 from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.record.attempts import BEGINNING, FIRST
+from webhooks_app.worker import inline
 
 from .breakers import opened
 from .driving import attempt, attempts_of, waiting

@@ -9,11 +9,11 @@ from django.utils import timezone
 
 from webhooks_app.events import emit
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import match
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_own
 from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.worker import inline
 
 from .conftest import Wakes
 from .driving import ALIAS, committed, in_threads, keys_of, ringing

@@ -12,11 +12,11 @@ from django.utils import timezone
 
 from webhooks_app.events import emit
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import entries, match
 from webhooks_app.pipeline.fan_out.batch import FanOutResult, fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.worker import inline
 
 from .driving import ALIAS, committed, in_threads
 from .factories import EndpointFactory, emit_for

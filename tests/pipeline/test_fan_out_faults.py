@@ -11,13 +11,13 @@ from django.utils import timezone
 
 from webhooks_app.db.transactions import reading
 from webhooks_app.models import Delivery, Event, OutboxEntry
-from webhooks_app.pipeline import inline, send
+from webhooks_app.pipeline import send
 from webhooks_app.pipeline.fan_out import batch, entries
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_waiting
 from webhooks_app.signals import entry_set_aside
-from webhooks_app.worker import tick
-from webhooks_app.worker.watch import look
+from webhooks_app.worker import inline, tick
+from webhooks_app.worker.polling import look
 
 from .conftest import Clock
 from .driving import ALIAS, attempts_of, check_books, committed_in_both, next_look, run_path

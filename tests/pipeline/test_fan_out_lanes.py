@@ -9,8 +9,8 @@ from django.utils import timezone
 
 from webhooks_app.core.matching import lane_of
 from webhooks_app.models import Delivery, Endpoint, Event
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch, write
+from webhooks_app.worker import inline
 
 from .factories import EndpointFactory, emit_for
 

@@ -15,7 +15,7 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.models import Delivery, Endpoint, EndpointState, RateBucket
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 
 from .driving import attempt, claim, keys_of, send, waiting
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for

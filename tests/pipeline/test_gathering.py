@@ -19,13 +19,14 @@ from webhooks_app.destinations.base import carry_out
 from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import in_flight, inline
+from webhooks_app.pipeline import in_flight
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
-from webhooks_app.pipeline.gates import Room
-from webhooks_app.pipeline.lanes import CHAIN
 from webhooks_app.pipeline.lease import objects
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
+from webhooks_app.pipeline.ordering import CHAIN
 from webhooks_app.pipeline.send import Configs, post
+from webhooks_app.worker import inline
 
 from .breakers import breaker_of, opened
 from .conftest import Clock

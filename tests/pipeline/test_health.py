@@ -13,8 +13,8 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints import lifecycle as enabling
 from webhooks_app.core.ids import system_event_id
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Event
-from webhooks_app.pipeline import inline
 from webhooks_app.signals import endpoint_disabled
+from webhooks_app.worker import inline
 
 from .breakers import health_of
 from .conftest import Clock, Wakes

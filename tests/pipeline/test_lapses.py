@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 
 from webhooks_app.models import Delivery, EndpointState
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline import send as sending
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import attempt, attempts_of, check_books, claim, run_path, send, waiting

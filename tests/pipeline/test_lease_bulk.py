@@ -4,7 +4,7 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.work import Lease
 

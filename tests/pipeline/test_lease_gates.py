@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.models import Delivery, Endpoint, EndpointState, OutboxEntry, Partner, Tenant
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.lease import choice
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import (

@@ -14,7 +14,7 @@ from tests.patience import PATIENCE
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.in_flight import OutcomesKeptError
 from webhooks_app.pipeline.lease.claim import claim_deliveries as leasing
 

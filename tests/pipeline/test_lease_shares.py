@@ -6,10 +6,10 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.gates import BATCH, BATCH_IN_ALL, Room
+from webhooks_app.pipeline.admission import BATCH, BATCH_IN_ALL, Room
 from webhooks_app.pipeline.lease.choice import share, take_turns
 from webhooks_app.pipeline.lease.claim import claim_deliveries
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import ALIAS, claim, claimed, keys_of, next_look, send, waiting

@@ -11,10 +11,11 @@ from django.utils import timezone
 from tests.patience import PATIENCE
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import inline, requeue
+from webhooks_app.pipeline import requeue
 from webhooks_app.pipeline.in_flight import begin, payloads_of
-from webhooks_app.pipeline.lanes import CHAIN
+from webhooks_app.pipeline.ordering import CHAIN
 from webhooks_app.pipeline.send import Configs
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import (

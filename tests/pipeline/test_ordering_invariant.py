@@ -17,8 +17,9 @@ from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline, manual, requeue
+from webhooks_app.pipeline import manual, requeue
 from webhooks_app.pipeline.work import Lease
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import ALIAS, claim, send

@@ -8,8 +8,8 @@ from django.utils import timezone
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.lanes import CHAIN, PARKED_AT_ONCE
+from webhooks_app.pipeline.ordering import CHAIN, PARKED_AT_ONCE
+from webhooks_app.worker import inline
 
 from .driving import claim, ringing
 from .ordered import crowd, ordered, owned

@@ -15,7 +15,7 @@ from webhooks_app.actions.deliveries.cancel import End, end_open
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
+from webhooks_app.worker import inline
 from webhooks_app.worker.loop import Worker, shut_down
 
 from .driving import ALIAS, check_books, claim, committed, in_threads, insist, send

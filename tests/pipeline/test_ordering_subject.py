@@ -9,10 +9,10 @@ from django.utils import timezone
 from webhooks_app.actions.deliveries.cancel import End, end_open
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.gates import BATCH_IN_ALL
-from webhooks_app.pipeline.lanes import CHAIN, PARKED_AT_ONCE
+from webhooks_app.pipeline.admission import BATCH_IN_ALL
 from webhooks_app.pipeline.lease import choice
+from webhooks_app.pipeline.ordering import CHAIN, PARKED_AT_ONCE
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import ALIAS, check_books, claim, next_look, ringing, run_path, send, waiting

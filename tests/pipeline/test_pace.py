@@ -2,9 +2,9 @@
 
 import pytest
 
-from webhooks_app.pipeline.gates import BATCH_IN_ALL
-from webhooks_app.worker import pace as paces
-from webhooks_app.worker.pace import AT_ONCE, LIVE_FOR, LONGEST_REST, TIMES, Pace
+from webhooks_app.pipeline.admission import BATCH_IN_ALL
+from webhooks_app.worker import throttle as paces
+from webhooks_app.worker.throttle import AT_ONCE, LIVE_FOR, LONGEST_REST, TIMES, Pace
 
 
 @pytest.fixture

@@ -9,12 +9,11 @@ from tests.plans import BIG, explained
 from webhooks_app.db.transactions import reading
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.ops.doctor.flow import check_outbox
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.entries import has_waiting
 from webhooks_app.pipeline.totals import add_up
-from webhooks_app.worker import tick
-from webhooks_app.worker.watch import look
+from webhooks_app.worker import inline, tick
+from webhooks_app.worker.polling import look
 
 from .driving import ALIAS, claim, run_path, waiting
 from .factories import EndpointFactory, emit_for

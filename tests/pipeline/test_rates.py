@@ -15,10 +15,10 @@ from django.utils import timezone
 from tests.patience import PATIENCE
 from webhooks_app.core.rate import Rate
 from webhooks_app.models import Delivery, Endpoint, EndpointState, RateBucket
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.in_flight import payloads_of
 from webhooks_app.pipeline.lease.choice import share
 from webhooks_app.pipeline.limits import host_of
+from webhooks_app.worker import inline
 
 from .copies import copies
 from .driving import ALIAS, check_books, claim, committed, in_threads, insist, next_look, send, waiting

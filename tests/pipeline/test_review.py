@@ -7,7 +7,7 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline.gates import Room
+from webhooks_app.pipeline.admission import Room
 from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, begin, prepare
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.send import Configs, read_payloads

@@ -10,8 +10,8 @@ from django.utils import timezone
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.models import Delivery, EndpointState
-from webhooks_app.pipeline import inline
 from webhooks_app.signals import delivery_ended
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import ALIAS, attempt, attempts_of, check_books, claim, run_path, waiting

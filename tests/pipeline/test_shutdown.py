@@ -11,8 +11,8 @@ from django.core.management import call_command
 from tests.patience import PATIENCE
 from webhooks_app import on_event, tasks
 from webhooks_app.models import Delivery, Event
-from webhooks_app.pipeline import inline, listeners
-from webhooks_app.worker import loop, standalone
+from webhooks_app.pipeline import listeners
+from webhooks_app.worker import inline, loop, standalone
 
 from .driving import committed
 from .factories import EndpointFactory, emit_for

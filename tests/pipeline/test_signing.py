@@ -17,10 +17,11 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.destinations.sealing import seal_header, seal_secret
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState, OutboxEntry
-from webhooks_app.pipeline import announce, inline
+from webhooks_app.pipeline import announce
 from webhooks_app.pipeline import send as sending
 from webhooks_app.pipeline.send import Configs
 from webhooks_app.signals import attempt_recorded
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import attempt, attempts_of, claim, run_path, send, waiting

@@ -14,8 +14,8 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.models import Attempt, Delivery, RateBucket, Statistic
 from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline import inline
-from webhooks_app.pipeline.storage import ROW
+from webhooks_app.pipeline.quotas import ROW
+from webhooks_app.worker import inline
 
 from .conftest import Clock
 from .driving import attempt, committed, in_threads, run_path, waiting

@@ -14,10 +14,9 @@ from tests.destinations.test_key_service import Kms
 from webhooks_app import endpoints
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.worker import tick
-from webhooks_app.worker.watch import look
+from webhooks_app.worker import inline, tick
+from webhooks_app.worker.polling import look
 
 from .conftest import Clock
 from .driving import ALIAS, committed_in_both, waiting

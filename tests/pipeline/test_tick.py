@@ -8,8 +8,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, PipelineLock
-from webhooks_app.pipeline import inline
-from webhooks_app.worker import tick, watch
+from webhooks_app.worker import inline, polling, tick
 
 from .conftest import Clock
 from .driving import ALIAS, claim, committed, in_threads, next_look, ringing, send, waiting
@@ -26,17 +25,17 @@ def without_alarms() -> None:
 
 def test_an_idle_system_gives_nothing_to_do():
     EndpointFactory()
-    found = watch.look(ALIAS)
+    found = polling.look(ALIAS)
     assert (found.outboxes, found.next_at) == ([], None)
 
 
 def test_events_are_found_in_the_outbox_and_among_the_senders_own(receiver: Receiver):
     emit_for("acme")
-    assert watch.look(ALIAS).outboxes == ["default"]
+    assert polling.look(ALIAS).outboxes == ["default"]
     inline.fan_out()
-    assert watch.look(ALIAS).outboxes == []
+    assert polling.look(ALIAS).outboxes == []
     Event.objects.update(outbox_id=None, fanned_out_at=None)
-    assert watch.look(ALIAS).outboxes == [None]
+    assert polling.look(ALIAS).outboxes == [None]
 
 
 def test_the_first_alarm_is_found():
@@ -44,9 +43,9 @@ def test_the_first_alarm_is_found():
     now = timezone.now()
     for endpoint, seconds in ((late, 20), (early, 3)):
         EndpointState.objects.filter(pk=endpoint.pk).update(next_at=now + timedelta(seconds=seconds))
-    assert watch.look(ALIAS).next_at == now + timedelta(seconds=3)
+    assert polling.look(ALIAS).next_at == now + timedelta(seconds=3)
     since = now + timedelta(seconds=5)
-    assert watch.look(ALIAS, since).next_at == now + timedelta(seconds=20)
+    assert polling.look(ALIAS, since).next_at == now + timedelta(seconds=20)
 
 
 def test_an_alarm_that_is_missing_is_set(receiver: Receiver):

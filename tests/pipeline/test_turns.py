@@ -4,8 +4,8 @@ import pytest
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.lease import candidates
+from webhooks_app.worker import inline
 
 from .driving import claim, send
 from .factories import EndpointFactory, PartnerFactory, TenantFactory, emit_for

@@ -15,11 +15,11 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.gates import BATCH
-from webhooks_app.worker import loop, process, senders, watch
+from webhooks_app.pipeline.admission import BATCH
+from webhooks_app.worker import loop, polling, process, senders
 from webhooks_app.worker.loop import Worker
-from webhooks_app.worker.pace import AT_ONCE, pace
-from webhooks_app.worker.watch import is_late, look
+from webhooks_app.worker.polling import is_late, look
+from webhooks_app.worker.throttle import AT_ONCE, pace
 
 from .conftest import Wakes
 from .driving import ALIAS, check_books, claim, committed, waiting
@@ -232,8 +232,8 @@ def test_no_more_is_leased_than_there_are_senders(
     monkeypatch: pytest.MonkeyPatch,
 ):
     configure(SENDER_THREADS=2, MAX_SENDER_THREADS=4)
-    looks, real = [], watch.look
-    monkeypatch.setattr(watch, "look", lambda *args: looks.append(1) or real(*args))
+    looks, real = [], polling.look
+    monkeypatch.setattr(polling, "look", lambda *args: looks.append(1) or real(*args))
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 10)
     receiver.always(endpoint, door)

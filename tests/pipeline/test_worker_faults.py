@@ -15,7 +15,7 @@ from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
 from webhooks_app.pipeline import in_flight
 from webhooks_app.pipeline.fan_out import batch, faults
-from webhooks_app.worker import loop, senders, watch
+from webhooks_app.worker import loop, polling, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.senders import SenderPool
 
@@ -127,7 +127,7 @@ def test_an_outcome_that_cannot_be_written_stops_no_other(
 
 
 STEPS = [
-    (watch, "look"),
+    (polling, "look"),
     (loop, "claim_deliveries"),
     (loop, "claim_due"),
     (in_flight, "prepare"),
@@ -294,8 +294,8 @@ def test_a_look_survives_an_outbox_whose_connection_is_closed(
 
     waiting(EndpointFactory())
     configure(OUTBOX_DATABASES=["second"])
-    monkeypatch.setattr(watch, "has_waiting", closed)
-    found = watch.look(ALIAS)
+    monkeypatch.setattr(polling, "has_waiting", closed)
+    found = polling.look(ALIAS)
     assert found.next_at is not None
     assert not found.outboxes
 
@@ -394,15 +394,15 @@ def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     """Beside an old snapshot each look walks over all that is done."""
-    looks: list[watch.Work] = []
-    real = watch.look
+    looks: list[polling.Work] = []
+    real = polling.look
 
-    def slow(*args: Any) -> watch.Work:
+    def slow(*args: Any) -> polling.Work:
         looks.append(real(*args))
         looks[-1].took = 60.0
         return looks[-1]
 
-    monkeypatch.setattr(watch, "look", slow)
+    monkeypatch.setattr(polling, "look", slow)
     began = time.monotonic()
     worker()
     endpoint = EndpointFactory()
@@ -411,4 +411,4 @@ def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
         until(lambda number=number: len(receiver.to(endpoint)) == number)
     until(lambda: states() == {"delivered"})
     # One for each wake, and now and then one without.
-    assert len(looks) <= 23 + (time.monotonic() - began) / watch.IDLE
+    assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE

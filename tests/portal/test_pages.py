@@ -25,9 +25,9 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import Sent
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, Partner, PipelineLock, Tenant
-from webhooks_app.pipeline import inline
 from webhooks_app.portal.refusals import WORDS
 from webhooks_app.portal.urls import urlpatterns
+from webhooks_app.worker import inline
 
 Enter = Callable[[str], Client]
 ROOT = "/portal/"

@@ -137,7 +137,7 @@ class Scenarios:
         webhooks_app.create_endpoint(self.url, [], "b", **self.options)
 
     def run_delivery(self) -> None:
-        from webhooks_app.pipeline import inline
+        from webhooks_app.worker import inline
 
         with transaction.atomic():
             webhooks_app.emit("order.paid", {}, tenant="a")

@@ -18,10 +18,10 @@ from django.test import Client
 from twilio.request_validator import RequestValidator
 
 from webhooks_app.actions.access.actor import operator
-from webhooks_app.actions.inbound import erase_body
+from webhooks_app.inbound import InboundWebhook, handlers, store, webhook_handler
+from webhooks_app.inbound.actions import erase_body
+from webhooks_app.inbound.processing import process_due
 from webhooks_app.models import InboundEvent
-from webhooks_app.sources import InboundWebhook, handlers, store, webhook_handler
-from webhooks_app.sources.processing import process_due
 
 pytestmark = pytest.mark.django_db
 

@@ -10,10 +10,10 @@ import sys
 from django.conf import settings
 
 settings.configure()
-import webhooks_app.receiving, webhooks_app.sources, webhooks_app.sources.urls
+import webhooks_app.inbound, webhooks_app.inbound, webhooks_app.inbound.urls
 
-print("webhooks_app.sources.providers" in sys.modules)
-import webhooks_app.sources.verify  # The system checks use it.
+print("webhooks_app.inbound.providers" in sys.modules)
+import webhooks_app.inbound.accounts  # The system checks use it.
 
 print([name for name in ("cryptography", "requests", "urllib3", "pycurl") if name in sys.modules])
 """

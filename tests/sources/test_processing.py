@@ -16,9 +16,9 @@ from tests.plans import explained
 from webhooks_app import tasks
 from webhooks_app.db.transactions import db_now
 from webhooks_app.exceptions import ConfigurationError
+from webhooks_app.inbound import InboundWebhook, Proof, handlers, processing, webhook_handler
 from webhooks_app.models import InboundEvent
 from webhooks_app.pipeline import publisher
-from webhooks_app.sources import InboundWebhook, Proof, handlers, processing, webhook_handler
 from webhooks_app.worker import inbound, jobs, standalone
 from webhooks_app.worker.inbound import PLACES, InboundThreads
 

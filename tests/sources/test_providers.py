@@ -14,10 +14,10 @@ from django.test import override_settings
 from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
 from webhooks_app.actions.retention.prune import REMEMBERED
 from webhooks_app.core.inbound import Account
-from webhooks_app.sources.providers import PROVIDERS, CertificateUnavailable, Incoming, certificates
-from webhooks_app.sources.providers.base import OLDEST, hmac_base64
-from webhooks_app.sources.store import events_of
-from webhooks_app.sources.verify import is_genuine
+from webhooks_app.inbound.accounts import is_genuine
+from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, Incoming, certificates
+from webhooks_app.inbound.providers.base import OLDEST, hmac_base64
+from webhooks_app.inbound.store import events_of
 
 ALL = pytest.mark.parametrize("request_", REQUESTS.values(), ids=REQUESTS)
 # Ends of the names of headers without which nothing is proven.

@@ -12,10 +12,10 @@ from django.http import HttpResponse
 from django.test import Client, override_settings
 
 from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
+from webhooks_app.inbound import handlers, views, webhook_handler
+from webhooks_app.inbound.providers import certificates, digest_of
 from webhooks_app.models import InboundEvent
 from webhooks_app.pipeline import publisher
-from webhooks_app.sources import handlers, views, webhook_handler
-from webhooks_app.sources.providers import certificates, digest_of
 
 STRIPE = REQUESTS["stripe"]
 

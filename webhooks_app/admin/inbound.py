@@ -8,10 +8,10 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.access.actor import APP, CHANGE_INBOUND
-from ..actions.inbound import erase_body, process_again
+from ..inbound.actions import erase_body, process_again
+from ..inbound.handlers import handled_providers
 from ..models import InboundEvent
 from ..pages import texts
-from ..sources.handlers import handled_providers
 from .base import RECENT, EvidenceAdmin, RecentFilter, recent_filter, run_for_each, selected
 
 MAX_SELECTED = 1_000

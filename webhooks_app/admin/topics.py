@@ -11,7 +11,7 @@ from .. import conf
 from ..actions.access.actor import APP
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
-from ..sources.topics.subscriptions import delete_subscription, pause, resume
+from ..topics.subscriptions import delete_subscription, pause, resume
 from . import display
 from .base import EvidenceAdmin, run_for_each, selected
 

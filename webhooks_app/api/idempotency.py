@@ -33,7 +33,7 @@ from ..destinations.sealing import fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
 from ..models import IdempotencyRecord, RateBucket
 from ..pipeline.manual import LONGEST_WAIT
-from ..pipeline.storage import ROW
+from ..pipeline.quotas import ROW
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY, KEY_PATTERN, MAX_KEY, Operation
 from .stored_answers import repeated, stored

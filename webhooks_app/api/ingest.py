@@ -21,7 +21,7 @@ from ..events import EventRef, emit_many
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import OutboxEntry
 from ..pipeline.fan_out.match import read_subscribers
-from ..pipeline.storage import ROW
+from ..pipeline.quotas import ROW
 from ..tenancy import partner_of, partners_of
 from .legacy_event_ids import find_legacy_ids
 

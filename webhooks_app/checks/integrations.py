@@ -40,7 +40,7 @@ def check_destinations(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 def check_topic_sources(settings: conf.Settings) -> Iterator[CheckMessage]:
     for name in settings.TOPIC_SOURCES:
-        from ..sources.topics.kinds import KINDS
+        from ..topics.kinds import KINDS
 
         yield from _check_kind("TOPIC_SOURCES", name, KINDS, ("open", "check"))
 
@@ -82,8 +82,8 @@ def check_tracing(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
     if not settings.INBOUND_SECRETS or isinstance(settings.INBOUND_SECRETS, str):
         return
-    from ..sources.handlers import handled_providers
-    from ..sources.verify import account_fault
+    from ..inbound.accounts import account_fault
+    from ..inbound.handlers import handled_providers
 
     errors = {name: account_fault(account) for name, account in settings.INBOUND_SECRETS.items()}
     for name, error in errors.items():

@@ -100,7 +100,7 @@ class OwnerSequence(models.Model):
 
 
 class ReceivedEvent(models.Model):
-    """An event of another sender that was handled here (`webhooks_app.receiving`)."""
+    """An event of another sender that was handled here (`webhooks_app.inbound.verification`)."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.CharField(max_length=64, default="")

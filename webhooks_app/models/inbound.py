@@ -1,4 +1,4 @@
-"""Events that providers such as Stripe have sent to us (`webhooks_app.sources`)."""
+"""Events that providers such as Stripe have sent to us (`webhooks_app.inbound`)."""
 
 from django.db import models
 from django.db.models import Q

@@ -1,4 +1,4 @@
-"""Topics of brokers that events are read from (`webhooks_app.sources.topics`)."""
+"""Topics of brokers that events are read from (`webhooks_app.topics`)."""
 
 from django.db import models
 from django.db.models import Q

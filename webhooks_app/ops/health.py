@@ -10,7 +10,7 @@ from ..core.health import progress
 from ..core.untrusted import printable
 from ..destinations.policy import policy_of
 from ..models import Delivery, Endpoint
-from ..pipeline.alarm import live_claims
+from ..pipeline.scheduling import live_claims
 from .backlog import Backlog, backlog, backlog_seconds, limited_by
 from .sample import Sample, latest_failure, sample
 

@@ -11,7 +11,7 @@ from json import dumps
 from typing import Final
 
 from ..db.transactions import Tx
-from .alarm import ring
+from .scheduling import ring
 from .work import Ended
 
 # Nobody wants these: their payload is gone, or the webhook was deleted by its owner.

@@ -5,9 +5,9 @@ from collections.abc import Collection
 from datetime import datetime
 
 from ..db.transactions import Tx
-from .alarm import ring
-from .lanes import promote
 from .operational_events import write_given_up
+from .ordering import promote
+from .scheduling import ring
 from .statistics import count_finished_without_request
 from .work import Ended
 

@@ -20,7 +20,7 @@ from ..conf import current
 from ..core.rate import Rate, available, parse_rate, wait_for_one
 from ..db.transactions import Tx
 from ..models import EndpointState
-from .gates import Gate
+from .admission import Gate
 from .work import ClaimedDelivery, Lease
 
 # Seconds of a rate that a wake takes in one go: a hundred a second need no hundred wakes. Of a shared rate it

@@ -149,7 +149,7 @@ class InlineQueue:
 
     def publish(self, task: str) -> None:
         """Do what the wake asks for, and what follows from it, until nothing is left."""
-        from . import inline
+        from ..worker import inline
 
         with self._busy:
             self._waiting[task] = None

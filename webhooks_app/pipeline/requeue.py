@@ -15,8 +15,8 @@ from ..db.locks import next_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
 from ..models.delivery import KEEP_FAILURE_TIME
-from .alarm import ring
-from .lanes import promote
+from .ordering import promote
+from .scheduling import ring
 
 RETRY: Final = int(Delivery.Priority.RETRY)
 BULK: Final = int(Delivery.Priority.BULK)

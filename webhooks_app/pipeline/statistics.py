@@ -12,7 +12,7 @@ from ..core.histogram import step_of
 from ..db.dialect import types_of
 from ..db.transactions import Tx, db_now
 from ..models import Attempt, Statistic
-from .gates import Owner
+from .admission import Owner
 from .work import Ended
 
 # The maximum number of distinct groups per hour and process. The limit per owner exists because an owner can

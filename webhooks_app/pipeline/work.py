@@ -17,7 +17,7 @@ from ..core.states import PENDING
 from ..destinations.base import Sent
 from ..destinations.payload import content_of, is_sent_as_stored
 from ..models import Delivery
-from .gates import Gate
+from .admission import Gate
 
 LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)
 

@@ -1,69 +1,21 @@
-"""Verify webhooks on the receiving side, and handle each event once.
+"""An alias for the names that `webhooks_app.inbound` provides for receiving views."""
 
-`verify()` needs only the raw body and the headers. `webhook` and `WebhookMixin` are for views, and record
-each event in the transaction in which the view runs.
-"""
+from typing import TYPE_CHECKING
 
-import time
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict
-from hashlib import sha256
-from typing import TYPE_CHECKING, Any
-
-from ..core.headers import DELIVERY_ID, ENDPOINT_ID, ID
-from ..core.trimming import trim
+from ..core.lazy_exports import build_getattr
 
 if TYPE_CHECKING:
-    from ..core.verifying import Received, VerificationError
-    from .views import WebhookMixin, webhook
+    from ..inbound import Received, VerificationError, WebhookMixin, receipt_for, verify, webhook
 
 __all__ = ["Received", "VerificationError", "WebhookMixin", "receipt_for", "verify", "webhook"]
-
-
-def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
-    """Return what was received, if one of the keys has signed it within the last five minutes.
-
-    Args:
-        body: exactly as it came, before any parsing.
-        keys: the webhook's `whsec_…`, or the sender's public keys; during a rotation several.
-        schemes: those that are accepted; default: `v1` and `v1a`. `sha256` covers neither id nor time, so
-            whoever has recorded a request can repeat it; `rfc9421` needs `method` and `url` too.
-        hash_header: where the signature of `sha256` stands.
-
-    Raises:
-        VerificationError: its `code` says why.
-        SecretError: a key is none.
-    """
-    from ..core import verifying
-
-    return verifying.verify(body, headers, keys, now=time.time(), **options)
-
-
-def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:
-    """Return what to POST to the sender's `/v1/receipts` once an event is stored, if it wants receipts."""
-    from ..core.receipts import SCHEME, Receipt, sign_receipt
-    from ..core.signing.keys import Secret
-
-    given = {name.lower(): value for name, value in headers.items()}
-    receipt = Receipt(
-        webhook_id=given[ID],
-        delivery_id=given[DELIVERY_ID],
-        endpoint_id=given[ENDPOINT_ID],
-        body_sha256=sha256(body).hexdigest(),
-        timestamp=int(time.time()),
-    )
-    signature = sign_receipt(receipt, Secret.parse(trim(secret)))
-    return {"scheme": SCHEME, **asdict(receipt), "signature": signature}
-
-
-def __getattr__(name: str) -> Any:
-    """Import the names that need cryptography or Django's models on first use."""
-    if name in ("Received", "VerificationError"):
-        from ..core import verifying
-
-        return getattr(verifying, name)
-    if name not in ("WebhookMixin", "webhook"):
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from . import views
-
-    return getattr(views, name)
+__getattr__ = build_getattr(
+    __name__,
+    {
+        "Received": "..inbound",
+        "VerificationError": "..inbound",
+        "WebhookMixin": "..inbound",
+        "webhook": "..inbound",
+        "receipt_for": "..inbound",
+        "verify": "..inbound",
+    },
+)

@@ -1,6 +1,5 @@
-"""Webhooks that come from others: Stripe, GitHub, Twilio and more."""
+"""An alias for `webhooks_app.inbound`, kept for existing imports."""
 
-from .handlers import InboundWebhook, webhook_handler
-from .proofs import PROOFS, Proof
+from ..inbound import PROOFS, InboundWebhook, Proof, webhook_handler
 
 __all__ = ["PROOFS", "InboundWebhook", "Proof", "webhook_handler"]

@@ -1,11 +1,5 @@
-"""What a host includes: `path("webhooks/in/", include("webhooks_app.sources.urls"))`."""
+"""An alias for `webhooks_app.inbound.urls`, kept for existing imports."""
 
-from django.urls import re_path
+from ..inbound.urls import app_name, urlpatterns
 
-from .views import receive
-
-app_name = "webhooks_in"
-# With and without a slash at the end: people copy the URL by hand, and a POST cannot be redirected.
-urlpatterns = [
-    re_path(r"^(?P<provider>[a-z0-9-]{1,64})(?:/(?P<tenant>[^/\x00]{1,128}))?/?$", receive, name="receive"),
-]
+__all__ = ["app_name", "urlpatterns"]

@@ -27,7 +27,7 @@ register = template.Library()
 @register.inclusion_tag("admin/webhooks_app/overview.html", takes_context=True)
 def webhooks_overview(context: RequestContext) -> dict[str, Any]:
     """Show what is broken, how the last day went, and what is under way."""
-    from ..admin.glance import at_all
+    from ..admin.overview import at_all
 
     return at_all(context)
 

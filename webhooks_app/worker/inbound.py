@@ -8,8 +8,8 @@ from django.db import connections
 
 from ..conf import current
 from ..db.drivers import bypass_pools
+from ..inbound.processing import CLAIM, claim, keep, process
 from ..models import InboundEvent
-from ..sources.processing import CLAIM, claim, keep, process
 from .background import Background, OfProcess
 
 logger = logging.getLogger("webhooks_app.inbound")

@@ -24,7 +24,7 @@ from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
 from ..tenancy import is_host_error
 from .background import Background, OfProcess
-from .pace import pace
+from .throttle import pace
 
 logger = logging.getLogger("webhooks_app.jobs")
 

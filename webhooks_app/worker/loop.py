@@ -24,21 +24,21 @@ from ..db.transactions import Tx, is_passing, run_transaction
 from ..destinations.network import net_options
 from ..net.transport import build_loop
 from ..pipeline import announce, listeners
-from ..pipeline.alarm import ring
+from ..pipeline.admission import BATCH, BATCH_IN_ALL, Room
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
-from ..pipeline.gates import BATCH, BATCH_IN_ALL, Room
 from ..pipeline.in_flight import InFlight, OutcomesKeptError, begin
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
+from ..pipeline.scheduling import ring
 from ..pipeline.send import Configs
 from ..pipeline.states import EPOCH, States
 from ..pipeline.work import Lease
 from .background import OfProcess
-from .pace import pace
+from .polling import IDLE, Watch
 from .process import allow_many_files, dedicate_all, forget_plans
 from .senders import CurlSenders, SenderPool, Senders
+from .throttle import pace
 from .tick import tick
-from .watch import IDLE, Watch
 
 logger = logging.getLogger("webhooks_app.pipeline")
 

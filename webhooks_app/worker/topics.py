@@ -9,8 +9,8 @@ from django.db import connections
 from ..conf import current
 from ..db.drivers import bypass_pools
 from ..models import TopicSubscription
-from ..sources.topics.claims import claim, is_any_free
-from ..sources.topics.reading import read_topic
+from ..topics.claims import claim, is_any_free
+from ..topics.reading import read_topic
 from .background import Background, OfProcess
 
 logger = logging.getLogger("webhooks_app.topics")

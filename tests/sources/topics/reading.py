@@ -18,10 +18,10 @@ from tests.servers import private
 from webhooks_app.actions.access.actor import operator
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
-from webhooks_app.sources.topics import reading, store
-from webhooks_app.sources.topics.base import MOST_TRIES
-from webhooks_app.sources.topics.claims import claim
-from webhooks_app.sources.topics.subscriptions import create_subscription
+from webhooks_app.topics import reading, store
+from webhooks_app.topics.base import MOST_TRIES
+from webhooks_app.topics.claims import claim
+from webhooks_app.topics.subscriptions import create_subscription
 from webhooks_app.worker.topics import TopicThreads
 
 OPERATOR = operator("command", "tests")

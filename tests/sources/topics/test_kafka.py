@@ -7,9 +7,9 @@ from kafka.record.default_records import DefaultRecord, DefaultRecordBatch, Defa
 
 from scripts.services import Kafka, Server, Tansu
 from webhooks_app.models import RefusedRecord, TopicSubscription
-from webhooks_app.sources.topics import kafka_batches
-from webhooks_app.sources.topics.kafka import KafkaTopics
-from webhooks_app.sources.topics.kafka_batches import Unreadable, records_of
+from webhooks_app.topics import kafka_batches
+from webhooks_app.topics.kafka import KafkaTopics
+from webhooks_app.topics.kafka_batches import Unreadable, records_of
 
 from .reading import STRUCTURED, Topics, event, until, worker, written
 

@@ -8,7 +8,7 @@ import pytest
 from scripts.services import Nats, Server
 from tests.destinations.test_nats import administrator
 from webhooks_app.models import OutboxEntry, TopicSubscription
-from webhooks_app.sources.topics.subscriptions import delete_subscription
+from webhooks_app.topics.subscriptions import delete_subscription
 
 from .reading import OPERATOR, STRUCTURED, Topics, event, let_claims_lapse, until, worker, written
 

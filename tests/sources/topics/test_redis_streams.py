@@ -13,7 +13,7 @@ from scripts.services import Redis, Server
 from tests.patience import PATIENCE
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.pipeline import publisher
-from webhooks_app.sources.topics import reading, store
+from webhooks_app.topics import reading, store
 from webhooks_app.worker import standalone, topics
 
 from .reading import STRUCTURED, Topics, event, until, worker, written

@@ -20,12 +20,11 @@ from webhooks_app.destinations.config import Login
 from webhooks_app.events import EventRef, emit_many
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, OutboxEntry, RefusedRecord, TopicSubscription
-from webhooks_app.pipeline import inline
-from webhooks_app.sources.topics.base import Record
-from webhooks_app.sources.topics.claims import ClaimLostError, claim, keep, release
-from webhooks_app.sources.topics.kinds import place_of, source_of
-from webhooks_app.sources.topics.store import MOST_REFUSED, store
-from webhooks_app.sources.topics.subscriptions import (
+from webhooks_app.topics.base import Record
+from webhooks_app.topics.claims import ClaimLostError, claim, keep, release
+from webhooks_app.topics.kinds import place_of, source_of
+from webhooks_app.topics.store import MOST_REFUSED, store
+from webhooks_app.topics.subscriptions import (
     create_subscription,
     delete_subscription,
     get_subscription,
@@ -34,6 +33,7 @@ from webhooks_app.sources.topics.subscriptions import (
     update_subscription,
     visible_subscriptions,
 )
+from webhooks_app.worker import inline
 from webhooks_app.worker.jobs import run_jobs
 
 pytestmark = pytest.mark.django_db
@@ -201,7 +201,7 @@ def test_what_the_database_refuses_is_found_in_few_steps(monkeypatch: pytest.Mon
             raise DataError
         return emit_many(events, using=using)
 
-    monkeypatch.setattr("webhooks_app.sources.topics.store.emit_many", emit_unless_bad)
+    monkeypatch.setattr("webhooks_app.topics.store.emit_many", emit_unless_bad)
     store("default", subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
     assert OutboxEntry.objects.count() == 499
     assert RefusedRecord.objects.get().record_id == "333"

@@ -23,7 +23,7 @@ from ...models import (
     Tenant,
     TopicSubscription,
 )
-from ...pipeline.storage import ROW
+from ...pipeline.quotas import ROW
 from .actor import Actor
 from .quotas import charge
 from .visible import not_found, visible_endpoints

@@ -29,7 +29,7 @@ from ...db.transactions import reading
 from ...destinations.network import check_endpoint_url, net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
 from ...models import RateBucket
-from ...pipeline.storage import ROW, key_of, read_left, storage_rate
+from ...pipeline.quotas import ROW, key_of, read_left, storage_rate
 from .actor import Actor
 from .loops import check_not_read
 

@@ -17,8 +17,8 @@ from ...destinations.policy import policy_of
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
 from ...pipeline import publisher, requeue
+from ...pipeline.quotas import ROW
 from ...pipeline.requeue import Place, Waiting
-from ...pipeline.storage import ROW
 from ..access import audit
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.audit import lock_endpoint, lock_state

@@ -16,7 +16,7 @@ from ...exceptions import Conflict, InvalidRequest
 from ...ids import new_id
 from ...models import Endpoint, Job
 from ...pipeline import publisher
-from ...pipeline.storage import ROW
+from ...pipeline.quotas import ROW
 from ...pipeline.work import Ended
 from ..access import audit
 from ..access.actor import CHANGE_JOB, WEBHOOKS_REPLAY, Actor, require, require_django, require_operator

@@ -9,8 +9,8 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
 from ...db.transactions import Tx
+from ...inbound import actions
 from ...models import Delivery, Event, Job, RefusedRecord
-from .. import inbound
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
 from ..endpoints.fields import Faults, text
@@ -82,7 +82,7 @@ def erasable(actor: Actor, **labels: str | None) -> int:
     faults.finish()
     alias = conf.current().DATABASE
     fanned_out = Event.objects.using(alias).filter(has_payload(), **given).count()
-    return fanned_out + count_waiting(given) + inbound.events_with(alias, given).count()
+    return fanned_out + count_waiting(given) + actions.events_with(alias, given).count()
 
 
 def _given(**labels: str | None) -> dict[str, str]:
@@ -118,8 +118,8 @@ class EraseSteps:
     def look(self, alias: str, job: Job) -> Portion:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
         progress = Progress.of(job)
-        sent_to_us = inbound.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
-        if erased := inbound.erase_some(alias, sent_to_us, INBOUND):
+        sent_to_us = actions.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
+        if erased := actions.erase_some(alias, sent_to_us, INBOUND):
             return _Portion((), job.cursor, is_last=False, progress=progress, waiting=erased)
         waiting = empty_outboxes(progress)
         if progress.outboxes:

@@ -33,7 +33,7 @@ from ...models import (
     RefusedRecord,
 )
 from ...models.access import PASSING
-from ...pipeline.storage import PREFIX
+from ...pipeline.quotas import PREFIX
 from ...tenancy import retention
 from ..access import audit
 from ..access.actor import operator

@@ -9,8 +9,8 @@ from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID
 from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...models import TopicSubscription
-from ...sources.topics.base import EARLIEST, LATEST
-from ...sources.topics.subscriptions import MAX_ATTRIBUTE
+from ...topics.base import EARLIEST, LATEST
+from ...topics.subscriptions import MAX_ATTRIBUTE
 from .authentication import MAX_URL, Authentication, AuthenticationShown
 from .fields import Choice, ExactText, Flag, Moment, OrNull, Strict, Text
 

@@ -5,7 +5,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ...routing import reverse_url
-from ...sources.topics import subscriptions
+from ...topics import subscriptions
 from ..schema import Operation
 from ..serializers import subscriptions as shapes
 from ..serializers.fields import PageQuery

@@ -12,7 +12,7 @@ from django.db import connections
 from ...actions.retention.prune import prune
 from ...conf import current
 from ...models import Endpoint
-from ...ops.alerts import tell_people
+from ...ops.alerts.sending import tell_people
 from ...worker import standalone
 from ..base import DatabaseCommand
 

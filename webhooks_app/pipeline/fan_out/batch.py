@@ -18,11 +18,11 @@ from ...db import transactions
 from ...db.locks import fan_out_lock, try_lock
 from ...db.transactions import Tx, is_passing, reading, run_transaction
 from .. import listeners, tracing
-from ..alarm import ring
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
+from ..quotas import ROW, charge_deliveries, key_of, read_left
+from ..scheduling import ring
 from ..states import States, lock_states
-from ..storage import ROW, charge_deliveries, key_of, read_left
 from ..work import Lease
 from .entries import MAX_EVENTS, Entry, Turn, mark_dispatched, read_entry, read_turn, remove, set_aside
 from .faults import blame, partner_lookups, passes, postponed_tenants, sift

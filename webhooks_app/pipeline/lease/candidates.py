@@ -17,9 +17,9 @@ from ...core.decide import end_before_attempt
 from ...core.states import DEAD_LETTERED, EXHAUSTED, EXPIRED
 from ...db.dialect import Dialect, literal
 from ...db.transactions import Tx
+from ..admission import Gate
 from ..ending import end_unsent
-from ..gates import Gate
-from ..lanes import CHAIN, STRICT, Lane, Row, park, read_heads
+from ..ordering import CHAIN, STRICT, Lane, Row, park, read_heads
 from ..states import EPOCH
 from ..work import ClaimedDelivery, Ended, Unit
 

@@ -7,7 +7,7 @@ from itertools import chain, cycle, islice
 from typing import TypeVar
 
 from ...models import Delivery
-from ..gates import BATCH, BATCH_IN_ALL, Gate, Room
+from ..admission import BATCH, BATCH_IN_ALL, Gate, Room
 from ..limits import Buckets
 from ..work import LONGEST_UNIT, Unit
 from .candidates import ENDS_AT_ONCE, Candidates

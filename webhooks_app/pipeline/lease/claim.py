@@ -22,11 +22,11 @@ from ...destinations.policy import resolve
 from ...ids import new_token
 from ...models import EndpointState
 from ...tenancy import UNKNOWN_RETENTION_DAYS, days_of, has_left, is_suspended
-from ..alarm import REST, live_claims, next_look
+from ..admission import BATCH_IN_ALL, Gate, Owner, Room
 from ..backoff import Backoff
-from ..gates import BATCH_IN_ALL, Gate, Owner, Room
 from ..limits import Buckets, read_buckets, resolve_rate, save_buckets, shared_limits
 from ..operational_events import write_audit
+from ..scheduling import REST, live_claims, next_look
 from ..states import EPOCH, States, lock_ringing, lock_states
 from ..work import ClaimedDelivery, HealthChange, Lease, Unit
 from .candidates import Candidates, find_candidates

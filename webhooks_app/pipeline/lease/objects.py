@@ -15,7 +15,7 @@ from uuid import UUID
 
 from ...conf import current
 from ...db.transactions import Tx
-from ..gates import Gate
+from ..admission import Gate
 from ..work import BATCH_BYTES, ClaimedDelivery, Unit
 
 # Seconds between two looks at what is gathered: with each new event all others would be read again.

@@ -12,9 +12,9 @@ from ...core.policies import Policy
 from ...db.transactions import Tx
 from ...ids import new_id
 from ...models import Delivery
-from ..alarm import ring
-from ..gates import Gate
+from ..admission import Gate
 from ..operational_events import own_body
+from ..scheduling import ring
 from ..work import ClaimedDelivery, Payload, Unit
 
 PING = "webhook.ping"

@@ -18,8 +18,8 @@ from ...db.dialect import Dialect, types_of
 from ...db.transactions import Tx
 from ...models import Attempt
 from .. import statistics
+from ..quotas import ROW, charge, owner_key
 from ..statistics import DELIVERED, FAILED, RETRIED, Group, add_counts
-from ..storage import ROW, charge, owner_key
 from ..work import Lease
 from .outcomes import JudgedAttempt
 

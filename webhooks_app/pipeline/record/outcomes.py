@@ -25,7 +25,7 @@ from ...core.ids import delivery_id
 from ...core.retry import control_of, jitter_of
 from ...core.states import AttemptResult
 from ...models import EndpointState
-from ..gates import Gate
+from ..admission import Gate
 from ..work import ClaimedDelivery, Done, HealthChange, leaves_until
 
 # A receiver that has taken nothing for so long is not one that takes others.

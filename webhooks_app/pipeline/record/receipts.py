@@ -15,9 +15,9 @@ from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
-from ..alarm import ring
-from ..lanes import promote
 from ..operational_events import write_given_up
+from ..ordering import promote
+from ..scheduling import ring
 from ..statistics import count_delivered, count_finished_without_request
 from ..work import Ended, Lease
 from .evidence import append_receipt

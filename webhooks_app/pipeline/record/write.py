@@ -17,12 +17,12 @@ from ...db.dialect import Dialect
 from ...db.transactions import Tx, run_transaction
 from ...models import EndpointState
 from ...models.delivery import KEEP_FAILURE_TIME
-from ..alarm import end_claim, next_look
-from ..gates import Gate
-from ..lanes import promote
+from ..admission import Gate
 from ..lease.probes import bring_back
 from ..limits import give_back as give_back_tokens
 from ..operational_events import write_changes, write_given_up
+from ..ordering import promote
+from ..scheduling import end_claim, next_look
 from ..states import EPOCH, States, lock_states
 from ..work import ClaimedDelivery, Done, Ended, HealthChange, Lease
 from .attempts import count_attempts, insert_attempts

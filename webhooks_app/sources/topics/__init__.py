@@ -1,1 +1,1 @@
-"""Topics of message brokers whose records become events."""
+"""The former location of `webhooks_app.topics`."""

@@ -13,12 +13,12 @@ from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
-from ...core.faults import Fault
-from ...destinations.broker import Place
-from ...destinations.nats import NATS
-from ...destinations.nats_client import Answer, Client, NATSError
-from ...net.sockets import Budget
-from ...net.streams import connect
+from ..core.faults import Fault
+from ..destinations.broker import Place
+from ..destinations.nats import NATS
+from ..destinations.nats_client import Answer, Client, NATSError
+from ..net.sockets import Budget
+from ..net.streams import connect
 from .base import (
     EARLIEST,
     FIRST_READ,

@@ -8,15 +8,15 @@ from typing import Any, Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 
-from ...core.faults import Fault
-from ...core.ids import parse_id, topic_event_id
-from ...core.strict_json import loads
-from ...core.untrusted import printable
-from ...db.drivers import sqlstate
-from ...db.transactions import db_now, reading
-from ...events import emit_many
-from ...exceptions import InvalidEvent
-from ...models import Event, OutboxEntry, RefusedRecord, TopicSubscription
+from ..core.faults import Fault
+from ..core.ids import parse_id, topic_event_id
+from ..core.strict_json import loads
+from ..core.untrusted import printable
+from ..db.drivers import sqlstate
+from ..db.transactions import db_now, reading
+from ..events import emit_many
+from ..exceptions import InvalidEvent
+from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
 from .base import IN_USE, Record
 from .claims import CLAIM, ClaimLostError, held
 from .events import arguments_of

@@ -7,14 +7,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
-from .base import (
-    Incoming,
-    Provider,
-    ProviderEvent,
-    fingerprint_of,
-    hmac_base64,
-    is_same,
-)
+from .base import Incoming, Provider, ProviderEvent, fingerprint_of, hmac_base64, is_same
 
 SIGNATURE, SETTINGS = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
 REPEATED = "i-twilio-idempotency-token"

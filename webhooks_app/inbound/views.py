@@ -21,9 +21,9 @@ from ..conf import current
 def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> HttpResponse:
     """Verify and store a provider's webhook. Most providers retry after any status other than 2xx."""
     # These imports are deferred because every management command loads the URLconf.
+    from .accounts import find_account, is_genuine, provider_of
     from .providers import CertificateUnavailable, Incoming
     from .store import answer_of, store
-    from .verify import find_account, is_genuine, provider_of
 
     account = find_account(provider, tenant)
     plug_in = None if account is None else provider_of(account)

@@ -11,12 +11,12 @@ from kafka import errors
 from kafka.protocol.consumer import FetchRequest, ListOffsetsRequest
 from kafka.record import MemoryRecords
 
-from ...core.faults import Fault
-from ...core.ssrf import Target
-from ...destinations.broker import Place
-from ...destinations.kafka import Kafka as Destination
-from ...destinations.kafka_cluster import Cluster, Connection
-from ...net.sockets import Budget
+from ..core.faults import Fault
+from ..core.ssrf import Target
+from ..destinations.broker import Place
+from ..destinations.kafka import Kafka as Destination
+from ..destinations.kafka_cluster import Cluster, Connection
+from ..net.sockets import Budget
 from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, TopicError, record_id
 from .kafka_batches import MOST_BYTES, Unreadable, records_of
 

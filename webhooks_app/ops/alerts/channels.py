@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 from django.core import mail
 from django.urls import NoReverseMatch, get_resolver, reverse
 
-from ..conf import current
-from ..core.alerts import for_chat, split_for_chat
-from ..destinations.network import net_options
-from ..net.request import Request
-from ..net.transport import build_transport
+from ...conf import current
+from ...core.alerts import for_chat, split_for_chat
+from ...destinations.network import net_options
+from ...net.request import Request
+from ...net.transport import build_transport
 
 SECONDS: Final = 10.0
 

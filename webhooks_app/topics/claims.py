@@ -10,9 +10,9 @@ from uuid import uuid4
 
 from django.db.models import QuerySet
 
-from ...conf import node_name
-from ...db.transactions import db_now
-from ...models import TopicSubscription
+from ..conf import node_name
+from ..db.transactions import db_now
+from ..models import TopicSubscription
 
 # So long a topic waits for a worker that died; longer than one reads without writing.
 CLAIM: Final = timedelta(seconds=12)

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from ...conf import current
-from ...core.envelope import max_input_bytes
-from ...core.faults import Fault
-from ...core.formats.cloudevents import STRUCTURED
-from ...core.ids import topic_event_id
-from ...core.strict_json import loads
-from ...core.times import parse_time
-from ...models import TopicSubscription
+from ..conf import current
+from ..core.envelope import max_input_bytes
+from ..core.faults import Fault
+from ..core.formats.cloudevents import STRUCTURED
+from ..core.ids import topic_event_id
+from ..core.strict_json import loads
+from ..core.times import parse_time
+from ..models import TopicSubscription
 from .base import Record
 
 _CLOUDEVENTS: Final = "application/cloudevents"

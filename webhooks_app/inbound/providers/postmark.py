@@ -2,14 +2,7 @@
 
 import base64
 
-from .base import (
-    Incoming,
-    Provider,
-    ProviderEvent,
-    is_same,
-    parse_leniently,
-    text_at,
-)
+from .base import Incoming, Provider, ProviderEvent, is_same, parse_leniently, text_at
 
 
 def _check_secret(secret: str) -> None:

@@ -10,20 +10,20 @@ from django.db.models import Count, Max, Min, Q, QuerySet
 from django.utils.text import capfirst
 from django.utils.timezone import localtime
 
-from ..core import alerts
-from ..core.alerts import AFTER, Affected, News, Story
-from ..core.causes import Cause, cause_of
-from ..core.states import AttemptResult
-from ..core.untrusted import shown
-from ..models import Alert, Delivery, Endpoint
-from ..models.endpoint import FAILING, IGNORED
-from ..tenancy import names_of
-from .doctor.finding import Level
-from .doctor.flow import check_outbox, check_set_aside, check_tick
-from .doctor.surroundings import check_master_keys
-from .failures import UNRESOLVED
-from .health import Situation, situation_of
-from .overview import (
+from ...core import alerts
+from ...core.alerts import AFTER, Affected, News, Story
+from ...core.causes import Cause, cause_of
+from ...core.states import AttemptResult
+from ...core.untrusted import shown
+from ...models import Alert, Delivery, Endpoint
+from ...models.endpoint import FAILING, IGNORED
+from ...tenancy import names_of
+from ..doctor.finding import Level
+from ..doctor.flow import check_outbox, check_set_aside, check_tick
+from ..doctor.surroundings import check_master_keys
+from ..failures import UNRESOLVED
+from ..health import Situation, situation_of
+from ..overview import (
     DAY,
     MOST_COUNTED,
     REPORTED_DISABLED,
@@ -32,9 +32,9 @@ from .overview import (
     is_auto_disabled,
     undelivered,
 )
-from .people import admin_url
-from .sample import latest_failure
-from .subscriptions import failing_subscriptions
+from ..sample import latest_failure
+from ..subscriptions import failing_subscriptions
+from .channels import admin_url
 
 # One request that failed says little of a webhook.
 FAILURES: Final = 3

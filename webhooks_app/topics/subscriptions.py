@@ -7,21 +7,21 @@ from urllib.parse import urlsplit
 from django.db import transaction
 from django.db.models import QuerySet
 
-from ... import conf
-from ...actions.access import audit
-from ...actions.access.actor import WEBHOOKS_MANAGE, Actor, require, require_django
-from ...actions.access.loops import check_not_written
-from ...actions.access.visible import not_found
-from ...actions.endpoints.authentication import authentication
-from ...actions.endpoints.fields import ENVIRONMENTS, Faults
-from ...core import faults as rules
-from ...core.faults import Fault
-from ...core.ids import parse_id
-from ...core.matching import EVENT_TYPE, OWN
-from ...db import transactions
-from ...exceptions import PermissionDenied
-from ...ids import new_id
-from ...models import TopicSubscription
+from .. import conf
+from ..actions.access import audit
+from ..actions.access.actor import WEBHOOKS_MANAGE, Actor, require, require_django
+from ..actions.access.loops import check_not_written
+from ..actions.access.visible import not_found
+from ..actions.endpoints.authentication import authentication
+from ..actions.endpoints.fields import ENVIRONMENTS, Faults
+from ..core import faults as rules
+from ..core.faults import Fault
+from ..core.ids import parse_id
+from ..core.matching import EVENT_TYPE, OWN
+from ..db import transactions
+from ..exceptions import PermissionDenied
+from ..ids import new_id
+from ..models import TopicSubscription
 from .base import EARLIEST, LATEST
 from .kinds import check_topic
 

@@ -11,12 +11,12 @@ from uuid import uuid4
 from amqp import Message
 from amqp.exceptions import AccessRefused, NotFound
 
-from ...core.faults import Fault
-from ...destinations.broker import Place
-from ...destinations.rabbitmq import Client
-from ...destinations.rabbitmq import RabbitMQ as Destination
-from ...net.sockets import Budget
-from ...net.streams import connect, wait_for
+from ..core.faults import Fault
+from ..destinations.broker import Place
+from ..destinations.rabbitmq import Client
+from ..destinations.rabbitmq import RabbitMQ as Destination
+from ..net.sockets import Budget
+from ..net.streams import connect, wait_for
 from .base import (
     EARLIEST,
     IN_USE,

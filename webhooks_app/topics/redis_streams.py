@@ -10,21 +10,12 @@ from typing import Any, Final
 
 from redis.exceptions import ResponseError
 
-from ...core.faults import Fault
-from ...destinations.broker import Place
-from ...destinations.redis_streams import RedisConnection
-from ...destinations.redis_streams import RedisStreams as Destination
-from ...net.sockets import Budget
-from .base import (
-    EARLIEST,
-    FIRST_READ,
-    MOST_TRIES,
-    WAIT,
-    Beginning,
-    Record,
-    Source,
-    next_most,
-)
+from ..core.faults import Fault
+from ..destinations.broker import Place
+from ..destinations.redis_streams import RedisConnection
+from ..destinations.redis_streams import RedisStreams as Destination
+from ..net.sockets import Budget
+from .base import EARLIEST, FIRST_READ, MOST_TRIES, WAIT, Beginning, Record, Source, next_most
 
 CONSUMER: Final = "webhooks"
 _UNACKNOWLEDGED, _NEW = "0", ">"

@@ -2,7 +2,7 @@
 
 import time
 
-from ..pipeline.gates import BATCH_IN_ALL
+from ..pipeline.admission import BATCH_IN_ALL
 
 # Seconds. Whoever saw a new event so lately expects another one.
 LIVE_FOR = 10.0

@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
 
-from ...conf import current
-from ...core.faults import Fault
-from ...core.ssrf import Refused
-from ...destinations.broker import Place, query_of
-from ...destinations.config import Login, access_of
-from ...destinations.kinds import instances, options_for
-from ...destinations.network import net_options
-from ...models import TopicSubscription
-from ...net.guard import ResolutionError, check_registration, target_of
+from ..conf import current
+from ..core.faults import Fault
+from ..core.ssrf import Refused
+from ..destinations.broker import Place, query_of
+from ..destinations.config import Login, access_of
+from ..destinations.kinds import instances, options_for
+from ..destinations.network import net_options
+from ..models import TopicSubscription
+from ..net.guard import ResolutionError, check_registration, target_of
 from .base import Source
 
-_HERE: Final = "webhooks_app.sources.topics"
+_HERE: Final = "webhooks_app.topics"
 KINDS: Final[Mapping[str, str]] = {
     "kafka": f"{_HERE}.kafka.KafkaTopics",
     "nats": f"{_HERE}.nats.JetStream",

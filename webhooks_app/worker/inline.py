@@ -7,19 +7,19 @@ from django.utils.module_loading import import_string
 from ..conf import current
 from ..db.transactions import db_now
 from ..destinations.base import carry_out
-from . import announce, backoff, listeners
-from .fan_out.batch import fan_out_batch, fan_out_own
-from .gates import Room
-from .in_flight import begin
-from .lease.claim import claim_deliveries
-from .operational_events import resolve_partners
-from .send import Configs, post
-from .work import Lease
+from ..pipeline import announce, backoff, listeners
+from ..pipeline.admission import Room
+from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
+from ..pipeline.in_flight import begin
+from ..pipeline.lease.claim import claim_deliveries
+from ..pipeline.operational_events import resolve_partners
+from ..pipeline.send import Configs, post
+from ..pipeline.work import Lease
 
 ROOM = 1_000
 # By their names, as tasks are sent: both lie above the path.
 JOBS = "webhooks_app.worker.jobs.run_jobs"
-INBOUND = "webhooks_app.sources.processing.process_due"
+INBOUND = "webhooks_app.inbound.processing.process_due"
 
 
 def run() -> int:

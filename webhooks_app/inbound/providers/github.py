@@ -3,16 +3,7 @@
 from dataclasses import replace
 from urllib.parse import parse_qsl
 
-from .base import (
-    Incoming,
-    Provider,
-    ProviderEvent,
-    hmac_hex,
-    is_same,
-    make_event,
-    parse_leniently,
-    text_at,
-)
+from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
 
 SIGNATURE, DELIVERY, EVENT = "x-hub-signature-256", "x-github-delivery", "x-github-event"
 

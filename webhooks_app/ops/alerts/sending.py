@@ -14,14 +14,14 @@ from typing import Final
 from django.db import transaction
 from django.db.models import F
 
-from ..conf import current
-from ..core import alerts
-from ..core.alerts import MOST_TOLD, News
-from ..db import transactions
-from ..models import Alert, PipelineLock
-from .overview import DAY
-from .people import places
-from .troubles import SETTLED, Seen, describe, look
+from ...conf import current
+from ...core import alerts
+from ...core.alerts import MOST_TOLD, News
+from ...db import transactions
+from ...models import Alert, PipelineLock
+from ..overview import DAY
+from .channels import places
+from .detection import SETTLED, Seen, describe, look
 
 logger = logging.getLogger("webhooks_app.alerts")
 

@@ -7,12 +7,12 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from .. import conf
+from ..actions.access import audit
+from ..actions.access.actor import CHANGE_INBOUND, Actor, require_django, require_operator
 from ..db import transactions
 from ..exceptions import Conflict
 from ..models import InboundEvent
 from ..pipeline import publisher
-from .access import audit
-from .access.actor import CHANGE_INBOUND, Actor, require_django, require_operator
 
 State = InboundEvent.State
 ERASED: Final = "erased"

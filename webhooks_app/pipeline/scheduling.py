@@ -11,7 +11,7 @@ from uuid import UUID
 
 from ..db.transactions import Tx
 from ..models import EndpointState
-from .gates import Gate
+from .admission import Gate
 
 # Lifting a suspension sets no alarm, so suspended endpoints are looked at this often.
 SUSPENDED = timedelta(seconds=5)

@@ -12,15 +12,15 @@ from typing import TypeVar
 
 from django.db import DatabaseError, InterfaceError
 
-from ...core.faults import Fault
-from ...core.sealing import SealingError
-from ...core.ssrf import Refused
-from ...db.transactions import is_passing
-from ...destinations.batches import what_failed
-from ...destinations.broker import Place
-from ...models import OutboxEntry, TopicSubscription
-from ...net.sockets import Budget
-from ...net.streams import budget_for
+from ..core.faults import Fault
+from ..core.sealing import SealingError
+from ..core.ssrf import Refused
+from ..db.transactions import is_passing
+from ..destinations.batches import what_failed
+from ..destinations.broker import Place
+from ..models import OutboxEntry, TopicSubscription
+from ..net.sockets import Budget
+from ..net.streams import budget_for
 from .base import IN_USE, Beginning, Reader, Record, Source, TopicError
 from .claims import CLAIM, ClaimLostError, keep, release
 from .kinds import place_of, source_of

@@ -1,0 +1,40 @@
+"""Receive webhooks, either in your own views or from providers such as Stripe and GitHub."""
+
+from typing import TYPE_CHECKING
+
+from ..core.lazy_exports import build_getattr
+
+if TYPE_CHECKING:
+    from ..core.verifying import Received, VerificationError
+    from .decorators import WebhookMixin, webhook
+    from .handlers import InboundWebhook, webhook_handler
+    from .proofs import PROOFS, Proof
+    from .verification import receipt_for, verify
+
+__all__ = [
+    "PROOFS",
+    "InboundWebhook",
+    "Proof",
+    "Received",
+    "VerificationError",
+    "WebhookMixin",
+    "receipt_for",
+    "verify",
+    "webhook",
+    "webhook_handler",
+]
+__getattr__ = build_getattr(
+    __name__,
+    {
+        "Received": "..core.verifying",
+        "VerificationError": "..core.verifying",
+        "WebhookMixin": ".decorators",
+        "webhook": ".decorators",
+        "InboundWebhook": ".handlers",
+        "webhook_handler": ".handlers",
+        "PROOFS": ".proofs",
+        "Proof": ".proofs",
+        "receipt_for": ".verification",
+        "verify": ".verification",
+    },
+)

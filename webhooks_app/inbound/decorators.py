@@ -1,0 +1,168 @@
+"""A decorator and a mixin for views that verify webhooks and handle each event once."""
+
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial, wraps
+from inspect import isawaitable
+from typing import Any, ClassVar
+
+from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
+from django.db import IntegrityError, connections, transaction
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.views.decorators.debug import sensitive_variables
+
+from ..conf import current
+from ..core.verifying import STANDARD, VerificationError, check_keys
+from ..models import ReceivedEvent
+from .verification import verify
+from .view_names import SourceName, default_name, explicit_name, view_instance
+
+KeyValues = str | Sequence[str]
+Keys = KeyValues | Callable[[HttpRequest], KeyValues | Awaitable[KeyValues]]
+Source = str | Callable[[HttpRequest], str | Awaitable[str]]
+View = Callable[..., Any]
+
+
+def webhook(keys: Keys, *, source: Source | None = None, **options: Any) -> Callable[[View], View]:
+    """Decorate a synchronous or asynchronous view that receives webhooks.
+
+    The parsed body is available as `request.event`. The view is not called for a request with an invalid
+    signature (401) or for a duplicate event (200). It runs in the transaction that records the event ID. If
+    it raises an exception or returns a status other than 2xx, that transaction is rolled back, so that the
+    sender's next attempt is handled.
+
+    Args:
+        keys: The secrets or public keys, or a function that returns them for a request.
+        source: The name under which event IDs are recorded, or a function that returns it for a request.
+            By default, each view has its own name. If `keys` is a function, the default name also depends
+            on the arguments captured from the URL.
+        options: Passed to `verify()`, for example `schemes`.
+    """
+    if not callable(keys):
+        check_keys(keys, options.get("schemes", STANDARD))
+
+    def decorate(view: View) -> View:
+        return _Receiver(view, view, keys, source, options).as_view()
+
+    return decorate
+
+
+class WebhookMixin:
+    """The equivalent of `@webhook` for class-based views. Set `webhook_keys` and implement `post()`."""
+
+    webhook_keys: ClassVar[Any] = ()
+    webhook_source: ClassVar[Any] = None
+    webhook_options: ClassVar[dict[str, Any]] = {}
+    authentication_classes: ClassVar[Any] = ()
+    permission_classes: ClassVar[Any] = ()
+
+    @classmethod
+    def as_view(cls, *args: Any, **initkwargs: Any) -> Any:
+        """Return the view function, which requires neither a login nor a CSRF token."""
+        return _exempt(super().as_view(*args, **initkwargs))  # type: ignore[misc]
+
+    def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        """Handle the event if its signature is valid and it is not a duplicate."""
+        view = super().dispatch  # type: ignore[misc]
+        receiver = _Receiver(view, type(self), self.webhook_keys, self.webhook_source, self.webhook_options)
+        return receiver.as_view()(request, *args, **kwargs)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class _Receiver:
+    view: View
+    # The function or class from which the default source name is derived.
+    named_after: Any
+    keys: Keys
+    source: Source | None
+    options: dict[str, Any]
+
+    def as_view(self) -> View:
+        def receive(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+            return self._receive(request, args, kwargs)
+
+        async def receive_async(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+            # A thread holds the transaction. Django runs the view's queries in that same thread.
+            return await sync_to_async(self._receive)(request, args, kwargs)
+
+        is_async = iscoroutinefunction(self.view) or getattr(view_instance(self.view), "view_is_async", False)
+        return _exempt(wraps(self.view)(receive_async if is_async else receive))
+
+    @sensitive_variables()
+    def _receive(self, request: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        options = {"method": request.method, "url": request.build_absolute_uri(), **self.options}
+        try:
+            request.webhook = verify(request.body, request.headers, _resolve(self.keys, request), **options)
+            request.event = _parse_body(request.body)
+        except VerificationError as error:
+            return JsonResponse({"code": error.code, "detail": str(error)}, status=401)
+        alias = current().DATABASE
+        with transaction.atomic(using=alias):
+            if not _record_event(alias, self._source_name(request, args, kwargs), request.webhook.id):
+                return HttpResponse()
+            return self._call_view(alias, partial(self.view, request, *args, **kwargs))
+
+    def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
+        if self.source:
+            return explicit_name(_resolve(self.source, request))
+        # The path stands for the captured arguments, which a converter can turn into arbitrary objects.
+        sender = (request.path_info if args or kwargs else "") if callable(self.keys) else None
+        return default_name(self.named_after, request, sender)
+
+    def _call_view(self, alias: str, call: Callable[[], Any]) -> Any:
+        """Call the view, applying ATOMIC_REQUESTS inside the transaction that records the event.
+
+        Other databases must commit first. Otherwise, the sender's retry after a failed commit would be
+        discarded as a duplicate.
+        """
+        excluded = {alias, *getattr(self.view, "_non_atomic_requests", ())}
+        atomic = (name for name, database in connections.settings.items() if database["ATOMIC_REQUESTS"])
+        others = [name for name in atomic if name not in excluded]
+        with ExitStack() as stack:
+            for name in others:
+                stack.enter_context(transaction.atomic(using=name))
+            response = _wait_for(call())
+            if not 200 <= response.status_code < 300:
+                for name in (alias, *others):
+                    transaction.set_rollback(True, using=name)
+            return response
+
+
+def _exempt(view: Any) -> View:
+    """Exempt a view from CSRF checks, `LoginRequiredMiddleware` and Django's per-request transactions."""
+    view.csrf_exempt = True
+    view.login_required = False
+    view._non_atomic_requests = set(connections)
+    return view  # type: ignore[no-any-return]
+
+
+def _resolve(option: Any, request: HttpRequest) -> Any:
+    return _wait_for(option(request)) if callable(option) else option
+
+
+def _wait_for(result: Any) -> Any:
+    async def wait() -> Any:
+        return await result
+
+    return async_to_sync(wait)() if isawaitable(result) else result
+
+
+def _parse_body(body: bytes) -> Any:
+    try:
+        return json.loads(body)
+    except (ValueError, RecursionError):
+        raise VerificationError("invalid_body", "the body is not valid JSON") from None
+
+
+def _record_event(alias: str, name: SourceName, event_id: str) -> bool:
+    """Record an event ID and return whether it is new. A concurrent duplicate waits for this transaction."""
+    events = ReceivedEvent.objects.using(alias)
+    try:
+        with transaction.atomic(using=alias):
+            events.create(source=name.current, event_id=event_id)
+    except IntegrityError:
+        return False
+    # The read follows the write because SQLite cannot wait for a write lock once a transaction has read.
+    return name.previous is None or not events.filter(source=name.previous, event_id=event_id).exists()

@@ -1,0 +1,1 @@
+"""Alerts for operators: detection, sending, and the email and chat channels."""

@@ -1,0 +1,14 @@
+"""Read events from broker topics. Subclass `Source` to support another broker."""
+
+from typing import TYPE_CHECKING
+
+from ..core.lazy_exports import build_getattr
+
+if TYPE_CHECKING:
+    from .base import Beginning, Reader, Record, Source, TopicError
+
+__all__ = ["Beginning", "Reader", "Record", "Source", "TopicError"]
+__getattr__ = build_getattr(
+    __name__,
+    {"Beginning": ".base", "Reader": ".base", "Record": ".base", "Source": ".base", "TopicError": ".base"},
+)

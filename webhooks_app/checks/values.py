@@ -49,8 +49,9 @@ def check_default_policy(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def check_clamped_policies(settings: conf.Settings) -> Iterator[CheckMessage]:
+    raw = getattr(django_settings, "WEBHOOKS", {})
     for name, policy in settings.POLICIES.items():
-        for text in clamping_warnings(django_settings.WEBHOOKS["POLICIES"][name], policy):
+        for text in clamping_warnings(raw["POLICIES"][name], policy):
             yield build_message(
                 "W012",
                 f'WEBHOOKS["POLICIES"]["{name}"]: {text}',

@@ -103,8 +103,9 @@ def run_transaction(
         try:
             return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
         except (OperationalError, InterfaceError, InternalError) as error:
-            if not is_passing(alias, error):
+            if not is_transient_error(alias, error):
                 raise
+            close_if_broken(alias, error)
             skip = skip or (skip_locked and sqlstate(error) == _NOT_AVAILABLE)
             logger.info("repeating a transaction after %s", type(error.__cause__ or error).__name__)
             time.sleep(pause)
@@ -176,19 +177,40 @@ def stopped_after(alias: str, seconds: float) -> Iterator[None]:
         raise TookTooLong from error
 
 
-def is_passing(alias: str, error: Exception) -> bool:
-    """Whether the fault may pass by itself; closes a connection that is lost: the next use dials anew."""
-    state = sqlstate(error)
-    if state in _REPEATABLE or "database is locked" in str(error):
+def is_transient_error(alias: str, error: Exception) -> bool:
+    """Return whether a retry may succeed: the error is a lock conflict, a lost connection or a failover.
+
+    To retry, call `close_if_broken()` as well.
+    """
+    if _is_lock_conflict(error):
         return True
     connection = connections[alias]
     if connection.in_atomic_block:
         return False
-    usable = state != _READ_ONLY and connection.is_usable()
-    if not usable:
+    # Django may have reconnected when it left the broken transaction, so a usable connection proves nothing.
+    return _was_lost(error, sqlstate(error)) or _is_broken(connection, error)
+
+
+def close_if_broken(alias: str, error: Exception) -> None:
+    """Close the connection if `error` left it unusable or read-only, so that the next query reconnects."""
+    connection = connections[alias]
+    if not _is_lock_conflict(error) and not connection.in_atomic_block and _is_broken(connection, error):
         connection.close()
-    # Django may have dialled anew already, when it left the broken transaction: then the new one is usable.
-    return not usable or _was_lost(error, state)
+
+
+def is_passing(alias: str, error: Exception) -> bool:
+    """Call `is_transient_error()` and `close_if_broken()`."""
+    transient = is_transient_error(alias, error)
+    close_if_broken(alias, error)
+    return transient
+
+
+def _is_lock_conflict(error: Exception) -> bool:
+    return sqlstate(error) in _REPEATABLE or "database is locked" in str(error)
+
+
+def _is_broken(connection: Any, error: Exception) -> bool:
+    return sqlstate(error) == _READ_ONLY or not connection.is_usable()
 
 
 def lacks_tables(error: Exception) -> bool:

@@ -35,7 +35,7 @@ BODY = {"url": "https://x.hooks.test/", "events": ["order.*"]}
 def host(monkeypatch: pytest.MonkeyPatch, settings: Any) -> Iterator[None]:
     """The code of the page, as the module that it says it is."""
     companies, webhooks = ModuleType("yourproject.companies"), ModuleType("yourproject.webhooks")
-    companies.company_of, companies.reseller_of = COMPANIES.get, RESELLERS.get  # type: ignore[attr-defined]
+    companies.find_company, companies.find_reseller = COMPANIES.get, RESELLERS.get  # type: ignore[attr-defined]
     for module in (ModuleType("yourproject"), companies, webhooks):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     blocks = CODE.findall(PAGE.read_text())
@@ -43,7 +43,7 @@ def host(monkeypatch: pytest.MonkeyPatch, settings: Any) -> Iterator[None]:
     for block in blocks:
         exec(block, webhooks.__dict__)
     tenancy._instance.cache_clear()
-    paths = {"ACTOR_RESOLVER": "yourproject.webhooks.actor_of", "TENANCY": "yourproject.webhooks.Tenancy"}
+    paths = {"ACTOR_RESOLVER": "yourproject.webhooks.resolve_actor", "TENANCY": "yourproject.webhooks.Tenancy"}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **paths}
     yield
     tenancy._instance.cache_clear()

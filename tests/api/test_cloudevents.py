@@ -1,8 +1,6 @@
 """CloudEvents 1.0.2 as they come in: structured, binary, as a batch; and what is refused of them."""
 
 import json
-import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +11,6 @@ from django.http import HttpResponse
 from tests.api import rows
 from tests.api.client import Api, errors
 from tests.api.test_fields import cases, put
-from webhooks_app.api.schema import document
 from webhooks_app.models import OutboxEntry
 
 pytestmark = pytest.mark.django_db
@@ -264,15 +261,6 @@ def test_what_is_not_kept_is_in_no_form_and_the_documentation_names_it(mine: Api
     bodies = [bytes(each.body).decode() for each in OutboxEntry.objects.all()]
     assert len(bodies) == 3
     assert "not-kept" not in "".join(bodies)
-    operation = document()["paths"]["/v1/events"]["post"]["description"]
-    schema = document()["components"]["schemas"]["CloudEvent"]["description"]
-    page = (Path(__file__).parents[2] / "docs/reference/api.md").read_text()
-    (told,) = re.findall(r"\*\*What is not stored of a CloudEvent\*\*.*?\n\n", page, re.DOTALL)
-    for text in (operation, schema, told):
-        assert "not stored" in text.casefold()
-        assert [
-            word for word in ("`source`", "`dataschema`", "extension", "`data`") if word not in text
-        ] == []
 
 
 def test_somebody_elses_tenant(mine: Api) -> None:

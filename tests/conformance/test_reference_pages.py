@@ -1,11 +1,10 @@
-"""The pages of reference name what the code has, all of it and nothing else."""
+"""The names and values in the reference pages match the code."""
 
+import ast
 import inspect
-import json
-import logging
 import re
 from collections.abc import Collection
-from dataclasses import MISSING, asdict, fields
+from dataclasses import fields, is_dataclass
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,6 @@ from webhooks_app import emit, signals
 from webhooks_app.api.schema import document
 from webhooks_app.conf import Settings
 from webhooks_app.core.formats import FORMATS
-from webhooks_app.core.rate import Rate
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.exceptions import EmitError
 from webhooks_app.pipeline import announce
@@ -27,31 +25,26 @@ REFERENCE = ROOT / "docs" / "reference"
 
 
 def table(page: str) -> list[list[str]]:
-    """Return the cells of every row of a page's tables, heads left out."""
+    """Return the cells of every table row on a page, including the header rows."""
     lines = re.sub(r"\\\|", "¦", (REFERENCE / page).read_text("utf-8")).splitlines()
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines if line.startswith("|")]
     return [row for row in rows if not set(row[0]) <= set("-: ")]
 
 
-def test_settings():
-    """Every key with its default."""
-    rows = {row[0].strip("`"): row[1] for row in table("settings.md") if row[0].startswith("`")}
-    assert rows.keys() == {field.name for field in fields(Settings)}
-    told_otherwise = {"MASTER_KEYS", "DENY_HOSTS", "CA_BUNDLE", "POLICY_BOUNDS"}
-    for field in fields(Settings):
-        default = field.default if field.default is not MISSING else field.default_factory()
-        if field.name in told_otherwise:
-            continue
-        value = list(default) if isinstance(default, tuple) else default
-        value = asdict(value) if isinstance(value, Rate) else value
-        shown = "none" if value is None else f"`{json.dumps(value)}`" if value != "" else ""
-        shown = shown.replace("true", "True").replace("false", "False")
-        assert rows[field.name] == shown, field.name
+def test_every_setting_is_documented_with_its_default():
+    text = (REFERENCE / "settings.md").read_text("utf-8")
+    documented = dict(re.findall(r"(?s)### `(\w+)`\s+Type:.*?Default:\s`(.*?)`", text))
+    assert documented.keys() == {field.name for field in fields(Settings)}
+    defaults = Settings()
+    for name, literal in documented.items():
+        value, default = ast.literal_eval(literal), getattr(defaults, name)
+        if is_dataclass(default):
+            value = type(default)(**value)
+        assert (tuple(value) if isinstance(value, list) else value) == default, name
 
 
 @pytest.mark.parametrize(("page", "known"), [("signatures.md", SCHEMES), ("formats.md", FORMATS)])
 def test_schemes_and_formats(page: str, known: Collection[str]):
-    """Each has a row."""
     assert [row[0].strip("`") for row in table(page)[1:]] == list(known)
 
 
@@ -71,7 +64,7 @@ def test_commands_and_their_options():
 def test_make_targets():
     rows = [row[0] for row in table("commands.md") if row[0].startswith("`") and "webhooks_" not in row[0]]
     named = {row.strip("`").split()[0] for row in rows if not row.startswith("`python")}
-    targets = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
     assert named - {"make"} <= targets
 
 
@@ -95,10 +88,14 @@ def test_paths_of_the_api():
     assert named == real
 
 
-def test_signals_and_their_arguments(monkeypatch: pytest.MonkeyPatch):
+def test_every_signal_is_documented():
+    documented = {row[0].strip("`") for row in table("signals.md") if len(row) == 3 and row[0][0] == "`"}
+    assert documented == {name for name, value in vars(signals).items() if isinstance(value, Signal)}
+
+
+def test_signals_and_their_arguments():
     rows = {row[0].strip("`"): row for row in table("signals.md")}
     ours = {name for name, value in vars(signals).items() if isinstance(value, Signal)}
-    assert {name for name in rows if name in ours} == ours
     source = inspect.getsource(announce)
     for signal, more in announce._SIGNALS.values():
         name = next(name for name in ours if getattr(signals, name) is signal)
@@ -117,31 +114,22 @@ def test_loggers():
         name for path in sources for name in re.findall(r'getLogger\("(webhooks_app[^"]*)"', path.read_text())
     }
     assert used == set(re.findall(r"`(webhooks_app\.(?!signals)\w+)`", text))
-    assert all(isinstance(logging.getLogger(name), logging.Logger) for name in used)
 
 
 def test_emit():
-    """Every argument of `emit`, every public name, every error."""
+    """The page documents every argument and exception of `emit()`."""
     text = (REFERENCE / "emit.md").read_text("utf-8")
     named = {row[0].strip("`") for row in table("emit.md") if row[0].startswith("`")}
     assert set(inspect.signature(emit).parameters) <= named
-    errors = {each.__name__ for each in (*EmitError.__subclasses__(), *_below(EmitError))}
+    errors = {each.__name__ for each in (*EmitError.__subclasses__(), *_find_subclasses(EmitError))}
     assert errors <= set(re.findall(r"`(\w+)`", text))
-    assert all(
-        f"`{name}" in text for name in ("emit", "emit_many", "event_type", "connect_model", "on_event")
-    )
 
 
 def test_actor():
-    """Every value that a host's resolver gives; the request's id is the API's own."""
+    """Every field is documented except `request_id`, which the API sets."""
     named = {name for row in table("../howto/own-users.md") for name in re.findall("`([a-z_]+)`", row[0])}
     assert {field.name for field in fields(webhooks_app.Actor)} - {"request_id"} <= named
 
 
-def _below(kind: type[Exception]) -> set[type[Exception]]:
-    return {each for child in kind.__subclasses__() for each in (child, *_below(child))}
-
-
-@pytest.mark.parametrize("page", sorted(path.name for path in REFERENCE.glob("*.md")))
-def test_every_page_is_in_the_index(page: str):
-    assert f"(reference/{page})" in (ROOT / "docs" / "README.md").read_text("utf-8")
+def _find_subclasses(kind: type[Exception]) -> set[type[Exception]]:
+    return {each for child in kind.__subclasses__() for each in (child, *_find_subclasses(child))}

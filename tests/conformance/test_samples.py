@@ -1,4 +1,4 @@
-"""The code in the documentation works as it stands, on what was really sent."""
+"""Run the verification samples in the documentation against real deliveries."""
 
 import base64
 import json
@@ -22,8 +22,8 @@ from webhooks_app.actions.endpoints.register import Registered, register_endpoin
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
 
-# What runs a sample: the program, its file, and code around it that asks about a request and an altered one.
-# The request's values stand where their names are, as JSON, which all of these languages read as texts.
+# For each language: the command, the file name, and a program that verifies a valid and a modified request.
+# The uppercase placeholders are replaced with JSON strings, which are valid literals in all four languages.
 PROGRAMS = {
     "ruby": (
         ["ruby"],
@@ -68,39 +68,43 @@ SAMPLE""",
 
 
 def sample(language: str, page: str = "receive.md") -> str:
-    """The sample of the section on public keys."""
-    text = (HOWTO / page).read_text("utf-8").partition("## Without a secret")[2]
+    """Return the public-key sample for a language."""
+    text = (HOWTO / page).read_text("utf-8").partition("## With a public key")[2]
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)[0]
 
 
 @pytest.fixture
-def made(db: None, consumer: Consumer, emit: Callable[..., str]) -> Registered:
+def rotating(db: None, consumer: Consumer, emit: Callable[..., str]) -> Registered:
     """An endpoint in a key rotation. The receiver has the old key, whose signature is not the first."""
-    found = register_endpoint(OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["v1a"])
-    endpoints.rotate(found.endpoint)
+    registered = register_endpoint(
+        OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["v1a"]
+    )
+    endpoints.rotate(registered.endpoint)
     emit({"name": "Jürgen 😊"})
-    return found
+    return registered
 
 
-def test_python(made: Registered, consumer: Consumer):
+def test_python(rotating: Registered, consumer: Consumer):
     scope: dict[str, Any] = {}
     exec(sample("python"), scope)
-    (request,), (public,) = consumer.requests, made.keys.public_keys
+    (request,), (public,) = consumer.requests, rotating.keys.public_keys
     scope["verify"](request.body, request.headers, public)
-    scope["verify"](request.body, request.headers, endpoints.public_keys(made.endpoint)[0])
+    scope["verify"](request.body, request.headers, endpoints.public_keys(rotating.endpoint)[0])
     with pytest.raises(InvalidSignature):
         scope["verify"](request.body + b" ", request.headers, public)
 
 
 def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer, emit: Callable[..., str]):
-    found = register_endpoint(OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["rfc9421"])
-    endpoints.rotate(found.endpoint)
+    registered = register_endpoint(
+        OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["rfc9421"]
+    )
+    endpoints.rotate(registered.endpoint)
     emit({})
     scope: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", (HOWTO / "receive.md").read_text("utf-8"), re.DOTALL)[-1], scope)
     (sent,), labels = consumer.requests, []
     request = SimpleNamespace(method="POST", url=consumer.url, headers=sent.headers)
-    for public in endpoints.public_keys(found.endpoint):
+    for public in endpoints.public_keys(registered.endpoint):
         key = Ed25519PublicKey.from_public_bytes(base64.b64decode(public.removeprefix("whpk_")))
         resolver = SimpleNamespace(resolve_public_key=lambda key_id, key=key: key)
         labels += [result.label for result in scope["verify"](request, sent.body, resolver)]
@@ -109,14 +113,14 @@ def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer
     assert labels == ["webhook", "webhook-2"]
 
 
-def test_javascript(made: Registered, consumer: Consumer, tmp_path: Path):
+def test_javascript(rotating: Registered, consumer: Consumer, tmp_path: Path):
     node = shutil.which("node")
     if node is None:
         pytest.skip("not run, optional: samples in JavaScript (package nodejs)")
-    (request,), (public,) = consumer.requests, made.keys.public_keys
-    given = json.dumps([request.body.decode(), request.headers, public])
+    (request,), (public,) = consumer.requests, rotating.keys.public_keys
+    arguments = json.dumps([request.body.decode(), request.headers, public])
     (tmp_path / "sample.mjs").write_text(
-        f"{sample('js')}\nconst [body, headers, key] = {given};\n"
+        f"{sample('js')}\nconst [body, headers, key] = {arguments};\n"
         "const ask = (text) => isAuthentic(Buffer.from(text), headers, key);\n"
         "console.log(ask(body), ask(body + ' '));"
     )
@@ -127,11 +131,11 @@ def test_javascript(made: Registered, consumer: Consumer, tmp_path: Path):
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
-def test_other_languages(made: Registered, consumer: Consumer, tmp_path: Path, language: str):
+def test_other_languages(rotating: Registered, consumer: Consumer, tmp_path: Path, language: str):
     command, name, program = PROGRAMS[language]
     if shutil.which(command[0]) is None:
         pytest.skip(f"not run, optional: samples in {language}")
-    (request,), (public,) = consumer.requests, made.keys.public_keys
+    (request,), (public,) = consumer.requests, rotating.keys.public_keys
     values = {"BODY": request.body.decode(), "KEY": public}
     values |= {name: request.headers[f"webhook-{name.lower()}"] for name in ("ID", "SIGNATURE")}
     values["AT"] = request.headers["webhook-timestamp"]

@@ -1,4 +1,4 @@
-"""The reference page of policies shows every field of every preset, and every bound, as the code has them."""
+"""The presets, bounds and examples in the policy reference match the code."""
 
 import json
 import re
@@ -38,7 +38,7 @@ def duration(seconds: float) -> str:
 
 
 def statuses(values: frozenset[int]) -> str:
-    """Return them as ranges: `408, 500–599`."""
+    """Format statuses as ranges: `408, 500–599`."""
     ends = sorted(status for status in values if status + 1 not in values)
     starts = sorted(status for status in values if status - 1 not in values)
     return ", ".join(
@@ -61,7 +61,7 @@ def cell(name: str, value: Any) -> str:
 
 
 def rows() -> Iterator[list[str]]:
-    """Yield the rows that the page must have, its last column left out."""
+    """Yield the expected rows without the description column."""
     for field in fields(Policy):
         if field.name == "name":
             continue
@@ -82,11 +82,11 @@ def table(heading: str) -> list[list[str]]:
 
 
 def test_every_field_of_every_preset() -> None:
-    assert [row[: 1 + len(PRESETS)] for row in table("The presets")] == list(rows())
+    assert [row[: 1 + len(PRESETS)] for row in table("Presets")] == list(rows())
 
 
 def test_the_columns_are_the_presets() -> None:
-    head = next(line for line in PAGE.read_text("utf-8").splitlines() if line.startswith("| field"))
+    head = next(line for line in PAGE.read_text("utf-8").splitlines() if line.startswith("| Field"))
     assert [text.strip(" `") for text in head.strip("|").split("|")][1:-1] == list(PRESETS)
 
 
@@ -103,19 +103,19 @@ def test_every_bound() -> None:
     assert [row[:3] for row in table("Bounds")] == expected
 
 
-def test_the_example_of_own_values_fits_every_preset() -> None:
+def test_override_example_is_valid_for_every_preset() -> None:
     overrides = json.loads(re.search(r"```json\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[1])
     for policy in PRESETS.values():
         assert with_overrides(policy, overrides).auto_disable is None
 
 
-def test_the_example_of_own_policies_is_right() -> None:
+def test_custom_policy_example_is_valid() -> None:
     example = re.search(r"```python\nWEBHOOKS = (.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[1]
     settings = eval(example)
-    made = {
+    policies = {
         name: custom_policy(name, definition, PRESETS) for name, definition in settings["POLICIES"].items()
     }
-    assert settings["DEFAULT_POLICY"] in made
+    assert settings["DEFAULT_POLICY"] in policies
 
 
 def test_every_field_may_be_changed_or_is_a_default_of_new_endpoints() -> None:

@@ -1,8 +1,10 @@
-# Alerts for Prometheus (`rule_files`). `page` wants somebody now, `ticket` on the next working day.
+# Prometheus rules. Add this file to `rule_files`.
+# The severity `page` needs immediate attention, and `ticket` can wait until the next working day.
 groups:
   - name: webhooks-lost
     interval: 1m
-    # The share of deliveries that were given up, of all that ended; over long spans, of 100 at least.
+    # The fraction of finished deliveries that failed permanently.
+    # The 1h, 6h and 1d ratios require at least 100 deliveries.
     rules:
       - record: webhook:lost:share5m
         expr: >
@@ -48,82 +50,83 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: No worker looks for work
-          description: Start the workers; webhooks_doctor says how.
+          summary: The periodic webhook sweep has stopped
+          description: Check that the workers and Celery beat are running. Run webhooks_doctor for details.
 
       - alert: WebhookMetricsMissing
         expr: absent(webhook_tick_age_seconds)
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: There are no metrics of the webhooks
-          description: Look at the target in Prometheus. Where no worker has ever run, start one.
+          summary: Webhook metrics are missing
+          description: Check the scrape target in Prometheus. On a new installation, start a worker.
 
       - alert: WebhookEventsWait
         expr: webhook_outbox_undispatched_age_seconds > 120
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: Events wait for their fan-out
-          description: Run webhooks_doctor.
+          summary: Events have waited more than two minutes for fan-out
+          description: Run webhooks_doctor to find the cause.
 
       - alert: WebhookDeliveriesWait
         expr: webhook_deliveries_due_age_seconds > 120
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: Deliveries that are due wait
-          description: webhooks_doctor names the webhook, and the limit that holds it back.
+          summary: Deliveries are more than two minutes overdue
+          description: Run webhooks_doctor to find the endpoint and the limit that delays it.
 
       - alert: WebhookEventsSetAside
         expr: webhook_outbox_set_aside > 0
         for: 15m
         labels: {severity: page}
         annotations:
-          summary: Events were set aside
-          description: The log says why. Mend the cause, then release them in the admin.
+          summary: Events were quarantined because fan-out failed
+          description: Fix the error in the webhooks_app.pipeline log, then retry the outbox entries in the admin.
 
       - alert: WebhookSecretUnavailable
         expr: increase(webhook_attempts_total{result="secret_unavailable"}[15m]) > 0
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: Secrets cannot be opened
-          description: Give every worker all MASTER_KEYS.
+          summary: Endpoint secrets are unavailable
+          description: Check that every worker has all MASTER_KEYS and can reach the KEY_SERVICE, if you use one.
 
       - alert: WebhookFailing
         expr: webhook_endpoints{state="failing"} > 0
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: Webhooks have failed ten times in a row or more
-          description: The admin lists them, and says who can mend each.
+          summary: Endpoints have at least ten consecutive failures
+          description: The admin overview lists the endpoints and the cause of each failure.
 
       - alert: WebhookDisabled
         expr: increase(webhook_disabled_total{reason=~"failing|gone|consumer"}[15m]) > 0
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: A webhook was disabled because of its receiver
-          description: Ask its owner to mend it, then enable it and recover what it missed.
+          summary: An endpoint was disabled automatically
+          description: Ask its owner to fix the receiver, then enable the endpoint and recover the missed events.
 
       - alert: WebhookAddressesBlocked
         expr: increase(webhook_attempts_total{result="ssrf_blocked"}[1h]) > 20
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: Webhooks lead to addresses that are not public
-          description: The log of webhooks_app.deliveries names them. Somebody may be probing your network.
+          summary: Requests to non-public addresses are being blocked
+          description: Review the attempts with the error ssrf_blocked. A user may be probing your network.
 
-      # 99.99 % are to arrive. A single customer whose server is broken can cause these, so they wake nobody. These burn what may be lost in 30 days within 2, 5 and 10.
+      # Burn-rate alerts for a 99.99% delivery objective. The three rates use up a 30-day error budget in
+      # 2, 5 and 10 days. They do not page, because one customer's broken server can trigger them.
       - alert: WebhookDeliveriesLostFast
         expr: >
           webhook:lost:share1h > 14.4 * 0.0001 and webhook:lost:share5m > 14.4 * 0.0001
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: Too many deliveries are given up (over 1h)
-          description: Look at webhook_attempts_total by result, then at the failing webhooks in the admin; mend and recover.
+          summary: The permanent failure rate is too high over the last 1h
+          description: Check webhook_attempts_total by result and the admin overview. Fix the cause, then recover the events.
 
       - alert: WebhookDeliveriesLost
         expr: >
@@ -131,8 +134,8 @@ groups:
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: Too many deliveries are given up (over 6h)
-          description: Look at webhook_attempts_total by result, then at the failing webhooks in the admin; mend and recover.
+          summary: The permanent failure rate is too high over the last 6h
+          description: Check webhook_attempts_total by result and the admin overview. Fix the cause, then recover the events.
 
       - alert: WebhookDeliveriesLostSlowly
         expr: >
@@ -140,5 +143,5 @@ groups:
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: Too many deliveries are given up (over 1d)
-          description: Look at webhook_attempts_total by result, then at the failing webhooks in the admin; mend and recover.
+          summary: The permanent failure rate is too high over the last 1d
+          description: Check webhook_attempts_total by result and the admin overview. Fix the cause, then recover the events.

@@ -1,6 +1,6 @@
-# The demo project as one image: web, worker and beat differ by their command only.
+# An image of the demo project. The web, worker and beat services run it with different commands.
 FROM python:3.13-slim
-# Without an environment it refuses to start instead of debugging in public: DJANGO_SECRET_KEY is asked for.
+# DEBUG is off by default, so the container does not start without DJANGO_SECRET_KEY.
 ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 DEBUG=false
 WORKDIR /app
 COPY pyproject.toml README.md LICENSE requirements.txt constraints.txt ./
@@ -8,7 +8,7 @@ COPY webhooks_app webhooks_app
 RUN pip install --no-cache-dir --disable-pip-version-check --root-user-action ignore -r requirements.txt
 COPY manage.py ./
 COPY project project
-# data/ holds what development makes for itself; production gets everything from the environment.
+# data/ holds files that are generated in development. Production reads its configuration from the environment.
 RUN useradd --system --uid 10001 --no-create-home app && mkdir data && chown app data
 USER app
 EXPOSE 8000

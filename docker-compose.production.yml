@@ -1,6 +1,6 @@
-# Laid over docker-compose.yml: no debugging, no default secret. Values come from .env or the environment.
-# The web service listens on this machine's port 8000 for your proxy, which speaks TLS, passes the Host on, and sets
-# X-Forwarded-Proto itself.
+# Overrides docker-compose.yml to turn off DEBUG and require secrets from .env or the environment.
+# The web service listens on 127.0.0.1:8000. Your reverse proxy must terminate TLS, forward the Host header
+# and overwrite X-Forwarded-Proto.
 x-environment: &environment
   ALLOWED_HOSTS: ${ALLOWED_HOSTS:?set ALLOWED_HOSTS in .env}
   DEBUG: "false"

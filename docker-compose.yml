@@ -4,7 +4,7 @@ x-app: &app
   image: django-webhooks-app
   init: true
   restart: unless-stopped
-  # A worker finishes the requests it has open: total timeout + 5 s, see the policy presets.
+  # Lets a worker finish its open requests. Raise it if your policies use longer timeouts than the presets.
   stop_grace_period: 30s
   environment:
     ALLOWED_HOSTS: ${ALLOWED_HOSTS:-localhost,127.0.0.1}
@@ -28,7 +28,7 @@ x-app: &app
     WEBHOOKS_PROXY_URL:
     WEBHOOKS_QUEUE:
     WEBHOOKS_TRANSPORT:
-  # The master key that development makes for itself is shared by the processes.
+  # The services share the master key that is generated in development.
   volumes:
     - data:/app/data
   depends_on: &servers
@@ -53,7 +53,7 @@ services:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-webhooks}
     volumes:
       - postgres:/var/lib/postgresql/data
-    # A statement that fails would be logged with its values, and these are payloads.
+    # Do not log failed statements, because their parameters contain event payloads.
     command: ["postgres", "-c", "log_min_error_statement=panic"]
     healthcheck:
       test: ["CMD", "pg_isready", "-q", "-U", "webhooks", "-d", "webhooks"]
@@ -65,7 +65,7 @@ services:
     image: redis:7
     restart: unless-stopped
     stop_grace_period: 30s
-    # Messages are hints; losing them costs one tick, so nothing is persisted.
+    # Persistence is off. If a wake-up message is lost, workers find the work by polling the database.
     command: ["redis-server", "--save", "", "--appendonly", "no"]
     healthcheck:
       test: ["CMD", "redis-cli", "ping"]
@@ -83,7 +83,7 @@ services:
   web:
     <<: *app
     depends_on: *after-migrate
-    # This machine only: in production a proxy that speaks TLS stands before it.
+    # Listen on loopback only. In production, a reverse proxy terminates TLS.
     ports:
       - "${WEB_ADDRESS:-127.0.0.1}:${WEB_PORT:-8000}:8000"
     healthcheck:

@@ -1,4 +1,4 @@
-"""Static checks, each shown with its time; all run, any failure fails: `python -m scripts.lint`."""
+"""Run every static check, and fail if any of them fails: `python -m scripts.lint`."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 TESTS = {"DJANGO_SETTINGS_MODULE": "tests.settings"}
-# What a production deployment sets; `check --deploy` must then have nothing to say.
+# A production environment, in which `check --deploy` must report no warnings.
 PRODUCTION = {
     "ALLOWED_HOSTS": "hooks.example.com",
     "CACHE_URL": "rediscache://127.0.0.1:6379/1",
@@ -26,12 +26,11 @@ PRODUCTION = {
 
 @dataclass(frozen=True)
 class Step:
-    """One check: a command of the environment, and the file without which there is nothing to check."""
+    """A command from the virtual environment, and the environment variables to run it with."""
 
     title: str
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
-    needs: str = ""
 
 
 STEPS = (
@@ -40,7 +39,7 @@ STEPS = (
     Step("mypy", ["mypy"]),
     Step("import contracts", ["lint-imports"]),
     Step("translations complete", ["python", "-m", "scripts.messages", "--check"]),
-    Step("links and names in docs", ["python", "-m", "scripts.docs"]),
+    Step("documentation", ["python", "-m", "sphinx", "-q", "-E", "-W", "-c", "docs", ".", "build/docs"]),
     Step(
         "migrations complete",
         ["python", "-m", "django", "makemigrations", "--check", "--dry-run"],
@@ -50,7 +49,6 @@ STEPS = (
         "deployment checks",
         ["python", "manage.py", "check", "--deploy", "--fail-level", "WARNING"],
         PRODUCTION,
-        needs="project/settings.py",
     ),
     Step(
         "OpenAPI schema",
@@ -66,30 +64,26 @@ STEPS = (
             *("--validate", "--fail-on-warn", "--file", os.devnull),
         ],
         TESTS,
-        needs="webhooks_app/urls.py",
     ),
 )
 
 
-def passed(step: Step) -> bool:
-    """Run one step and say how it went."""
+def run_step(step: Step) -> bool:
+    """Run a step, print its result and duration, and return whether it passed."""
     print(f"-- {step.title}", flush=True)
-    if step.needs and not (ROOT / step.needs).exists():
-        print(f"   skipped: {step.needs} does not exist yet", flush=True)
-        return True
     started = time.monotonic()
     program = Path(sys.executable).with_name(step.command[0])
-    done = subprocess.run(
+    process = subprocess.run(
         [str(program), *step.command[1:]], cwd=ROOT, env={**os.environ, **step.environment}, check=False
     )
-    verdict = "FAILED" if done.returncode else "ok"
+    verdict = "FAILED" if process.returncode else "ok"
     print(f"   {verdict} ({time.monotonic() - started:.1f} s)", flush=True)
-    return not done.returncode
+    return not process.returncode
 
 
 def main() -> int:
-    """Run every step; return the exit code."""
-    failed = [step.title for step in STEPS if not passed(step)]
+    """Run every step and return the exit code."""
+    failed = [step.title for step in STEPS if not run_step(step)]
     print(
         f"lint: {len(STEPS) - len(failed)} of {len(STEPS)} passed",
         *(f"FAILED: {t}" for t in failed),

@@ -10,14 +10,13 @@ import sys
 import tempfile
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
-from scripts import matrix
 from scripts.processes import Server, ask, wait_until
 from tests.servers import private
 
@@ -29,6 +28,13 @@ METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 ALL_EXTRAS = list(METADATA["optional-dependencies"])
 PASSWORD, GITHUB_SECRET = "a-password-for-tests", "a-provider-secret-for-tests"
 TIMEOUT = 120
+# Where version managers install interpreters, relative to the home directory.
+PYTHON_DIRECTORIES = (
+    ".pyenv/versions",
+    ".local/share/uv/python",
+    ".asdf/installs/python",
+    ".local/share/mise/installs/python",
+)
 
 WSGI = "gunicorn django.core.wsgi:get_wsgi_application() --threads 4 --bind 127.0.0.1:{port}"
 ASGI = "uvicorn django.core.asgi:get_asgi_application --factory --lifespan off --port {port}"
@@ -67,8 +73,12 @@ def lowest_versions() -> list[str]:
 def find_python(*versions: str) -> str:
     """Return the interpreter of the first of these Python versions that is installed."""
     for version in versions:
-        if found := matrix.interpreters([version]):
-            return run(found[version], "-c", "import sys; print(sys.executable)").strip()
+        name = f"python{version}"
+        managed = [path for each in PYTHON_DIRECTORIES for path in Path.home().glob(f"{each}/*/bin/{name}")]
+        for candidate in (name, *sorted(managed, reverse=True)):
+            # The shim of a version manager fails if its version is not active.
+            with suppress(OSError, CommandFailed):
+                return run(candidate, "-c", "import sqlite3, ssl, sys; print(sys.executable)").strip()
     pytest.skip(f"not run: a host project needs Python {versions[-1]} (uv python install {versions[-1]})")
 
 

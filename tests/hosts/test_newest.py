@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts import matrix
+from noxfile import VERSIONS
 from scripts.services import Redis
 from tests.migrations.databases import made
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.once]
 
 @pytest.fixture(scope="module")
 def host(wheel: Path, postgres_url: str, stack: ExitStack) -> Host:
-    django = list(matrix.DJANGO.values())[-1]
+    _, django = VERSIONS[-1]
     python = find_python("3.14", "3.13", "3.12")
     host = Host(
         "newest",

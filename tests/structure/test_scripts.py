@@ -1,12 +1,13 @@
-"""The scripts behind make: exit codes, missing servers, links, interpreters."""
+"""The scripts that the Makefile runs."""
 
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from bench import __main__ as bench
-from scripts import docs, matrix, packages, services, setup
+from scripts import packages, services, setup
 from scripts import test as runner
 from tests.structure.sources import ROOT
 
@@ -94,37 +95,13 @@ def test_a_fingerprint_changes_with_the_files(monkeypatch: pytest.MonkeyPatch, t
     assert setup.digest() != before
 
 
-@pytest.mark.parametrize(
-    ("target", "fault"),
-    [
-        ("other.md", None),
-        ("other.md#a-heading--more", None),
-        ("other.md#twice-1", None),
-        ("#here", None),
-        ("https://example.com/x", None),
-        ("gone.md", "gone.md: no such file"),
-        ("other.md#gone", "other.md#gone: no such heading"),
-        ("other.md#in-code", "other.md#in-code: no such heading"),
-    ],
-)
-def test_links(tmp_path: Path, target: str, fault: str | None):
-    other = "# A heading / more\n\n## Twice\n\n## Twice\n\n```\n# In code\n```\n"
-    (tmp_path / "other.md").write_text(other)
-    page = tmp_path / "page.md"
-    page.write_text(f"# Here\n\nSee [this]({target}), not `[that](nowhere.md)`.\n")
-    assert list(docs.links(page)) == [target]
-    assert docs.fault(page, target) == fault
+def test_documented_make_targets_exist():
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")):
+        assert set(re.findall(r"`make ([a-z-]+)", page.read_text())) <= targets, page
 
 
-def test_make_targets_named_in_pages_exist(tmp_path: Path):
-    page = tmp_path / "page.md"
-    page.write_text("Run `make test` or `make tea`.")
-    assert docs.unknown_targets(page, {"test"}) == ["make tea: no such target"]
-
-
-def test_only_interpreters_that_start_are_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    shim = tmp_path / "python3.11"
-    shim.write_text("#!/bin/sh\nexit 127\n")
-    shim.chmod(0o755)
-    monkeypatch.setattr(matrix, "candidates", lambda version: iter([str(shim), str(tmp_path / "absent")]))
-    assert matrix.interpreters(["3.11"]) == {}
+def test_documentation_index_lists_every_page():
+    docs = ROOT / "docs"
+    pages = {str(page.relative_to(docs)) for page in docs.rglob("*.md")}
+    assert pages - set(re.findall(r"\]\((.+?)\)", (docs / "README.md").read_text())) == {"README.md"}

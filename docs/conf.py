@@ -1,0 +1,20 @@
+"""Sphinx configuration. `make docs` builds the site in build/docs and treats warnings as errors."""
+
+project = html_title = "django-webhooks-app"
+extensions = ["myst_parser", "sphinxcontrib.mermaid"]
+
+# The source directory is the repository root, so the same relative links work on the site and on a git host.
+root_doc = "docs/contents"
+include_patterns = ["*.md", "docs/**"]
+exclude_patterns = [".*", "build", "data", "tests"]
+
+myst_heading_anchors = 6
+myst_fence_as_directive = ["mermaid"]
+highlight_language = "text"
+# Many examples are fragments that Pygments cannot parse completely.
+suppress_warnings = ["misc.highlighting_failure"]
+
+html_theme = "furo"
+html_show_copyright = False
+html_copy_source = False
+html_extra_path = ["index.html"]

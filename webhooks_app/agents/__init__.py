@@ -1,1 +1,16 @@
-"""Agents as receivers: their protocols' own requests, answered by webhooks of the same engine."""
+"""Webhook subscriptions for AI agents: A2A push notifications and MCP Events."""
+
+from importlib import import_module
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from . import a2a, mcp
+
+__all__ = ["a2a", "mcp"]
+
+
+def __getattr__(name: str) -> ModuleType:
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return import_module(f".{name}", __name__)

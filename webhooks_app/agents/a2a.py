@@ -26,6 +26,8 @@ from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import Delivery, Endpoint
 from .webhooks import delete_all, found_or_made, webhooks_of
 
+__all__ = ["METHODS", "answer", "create", "delete", "get", "list_all", "notify"]
+
 Json: TypeAlias = Mapping[str, Any]
 
 UPDATED: Final = "a2a.task.updated"

@@ -52,6 +52,8 @@ from ..models import Endpoint, EndpointState
 from ..pipeline.manual import LONGEST_WAIT
 from .webhooks import delete_all, found_or_made, webhooks_of
 
+__all__ = ["METHODS", "Refusal", "answer", "list_types", "subscribe", "terminate", "unsubscribe"]
+
 Json: TypeAlias = Mapping[str, Any]
 
 INVALID_PARAMS: Final = -32602

@@ -1,0 +1,42 @@
+"""Send events to HTTP endpoints, brokers and object storage. Subclass `Broker` to add a destination."""
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from ..core.lazy_exports import build_getattr
+
+if TYPE_CHECKING:
+    from ..net.streams import connect, encrypt
+    from . import memory
+    from .broker import Broker, Connection, Connections, Place, Record, refused, stored
+
+__all__ = [
+    "Broker",
+    "Connection",
+    "Connections",
+    "Place",
+    "Record",
+    "connect",
+    "encrypt",
+    "memory",
+    "refused",
+    "stored",
+]
+_import_attribute = build_getattr(
+    __name__,
+    {
+        "Broker": ".broker",
+        "Connection": ".broker",
+        "Connections": ".broker",
+        "Place": ".broker",
+        "Record": ".broker",
+        "connect": "..net.streams",
+        "encrypt": "..net.streams",
+        "refused": ".broker",
+        "stored": ".broker",
+    },
+)
+
+
+def __getattr__(name: str) -> Any:
+    return import_module(".memory", __name__) if name == "memory" else _import_attribute(name)

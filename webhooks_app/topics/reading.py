@@ -15,7 +15,7 @@ from django.db import DatabaseError, InterfaceError
 from ..core.faults import Fault
 from ..core.sealing import SealingError
 from ..core.ssrf import Refused
-from ..db.transactions import is_passing
+from ..db.transactions import close_if_broken
 from ..destinations.batches import what_failed
 from ..destinations.broker import Place
 from ..models import OutboxEntry, TopicSubscription
@@ -62,7 +62,7 @@ def read_topic(
     except TopicError as fault:
         error = fault.code
     except (DatabaseError, InterfaceError) as fault:
-        is_passing(alias, fault)  # which closes a connection that is lost
+        close_if_broken(alias, fault)  # which closes a connection that is lost
         error = "database"
     except SealingError:
         error = "secret_unavailable"
@@ -128,7 +128,7 @@ class _Reading:
         except ClaimLostError:
             raise
         except (DatabaseError, InterfaceError) as error:
-            is_passing(self._alias, error)  # This closes a broken connection.
+            close_if_broken(self._alias, error)  # This closes a broken connection.
             if self._error != "database":
                 # The database's message can contain the record's data.
                 logger.warning(

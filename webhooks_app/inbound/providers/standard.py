@@ -4,19 +4,11 @@
 """
 
 import base64
+import hmac
+from functools import partial
 
-from .base import (
-    Incoming,
-    Provider,
-    ProviderEvent,
-    hmac_base64,
-    is_same,
-    make_event,
-    parse_leniently,
-    text_at,
-)
-
-MAX_SIGNATURES = 50
+from ...core.standard_webhooks import find_valid_scheme
+from .base import Incoming, Provider, ProviderEvent, make_event, parse_leniently, text_at
 
 
 def _header(request: Incoming, name: str) -> str:
@@ -35,9 +27,9 @@ def _key(secret: str) -> bytes:
 def _is_genuine(secret: str, request: Incoming) -> bool:
     timestamp = _header(request, "timestamp")
     content = f"{_header(request, 'id')}.{timestamp}.".encode() + request.body
-    expected = f"v1,{hmac_base64(_key(secret), content)}"
-    signatures = _header(request, "signature").split()[:MAX_SIGNATURES]
-    return any(is_same(expected, each) for each in signatures) and request.is_fresh(timestamp)
+    sign = partial(hmac.digest, _key(secret), digest="sha256")
+    scheme = find_valid_scheme(content, _header(request, "signature"), hmac_signers=[sign], strict=True)
+    return scheme is not None and request.is_fresh(timestamp)
 
 
 def _events(request: Incoming) -> list[ProviderEvent]:

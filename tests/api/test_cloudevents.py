@@ -252,7 +252,7 @@ def test_extensions_are_left_aside(mine: Api, extra: Any) -> None:
 NOT_KEPT = {"source": "/not-kept", "dataschema": "https://not-kept.example/1", "partitionkey": "not-kept"}
 
 
-def test_what_is_not_kept_is_in_no_form_and_the_documentation_names_it(mine: Api) -> None:
+def test_unsupported_attributes_are_not_stored(mine: Api) -> None:
     """Taken in every form, and told: the schema, the operation and the reference say what is left out."""
     event = {**EVENT, **NOT_KEPT}
     assert structured(mine, event).status_code == 202

@@ -24,9 +24,8 @@ from .actions.endpoints.register import register_endpoint
 from .actions.endpoints.secrets import rotate_secret
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
-from .actions.python_caller import PYTHON, Reference, argument_names, plain_value, reference_id
+from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value, reference_id
 from .core.trimming import trim
-from .exceptions import InvalidRequest
 from .models import Attempt, Endpoint, Job
 
 __all__ = [
@@ -109,9 +108,9 @@ class UpdateOptions(_Options, total=False):
 def create_endpoint(
     url: str,
     event_types: Collection[str],
-    tenant: Reference | None = None,
+    tenant: Reference | EllipsisType = ...,
     *,
-    partner: Reference | None = None,
+    partner: Reference | EllipsisType = ...,
     actor: Actor = PYTHON,
     **options: Unpack[CreateOptions],
 ) -> EndpointWithSecret:
@@ -122,8 +121,8 @@ def create_endpoint(
     Args:
         url: The URL that receives the events. Its host name is resolved and validated.
         event_types: Event types or patterns, such as `["order.*"]`. `["*"]` subscribes to all types.
-        tenant: The tenant whose events the endpoint receives, given as in `emit()`. An endpoint with
-            neither a tenant nor a partner receives the events of **every** tenant.
+        tenant: The tenant whose events the endpoint receives, given as in `emit()`. If you omit both
+            `tenant` and `partner`, the endpoint receives the events of **every** tenant. None is rejected.
         partner: Instead of `tenant`, the partner whose tenants' events the endpoint receives.
 
     Raises:
@@ -135,8 +134,8 @@ def create_endpoint(
         created = register_endpoint(
             actor,
             url=url,
-            tenant_id=reference_id("tenant", tenant),
-            partner_id=reference_id("partner", partner),
+            tenant_id=owner_id("tenant", tenant),
+            partner_id=owner_id("partner", partner),
             **_action_fields(actor, {**options, "event_types": event_types}),
         )
     _log_warnings(created.endpoint, created.warnings)
@@ -174,12 +173,12 @@ def list(
     *,
     tenant: Reference | EllipsisType = ...,
     partner: Reference | EllipsisType = ...,
-    environment: Literal["live", "test"] | None = None,
+    environment: Literal["live", "test"] | EllipsisType = ...,
     actor: Actor = PYTHON,
 ) -> QuerySet[Endpoint]:
     """Return the endpoints that are not deleted, oldest first.
 
-    `tenant=None` and `partner=None` raise InvalidRequest, so that a user without a tenant is never shown
+    A filter that is None raises InvalidRequest, so that a user without a tenant is never shown
     the endpoints of all tenants. Omit the argument to list all endpoints.
     """
     require(actor, WEBHOOKS_READ)
@@ -187,7 +186,7 @@ def list(
     for name, owner in (("tenant", tenant), ("partner", partner)):
         if owner is not ...:
             filters[f"{name}_id"] = faults.check(_owner_filter, name, owner)
-    if environment is not None:
+    if environment is not ...:
         filters["environment"] = faults.check(fields.environment, environment)
     faults.finish()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
@@ -316,9 +315,7 @@ def recover(
 
 
 def _owner_filter(name: str, owner: object) -> str:
-    if owner is None:
-        raise InvalidRequest([(name, f"must not be None; omit the argument to include every {name}")])
-    return fields.text(name, reference_id(name, owner), at_most=fields.MAX_ID)
+    return fields.text(name, owner_id(name, owner), at_most=fields.MAX_ID)
 
 
 def _check_keywords(function: str, given: Collection[str], allowed: frozenset[str]) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from types import EllipsisType
 from typing import Literal, cast
 from urllib.parse import urljoin
 
@@ -14,7 +15,7 @@ from . import conf
 from .actions.access.actor import WEBHOOKS_READ
 from .actions.access.portal_links import LONGEST, create_link, revoke_link
 from .actions.endpoints import fields
-from .actions.python_caller import PYTHON, Reference, argument_names, plain_value, reference_id
+from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value
 from .exceptions import ConfigurationError
 from .routing import reverse_url
 
@@ -34,9 +35,9 @@ class PortalLink:
 
 @sensitive_variables()
 def create_portal_link(
-    tenant: Reference | None = None,
+    tenant: Reference | EllipsisType = ...,
     *,
-    partner: Reference | None = None,
+    partner: Reference | EllipsisType = ...,
     permissions: Collection[str] = (WEBHOOKS_READ,),
     expires_in: int = LONGEST,
     environment: Literal["live", "test"] = "live",
@@ -51,7 +52,7 @@ def create_portal_link(
 
     Raises:
         ConfigurationError: The portal is not in the URLconf.
-        InvalidRequest: An argument is invalid, or neither a tenant nor a partner is given.
+        InvalidRequest: An argument is invalid, `tenant` or `partner` is None, or both are omitted.
     """
     try:
         reverse_url(_VIEW, ["token"], request=request)
@@ -67,8 +68,8 @@ def create_portal_link(
     with argument_names():
         link = create_link(
             replace(PYTHON, environment=environment),
-            tenant_id=reference_id("tenant", tenant),
-            partner_id=reference_id("partner", partner),
+            tenant_id=owner_id("tenant", tenant),
+            partner_id=owner_id("partner", partner),
             permissions=plain_value(permissions),
             expires_in=expires_in,
         )

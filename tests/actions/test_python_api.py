@@ -119,6 +119,32 @@ def test_error_names_the_argument_and_keeps_the_transaction_usable(url, name, va
     assert not endpoints.list().exists()
 
 
+@pytest.mark.parametrize(
+    ("name", "others"),
+    [("tenant", {}), ("partner", {}), ("tenant", {"partner": "reseller"}), ("partner", {"tenant": "acme"})],
+)
+def test_none_is_rejected_as_an_owner(url, name, others):
+    for function, arguments in (
+        (create_endpoint, (url, ["*"])),
+        (create_portal_link, ()),
+        (endpoints.list, ()),
+    ):
+        with pytest.raises(InvalidRequest, match=f"^{name}: must not be None"):
+            function(*arguments, **{name: None}, **others)
+    assert not endpoints.list().exists()
+    assert not ApiKey.objects.exists()
+
+
+def test_none_is_rejected_as_an_environment_filter():
+    with pytest.raises(InvalidRequest, match="environment: "):
+        endpoints.list(environment=None)
+
+
+def test_endpoint_without_an_owner_receives_the_events_of_every_tenant(url, receiver):
+    _, secret = create_endpoint(url, ["*"])
+    assert [deliver("acme"), deliver("other")] == verified_ids(receiver, secret)
+
+
 def test_unknown_keyword_is_a_type_error(url):
     with pytest.raises(TypeError, match="unexpected keyword argument 'tenant_id'"):
         create_endpoint(url, ["*"], tenant_id="acme")
@@ -213,7 +239,7 @@ def test_portal_link_takes_its_host_from_the_setting_or_the_request(rf, network)
 
 def test_portal_link_needs_an_owner_and_the_portal_urls(settings):
     with pytest.raises(InvalidRequest, match="tenant: is required"):
-        create_portal_link(None)
+        create_portal_link()
     settings.ROOT_URLCONF = __name__
     with pytest.raises(ConfigurationError, match="not in the URLconf"):
         create_portal_link("acme")

@@ -30,6 +30,20 @@ def reference_id(argument: str, value: object) -> str | None:
     raise InvalidRequest([(argument, "must be a string, an integer, a UUID or a saved model instance")])
 
 
+def owner_id(argument: str, value: object) -> str | None:
+    """Return the ID for a `tenant` or `partner` argument, or None if the argument was omitted (`...`).
+
+    An explicit None is rejected. Otherwise `tenant=user.org` would give a user without an organization access
+    to other tenants' data.
+    """
+    if value is None:
+        message = (
+            f"must not be None; pass a {argument}, or omit the argument if you do not mean to select one"
+        )
+        raise InvalidRequest([(argument, message)])
+    return None if value is ... else reference_id(argument, value)
+
+
 def plain_value(value: Any) -> Any:
     """Convert a set or QuerySet to a list, and lazy text to a string. Return other values unchanged."""
     if isinstance(value, Set):

@@ -32,11 +32,14 @@ PUBLIC = {
     "webhooks_app.agents.mcp": "METHODS Refusal answer list_types subscribe terminate unsubscribe",
     "webhooks_app.api.urls": "app_name urlpatterns",
     "webhooks_app.db.routers": "DedicatedDatabaseRouter",
+    "webhooks_app.destinations": None,
     "webhooks_app.destinations.broker": "Broker Connection Connections Place Record refused stored",
     "webhooks_app.destinations.memory": "forget records_in",
     "webhooks_app.endpoints": None,
     "webhooks_app.events": None,
     "webhooks_app.exceptions": None,
+    "webhooks_app.inbound": None,
+    "webhooks_app.inbound.urls": "app_name urlpatterns",
     "webhooks_app.models": None,
     "webhooks_app.net.streams": "connect encrypt",
     "webhooks_app.portal.urls": "app_name urlpatterns",
@@ -48,6 +51,7 @@ PUBLIC = {
     "webhooks_app.sources.urls": "app_name urlpatterns",
     "webhooks_app.testing": None,
     "webhooks_app.testing.fixtures": "webhook_events",
+    "webhooks_app.topics": None,
     "webhooks_app.urls": None,
 }
 

@@ -28,6 +28,7 @@ REQUIRES = "requires "
 PUBLIC = {
     "webhooks_app": None,
     "webhooks_app.admin": "register unregister",
+    "webhooks_app.agents": None,
     "webhooks_app.agents.a2a": "METHODS answer create delete get list_all notify",
     "webhooks_app.agents.mcp": "METHODS Refusal answer list_types subscribe terminate unsubscribe",
     "webhooks_app.api.urls": "app_name urlpatterns",

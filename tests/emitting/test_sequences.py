@@ -12,8 +12,8 @@ from tests.patience import PATIENCE
 from tests.pipeline.driving import committed, committed_in_both, in_threads
 from webhooks_app import emit, emit_many
 from webhooks_app.models import Event, OutboxEntry
-from webhooks_app.pipeline import inline
 from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.worker import inline
 
 
 @transaction.atomic

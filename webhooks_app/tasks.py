@@ -42,7 +42,7 @@ def tick() -> None:
 
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
 def prune() -> None:
-    """Remove what is older than the retention, for at most a minute; the next run goes on."""
+    """Delete data older than the retention period, for at most a minute. The next run continues."""
     from .actions.retention.prune import prune as remove_old
 
     remove_old(max_seconds=PRUNE_SECONDS)
@@ -50,7 +50,7 @@ def prune() -> None:
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
 def alert() -> None:
-    """Tell the operators what is new; the worker's thread goes on meanwhile."""
+    """Send pending alerts. The delivery worker's thread keeps running meanwhile."""
     from .ops.alerts.sending import tell_people
 
     tell_people()
@@ -83,6 +83,15 @@ class _WorkerThreads:
         else:
             loop.worker().wake()
             read_topics()
+
+
+def _create_inline_queue() -> publisher.Queue:
+    from .worker.inline import InlineQueue
+
+    return InlineQueue()
+
+
+publisher.register_queue("inline", _create_inline_queue)
 
 
 def _avoid_inline_delivery() -> None:
@@ -125,15 +134,15 @@ def drain(**_: Any) -> None:
 
 @signals.worker_init.connect(dispatch_uid="webhooks_app.start")
 def refuse_to_start(sender: Any, **_: Any) -> None:
-    """End a worker that could not serve the webhook queue; workers of other queues are not our business.
+    """Stop a Celery worker that consumes a webhook queue but cannot serve it.
 
     Raises:
-        SystemExit: a system check found an error, or the pool has green threads: one slow database call
-            would hold up all of them.
+        SystemExit: a system check reports an error, or the pool uses green threads, which one slow database
+            call would all block.
     """
     settings = conf.load()[0]
-    ours = {settings.QUEUE_NAME, settings.BULK_QUEUE_NAME}
-    if ours.isdisjoint(sender.app.amqp.queues.consume_from):
+    webhook_queues = {settings.QUEUE_NAME, settings.BULK_QUEUE_NAME}
+    if webhook_queues.isdisjoint(sender.app.amqp.queues.consume_from):
         return
     errors = [each for each in run_checks(tags=["webhooks"]) if each.is_serious() and not each.is_silenced()]
     if errors:

@@ -27,6 +27,7 @@ from webhooks_app.models import Delivery
 from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.publisher import FAN_OUT, RUN_JOBS, Publisher
 from webhooks_app.worker import standalone
+from webhooks_app.worker.inline import InlineQueue
 
 from .conftest import Wakes
 from .driving import check_books, committed, in_threads
@@ -304,7 +305,7 @@ def test_the_hosts_periodic_tasks(other_app: celery.Celery):
 @pytest.fixture
 def inline(monkeypatch: pytest.MonkeyPatch) -> None:
     """Work at once in the caller's thread, as the setting QUEUE `inline` does."""
-    mine = Publisher(publisher.InlineQueue())
+    mine = Publisher(InlineQueue())
     monkeypatch.setattr(publisher, "publisher", lambda: mine)
 
 

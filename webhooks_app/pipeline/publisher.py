@@ -1,8 +1,8 @@
-"""Wakes: whoever has made work says so and goes on; a daemon thread of the process tells the workers.
+"""Publish wake-up messages, which notify workers that there is new work.
 
-A wake says that there is work, never where: the tables know. It may be lost, doubled or late, for workers
-also look by themselves. A caller never talks to the broker, so one that is down, slow or frozen costs it
-nothing.
+A message has no payload, because the work is in the database. Workers also poll, so a message may be lost,
+duplicated or late. A daemon thread publishes the messages, so a slow or unavailable broker does not delay the
+caller.
 """
 
 import atexit
@@ -11,6 +11,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from django.conf import settings as django_settings
@@ -27,37 +28,40 @@ PRUNE = "webhooks_app.prune"
 RUN_JOBS = "webhooks_app.run_jobs"
 ALERT = "webhooks_app.alert"
 
-# Seconds. The shortest time between two wakes: a worker that was woken looks on for longer.
+# The minimum interval between messages. A woken worker keeps polling frequently for longer than this.
 GAP = 0.05
 # Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_PATIENCE = 0.5
-# After a failure: before the next try, and without threads for how long the broker is left alone.
+# After a failure, the publisher thread retries. Without a thread, publishing pauses instead.
 BACKOFF, SILENCE = 1.0, 5.0
-# A wake that nobody read for this long says nothing new.
+# An older message is useless, because workers have polled since it was sent.
 EXPIRES = 60.0
-# Redis only: without these a frozen server would hold the publisher for ever.
+# Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
 _REDIS_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3, "retry_on_timeout": False}
 
 
 class Queue(Protocol):
-    """Takes wakes to the workers."""
+    """A backend that passes wake-up messages to the workers.
+
+    A backend with a true `is_synchronous` attribute is called directly instead of from the publisher thread.
+    """
 
     def publish(self, task: str) -> None:
-        """Send the wake that this task stands for; may raise anything when the broker is away."""
+        """Send a wake-up message for `task`. This can raise any exception if the broker is unavailable."""
 
 
 class CeleryQueue:
-    """Messages for the host's Celery app, over a connection of its own with short time-outs.
+    """Publishes to the project's Celery app, over a separate connection with short timeouts.
 
-    Tasks are sent by name, so nothing here imports them; `tasks.py` registers the same names.
+    Tasks are sent by name, so this module does not import `tasks.py`, which registers them.
     """
 
     def __init__(self) -> None:
         self._producer: Any = None
 
     def publish(self, task: str) -> None:
-        """Send a message to the queue whose workers it is for; after a failure the next one dials anew."""
+        """Send a message to the task's queue. After a failure, the next call reconnects."""
         from celery import current_app
 
         settings = current()
@@ -78,12 +82,12 @@ class CeleryQueue:
             raise
 
     def close(self) -> None:
-        """Forget the connection."""
+        """Close and discard the broker connection."""
         producer, self._producer = self._producer, None
         if producer is not None:
             try:
                 producer.connection.close()
-            except Exception:  # closing a broken connection fails in as many ways as there are transports
+            except Exception:  # Each transport raises different errors for a broken connection.
                 logger.debug("closing the broker connection failed", exc_info=True)
 
 
@@ -115,11 +119,7 @@ def get_max_tasks_per_child() -> int | None:
 
 
 def ping(timeout: float) -> None:
-    """Reach the broker within `timeout` seconds.
-
-    Raises:
-        Exception: whatever the transport raises when it is not there.
-    """
+    """Connect to the broker within `timeout` seconds, or raise the transport's exception."""
     from celery import current_app
 
     connection = _connection(current_app)
@@ -130,7 +130,7 @@ def ping(timeout: float) -> None:
 
 
 def scheduled_tasks() -> frozenset[str] | None:
-    """Return the tasks that the host's Celery app runs periodically; None when a table holds its schedule."""
+    """Return the task names in the Celery beat schedule, or None if the schedule is in the database."""
     from celery import current_app
 
     conf = current_app.conf
@@ -139,48 +139,27 @@ def scheduled_tasks() -> frozenset[str] | None:
     return frozenset(str(entry.get("task")) for entry in (conf.beat_schedule or {}).values())
 
 
-class InlineQueue:
-    """Does the work immediately in the calling thread, for development and tests."""
-
-    def __init__(self) -> None:
-        self._waiting: dict[str, None] = {}
-        self._busy = threading.RLock()
-        self._is_running = False
-
-    def publish(self, task: str) -> None:
-        """Do what the wake asks for, and what follows from it, until nothing is left."""
-        from ..worker import inline
-
-        with self._busy:
-            self._waiting[task] = None
-            if self._is_running:
-                return
-            self._is_running = True
-            try:
-                while self._waiting:
-                    first = next(iter(self._waiting))
-                    del self._waiting[first]
-                    inline.run_jobs() if first == RUN_JOBS else inline.run()
-            finally:
-                self._is_running = False
-
-
 class PollQueue:
-    """Publishes nothing: `webhooks_run` looks at the tables itself."""
+    """Publishes nothing, because `webhooks_run` polls the database."""
 
     def publish(self, task: str) -> None:
-        """Drop the wake."""
+        """Discard the message."""
 
 
-_QUEUES: dict[str, type[Queue]] = {"celery": CeleryQueue, "inline": InlineQueue, "poll": PollQueue}
+_QUEUES: dict[str, Callable[[], Queue]] = {"celery": CeleryQueue, "poll": PollQueue}
+
+
+def register_queue(name: str, factory: Callable[[], Queue]) -> None:
+    """Register the backend for a value of the QUEUE setting. `factory` is called on first use."""
+    _QUEUES[name] = factory
 
 
 class Publisher:
-    """Collects wakes and publishes them from a thread of its own: at once, then at most every 50 ms."""
+    """Merges wake-up messages and publishes them from a thread: immediately, then at most every 50 ms."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
-        self._eager_queue = InlineQueue()
+        self._eager_queue: Queue | None = None
         self._lock = threading.Lock()
         self._waiting: dict[str, None] = {}
         self._called = threading.Event()
@@ -190,8 +169,11 @@ class Publisher:
         self._silent_until = 0.0
 
     def wake(self, task: str) -> None:
-        """Take a wake; never raises, never waits for the broker where threads work."""
-        if isinstance(self._queue, InlineQueue):
+        """Queue a wake-up message.
+
+        Broker errors are only logged, and the call blocks only if no thread can run.
+        """
+        if getattr(self._queue, "is_synchronous", False):
             self._queue.publish(task)
             return
         # This is checked on every call, because test suites change the setting at run time.
@@ -209,12 +191,15 @@ class Publisher:
     def run_eagerly(self, task: str) -> None:
         """Do the task's work in the calling thread. As with a worker, an error does not reach the caller."""
         try:
+            with self._lock:
+                if self._eager_queue is None:
+                    self._eager_queue = _QUEUES["inline"]()
             self._eager_queue.publish(task)
         except Exception:
             logger.exception("Could not run %s eagerly. Its work remains pending.", task)
 
     def flush(self, seconds: float) -> bool:
-        """Wait until everything so far is published, at most `seconds`."""
+        """Wait up to `seconds` for the queued messages, and return whether all were published."""
         return self._idle.wait(seconds)
 
     def _has_thread(self) -> bool:
@@ -224,7 +209,7 @@ class Publisher:
                     thread = threading.Thread(target=self._run, name="webhooks-publisher", daemon=True)
                     try:
                         thread.start()
-                    except RuntimeError:  # the system has no more threads, or the interpreter is ending
+                    except RuntimeError:  # The thread limit is reached or the interpreter is exiting.
                         return False
                     self._thread = thread
         return self._thread is not None
@@ -244,7 +229,7 @@ class Publisher:
         try:
             for task in tasks:
                 self._queue.publish(task)
-        except Exception as error:  # any transport may raise anything; the rows are still there
+        except Exception as error:  # A transport can raise anything. The work remains in the database.
             logger.warning("the broker took no wake (%s); workers will find the work", type(error).__name__)
             with self._lock:
                 self._waiting = {**tasks, **self._waiting}
@@ -256,7 +241,7 @@ class Publisher:
 
 
 def threads_work() -> bool:
-    """Whether a background thread would run here; under uWSGI only with --enable-threads."""
+    """Return whether background threads run in this process. uWSGI requires --enable-threads."""
     uwsgi = sys.modules.get("uwsgi")
     return uwsgi is None or bool(getattr(uwsgi, "opt", {}).get("enable-threads"))
 
@@ -276,24 +261,24 @@ def publisher() -> Publisher:
 
 
 def install(queue: Queue) -> None:
-    """Make this process's wakes go to `queue`, whatever the setting QUEUE says."""
+    """Send this process's wake-up messages to `queue`, regardless of the QUEUE setting."""
     global _publisher
     _publisher = Publisher(queue)
 
 
 def reset() -> None:
-    """Forget the publisher: after a fork its thread is gone, and tests change the queue."""
+    """Discard the publisher after a fork, which loses its thread, or when a test changes the queue."""
     global _publisher, _making
     _publisher, _making = None, threading.Lock()
 
 
 def wake(task: str = FAN_OUT) -> None:
-    """Tell the workers soon that there is something to fan out or to send; RUN_JOBS: that there are jobs."""
+    """Notify the workers of new events or due deliveries, or of new jobs if `task` is RUN_JOBS."""
     publisher().wake(task)
 
 
 def wake_on_commit(alias: str, task: str = FAN_OUT) -> None:
-    """Tell them when the transaction on `alias` commits; at once when there is none."""
+    """Call `wake()` when the transaction on `alias` commits, or immediately outside a transaction."""
     transaction.on_commit(lambda: wake(task), using=alias, robust=True)
 
 

@@ -1,13 +1,13 @@
-"""The path without threads: every step in the caller's, one after another. For tests and small scripts."""
+"""Run the delivery pipeline in the calling thread, for development, tests and small scripts."""
 
-from collections.abc import Callable, Collection
-
-from django.utils.module_loading import import_string
+import threading
+from collections.abc import Collection
 
 from ..conf import current
 from ..db.transactions import db_now
 from ..destinations.base import carry_out
-from ..pipeline import announce, backoff, listeners
+from ..inbound.processing import process_due
+from ..pipeline import announce, backoff, listeners, publisher
 from ..pipeline.admission import Room
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
 from ..pipeline.in_flight import begin
@@ -15,61 +15,84 @@ from ..pipeline.lease.claim import claim_deliveries
 from ..pipeline.operational_events import resolve_partners
 from ..pipeline.send import Configs, post
 from ..pipeline.work import Lease
+from . import jobs
 
-ROOM = 1_000
-# By their names, as tasks are sent: both lie above the path.
-JOBS = "webhooks_app.worker.jobs.run_jobs"
-INBOUND = "webhooks_app.inbound.processing.process_due"
+REQUEST_SLOTS = 1_000
+
+
+class InlineQueue:
+    """Does the work immediately in the calling thread, for development and tests."""
+
+    is_synchronous = True
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, None] = {}
+        self._busy = threading.RLock()
+        self._is_running = False
+
+    def publish(self, task: str) -> None:
+        """Run the task, and then any tasks that were published while it ran."""
+        with self._busy:
+            self._waiting[task] = None
+            if self._is_running:
+                return
+            self._is_running = True
+            try:
+                while self._waiting:
+                    first = next(iter(self._waiting))
+                    del self._waiting[first]
+                    run_jobs() if first == publisher.RUN_JOBS else run()
+            finally:
+                self._is_running = False
 
 
 def run() -> int:
-    """Fan out what waits and send what is due, until nothing is left; return how many attempts there were."""
+    """Fan out events and send due deliveries until none are left. Return the number of attempts."""
     fan_out()
     attempts = deliver()
-    while fan_out():  # deliveries that end make events of our own, with or without an attempt
+    while fan_out():  # Finished deliveries can create operational events, even without an attempt.
         attempts += deliver()
     return attempts
 
 
 def fan_out() -> int:
-    """Fan out everything that waits; return how many events that were."""
+    """Fan out all pending events and return their number."""
     alias, events = current().DATABASE, 0
     backoff.clear_all()  # No loop comes back later for postponed work.
     if current().TENANCY is not None:
         resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):
         while True:
-            done = fan_out_own(alias) if source is None else fan_out_batch(alias, source)
-            events += done.events
-            if not done.more:
+            result = fan_out_own(alias) if source is None else fan_out_batch(alias, source)
+            events += result.events
+            if not result.more:
                 break
     listeners.run_waiting()
     return events
 
 
 def deliver(endpoint_ids: Collection[int] | None = None) -> int:
-    """Send everything that is due, at these endpoints or at all; return how many attempts were recorded."""
+    """Send all due deliveries, optionally only to `endpoint_ids`. Return the number of recorded attempts."""
     alias, configs, attempts = current().DATABASE, Configs(), 0
     while True:
-        claim = claim_deliveries(alias, Room(ROOM, ROOM), db_now(alias), endpoint_ids)
-        announce.leased(claim)
-        if claim.units or claim.lost:
-            attempts += _send(alias, claim, configs)
-        elif not claim.more:
+        lease = claim_deliveries(alias, Room(REQUEST_SLOTS, REQUEST_SLOTS), db_now(alias), endpoint_ids)
+        announce.leased(lease)
+        if lease.units or lease.lost:
+            attempts += _send(alias, lease, configs)
+        elif not lease.more:
             return attempts
 
 
-def _send(alias: str, claim: Lease, configs: Configs) -> int:
-    sending = begin(alias, claim, configs)
+def _send(alias: str, lease: Lease, configs: Configs) -> int:
+    sending = begin(alias, lease, configs)
     for steps in sending.works(configs, lambda: False):
         carry_out(steps, post)
     return len(sending.record(alias).attempts)
 
 
 def run_jobs() -> None:
-    """Do every job that is open, and call the handlers of what providers have sent."""
-    work: Callable[[], bool] = import_string(JOBS)
-    while work():
+    """Run all pending jobs, and the handlers of all due inbound events."""
+    while jobs.run_jobs():
         pass
     if current().INBOUND_SECRETS:
-        import_string(INBOUND)()
+        process_due()

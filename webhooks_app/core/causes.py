@@ -44,65 +44,65 @@ _BLOCKED: Final = frozenset({403, 406, 429, 503})
 
 _STATUSES: Final[Mapping[int, tuple[Text, Text]]] = {
     400: (
-        say("{whose} server does not accept the events ({status})."),
-        say("Look into its log for what it expects, and change the code that receives them."),
+        say("{whose} server rejected the request as invalid ({status})."),
+        say("Check the server logs, and update the webhook handler to accept the payload."),
     ),
     401: (
-        say("{whose} server asks for a login ({status})."),
-        say("Take the login off this URL, or add the header that it wants to the webhook."),
+        say("{whose} server requires authentication ({status})."),
+        say("Exempt this URL from authentication, or add the required header to the webhook."),
     ),
     403: (
-        say("{whose} server forbids our requests ({status})."),
+        say("{whose} server denied access ({status})."),
         say("Allow POST requests from us to this URL."),
     ),
-    404: (say("{whose} server has nothing at this address ({status})."), say("Correct the webhook's URL.")),
+    404: (say("{whose} server could not find this URL ({status})."), say("Correct the webhook's URL.")),
     405: (
-        say("{whose} server does not take POST requests at this address ({status})."),
+        say("{whose} server does not allow the HTTP method at this URL ({status})."),
         say("Correct the webhook's URL or its method."),
     ),
     407: (
-        say("{whose} server is behind a proxy that asks for a login ({status})."),
-        say("Open this URL to requests from outside."),
+        say("{whose} server is behind a proxy that requires authentication ({status})."),
+        say("Allow external requests to this URL."),
     ),
     410: (
-        say("{whose} server says that this address is gone ({status})."),
-        say("Give the webhook a new URL, or delete it."),
+        say("{whose} server reported that this URL no longer exists ({status})."),
+        say("Update the URL, or delete the webhook."),
     ),
     413: (
-        say("{whose} server refuses events of this size ({status})."),
-        say("Allow larger requests: events may have 320 kB."),
+        say("{whose} server rejected the request as too large ({status})."),
+        say("Increase the request size limit. Events can be up to 320 kB."),
     ),
     415: (
         say("{whose} server does not accept JSON ({status})."),
         say("Accept the content type application/json."),
     ),
     429: (
-        say("{whose} server asks for fewer requests ({status})."),
-        say("Raise its limit, or give the webhook a rate limit that it can keep up with."),
+        say("{whose} server is rate limiting requests ({status})."),
+        say("Increase the server's rate limit, or set a lower rate limit on the webhook."),
     ),
 }
 _REFUSES: Final = (
-    say("{whose} server refuses the events ({status})."),
-    say("Look into the server's log for the reason."),
+    say("{whose} server rejected the request ({status})."),
+    say("Check the server logs for the cause."),
 )
 
 _CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
-    "expired": (say("{whose} certificate has expired."), say("Renew it.")),
+    "expired": (say("{whose} certificate has expired."), say("Renew the certificate.")),
     "not_yet_valid": (
         say("{whose} certificate is not valid yet."),
-        say("Check its dates and the server's clock."),
+        say("Check the certificate's validity period and the server's clock."),
     ),
     "wrong_host": (
-        say("{whose} certificate is for another name."),
-        say("Get one for the name in the webhook's URL."),
+        say("{whose} certificate does not match the host name."),
+        say("Install a certificate for the host name in the webhook's URL."),
     ),
     "self_signed": (
-        say("{whose} certificate is signed by nobody whom others trust."),
-        say("Get one from a public certificate authority."),
+        say("{whose} certificate is self-signed."),
+        say("Install a certificate from a public certificate authority."),
     ),
     "unknown_ca": (
-        say("{whose} certificate is not from a known authority, or comes without the certificates between."),
-        say("Serve the full chain of a public certificate authority."),
+        say("{whose} certificate has an unknown issuer, or intermediate certificates are missing."),
+        say("Serve the full certificate chain from a public certificate authority."),
     ),
 }
 
@@ -122,16 +122,16 @@ def cause_of(result: AttemptResult, *, whose: str = "The receiver's", host: str 
 
 _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
     "client_certificate_expired": (
-        say("{whose} server is shown a client certificate that has expired."),
-        say("Give the webhook a new certificate, from whoever has issued the old one."),
+        say("{whose} webhook's client certificate has expired."),
+        say("Get a new client certificate from the same issuer, and add it to the webhook."),
     ),
     "client_certificate_required": (
-        say("{whose} server wants a client certificate."),
-        say("Give the webhook one that the server knows, or let requests in without."),
+        say("{whose} server requires a client certificate."),
+        say("Add a trusted client certificate to the webhook, or allow requests without one."),
     ),
     "client_certificate_refused": (
-        say("{whose} server does not accept the client certificate that the webhook presents."),
-        say("Give the webhook one from an authority that the server trusts."),
+        say("{whose} server rejected the webhook's client certificate."),
+        say("Use a client certificate from a certificate authority that the server trusts."),
     ),
 }
 
@@ -146,28 +146,26 @@ def _status(result: AttemptResult, whose: str, host: str) -> Cause:
         return _client_certificate(result, whose)
     status = result.http_status
     if status is None:  # only the error code is known
-        message = say("{whose} server answers with an error.", whose=whose)
-        return Cause(result.error, message, say("Look at the latest attempt."))
+        message = say("{whose} server returned an error.", whose=whose)
+        return Cause(result.error, message, say("See the latest attempt for details."))
     name = status_name(status)
     guard = _guard(result) if status in _BLOCKED else None
     if guard:
         return Cause(
             "blocked",
             say(
-                "{whose} firewall ({guard}) turns our requests away with {status}.",
+                "{whose} firewall ({guard}) blocked the request with {status}.",
                 whose=whose,
                 guard=guard,
                 status=name,
             ),
-            say(
-                "Let our addresses through the firewall, and switch off its checks for browsers at this URL."
-            ),
+            say("Allow our IP addresses in the firewall, and disable bot protection for this URL."),
         )
     if status >= 500:
         return Cause(
             f"status_{status}",
-            say("{whose} server answers {status}.", whose=whose, status=name),
-            say("Look into the server's log at the time of the attempt."),
+            say("{whose} server returned {status}.", whose=whose, status=name),
+            say("Check the server logs at the time of the attempt."),
         )
     message, fix = _STATUSES.get(status, _REFUSES)
     return Cause(f"status_{status}", message.of(whose=whose, status=name), fix)
@@ -192,11 +190,11 @@ def status_name(status: int) -> str:
 def _redirect(result: AttemptResult, whose: str, host: str) -> Cause:
     status = status_name(result.http_status) if result.http_status else "3xx"
     message = say(
-        "{whose} server sends us elsewhere ({status}); redirects are not followed.",
+        "{whose} server returned a redirect ({status}). Redirects are not followed.",
         whose=whose,
         status=status,
     )
-    fix = say("Give the webhook the final URL.")
+    fix = say("Change the webhook's URL to the redirect target.")
     # Only these statuses mean that the resource has moved. The others can follow a processed POST.
     if result.http_status not in (301, 307, 308):
         fix = say(
@@ -207,22 +205,22 @@ def _redirect(result: AttemptResult, whose: str, host: str) -> Cause:
 
 
 def _timeout(result: AttemptResult, whose: str, host: str) -> Cause:
-    message = say("{whose} server does not answer in time.", whose=whose)
+    message = say("{whose} server did not respond in time.", whose=whose)
     if seconds := round(result.duration_ms / 1000):
-        message = say("{whose} server does not answer within {seconds} s.", whose=whose, seconds=seconds)
-    return Cause("timeout", message, say("Answer at once, and do the work afterwards."))
+        message = say("{whose} server did not respond within {seconds} s.", whose=whose, seconds=seconds)
+    return Cause("timeout", message, say("Respond immediately, and process the event in the background."))
 
 
 def _token(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail == "invalid_client":
-        message = say("{whose} token server does not know the webhook's client ID and secret.", whose=whose)
-        return Cause("token_client", message, say("Give the webhook the client ID and secret of today."))
+        message = say("{whose} OAuth server rejected the webhook's client ID or secret.", whose=whose)
+        return Cause("token_client", message, say("Update the OAuth credentials."))
     if result.detail == "token_refused":
-        message = say("{whose} server does not accept the webhook's access token.", whose=whose)
-        fix = say("Check the webhook's scope and audience, and the server's log.")
+        message = say("{whose} server rejected the webhook's access token.", whose=whose)
+        fix = say("Check the webhook's scope and audience, and the server logs.")
         return Cause("token_refused", message, fix)
-    message = say("{whose} token server gives the webhook no access token.", whose=whose)
-    fix = say("Check the webhook's token URL, scope and audience, and that server's log.")
+    message = say("{whose} OAuth server did not issue an access token.", whose=whose)
+    fix = say("Check the webhook's token URL, scope and audience, and the OAuth server logs.")
     return Cause("token", message, fix)
 
 
@@ -234,33 +232,33 @@ def _tls(result: AttemptResult, whose: str, host: str) -> Cause:
         return Cause(f"certificate_{result.detail}", message.of(whose=whose), fix)
     return Cause(
         "tls",
-        say("{whose} certificate or encryption is faulty.", whose=whose),
-        say("Offer TLS 1.2 or 1.3 with a certificate of a public authority."),
+        say("{whose} server has a TLS or certificate error.", whose=whose),
+        say("Use TLS 1.2 or 1.3 with a certificate from a public certificate authority."),
     )
 
 
 def _dns(result: AttemptResult, whose: str, host: str) -> Cause:
-    name = host or say("The name in the URL")
+    name = host or say("The host name")
     if result.detail == "not_found":
-        fix = say("Correct the webhook's URL, or the name's DNS records.")
+        fix = say("Correct the webhook's URL or the host's DNS records.")
         return Cause("dns_not_found", say("{host} does not exist.", host=name), fix)
-    fix = say("Check the name's DNS records and name servers.")
-    return Cause("dns", say("{host} cannot be looked up.", host=name), fix)
+    fix = say("Check the host's DNS records and DNS servers.")
+    return Cause("dns", say("{host} could not be resolved.", host=name), fix)
 
 
 def _connect(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail == "refused":
-        message = say("{whose} server refuses connections.", whose=whose)
-        return Cause("connect_refused", message, say("Start it, or correct the port in the URL."))
+        message = say("{whose} server refused the connection.", whose=whose)
+        return Cause("connect_refused", message, say("Start the server, or correct the port in the URL."))
     message = say("{whose} server cannot be reached.", whose=whose)
-    return Cause("connect", message, say("Open it to requests from the internet."))
+    return Cause("connect", message, say("Make sure that the server is reachable from the internet."))
 
 
 def _reset(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
         return _client_certificate(result, whose)
-    message = say("{whose} server hangs up before it has answered.", whose=whose)
-    return Cause("reset", message, say("Look into the server's log for why."))
+    message = say("{whose} server closed the connection before responding.", whose=whose)
+    return Cause("reset", message, say("Check the server logs for the cause."))
 
 
 # The detail of what a broker answered, or of a slip in the code that speaks to it.
@@ -268,17 +266,17 @@ NOT_UNDERSTOOD: Final = "not_understood"
 
 
 def _senseless(result: AttemptResult, whose: str, host: str) -> Cause:
-    message = say("{whose} server's answer is not valid HTTP.", whose=whose)
+    message = say("{whose} server returned an invalid HTTP response.", whose=whose)
     if result.detail == NOT_UNDERSTOOD:
-        message = say("{whose} broker answers what is not understood here.", whose=whose)
-    return Cause("invalid_response", message, say("Check what answers at this URL."))
+        message = say("{whose} broker returned an unexpected response.", whose=whose)
+    return Cause("invalid_response", message, say("Check that the URL points to the right service."))
 
 
 def _always(code: str, message: Text, fix: Text, by: FixedBy = FixedBy.RECEIVER) -> Callable[..., Cause]:
     return lambda result, whose, host: Cause(code, message.of(whose=whose), fix, by)
 
 
-_unknown = _always("other", say("The requests fail."), say("Look at the latest attempt."))
+_unknown = _always("other", say("The request failed."), say("See the latest attempt for details."))
 
 _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
     **dict.fromkeys(("status_4xx", "status_410", "status_5xx"), _status),
@@ -294,22 +292,22 @@ _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
         ("ssrf_blocked", "invalid_url"),
         _always(
             "not_public",
-            say("The webhook's address is not public."),
-            say("Give it a URL on the public internet."),
+            say("The webhook's URL is not public."),
+            say("Use a URL on the public internet."),
         ),
     ),
     **dict.fromkeys(
         ("receipt_missing", "receipt_mismatch"),
         _always(
             "no_receipt",
-            say("{whose} server accepts the events without the receipt that the webhook's policy asks for."),
+            say("{whose} server did not return the receipt that the webhook's policy requires."),
             say("Return the receipt, or choose another policy."),
         ),
     ),
     "unauthorized": _always(
         "unauthorized",
-        say("{whose} broker does not accept the webhook's login, or does not let it write there."),
-        say("Correct the login, or give it the permission."),
+        say("{whose} broker rejected the webhook's credentials or denied write access."),
+        say("Correct the credentials, or grant write permission."),
     ),
     "target_missing": _always(
         "target_missing",
@@ -318,34 +316,34 @@ _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
     ),
     "throttled": _always(
         "throttled",
-        say("{whose} broker takes no more events at the moment."),
-        say("Raise its limits, or make room there."),
+        say("{whose} broker is throttling events or is full."),
+        say("Increase the broker's limits, or free up space."),
     ),
     "unavailable": _always(
         "unavailable",
         say("{whose} broker cannot store events at the moment."),
-        say("Look into the broker's log for why."),
+        say("Check the broker logs for the cause."),
     ),
     **dict.fromkeys(
         ("refused", "aborted_by_consumer"),
         _always(
             "refused",
-            say("{whose} server refuses this event for good."),
-            say("Nothing is to be done."),
+            say("{whose} server permanently rejected this event."),
+            say("No action is required."),
             FixedBy.NOBODY,
         ),
     ),
     # Not of requests, but of deliveries that ended without one.
     "expired": _always(
         "expired",
-        say("The events were held until they were too old."),
-        say("See what held them back."),
+        say("The events expired before they could be sent."),
+        say("Check why the deliveries were delayed."),
         FixedBy.SENDER,
     ),
     "window_exceeded": _always(
         "window_exceeded",
-        say("The events waited for longer than the webhook's policy allows."),
-        say("See what held them back: a limit, a backlog or an open breaker."),
+        say("The events were not sent within the webhook's retry window."),
+        say("Check for a rate limit, a backlog or an open circuit breaker."),
         FixedBy.SENDER,
     ),
     "payload_too_large": _always(
@@ -353,20 +351,20 @@ _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
     ),
     "event_unavailable": _always(
         "event_unavailable",
-        say("The event is not kept any more."),
-        say("Nothing is to be done."),
+        say("The event is no longer stored."),
+        say("No action is required."),
         FixedBy.NOBODY,
     ),
     **dict.fromkeys(
         ("endpoint_disabled", "endpoint_deleted"),
-        _always("disabled", say("The webhook is disabled."), say("Enable it."), FixedBy.SENDER),
+        _always("disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER),
     ),
     **dict.fromkeys(
         ("secret_unavailable", "worker_lost"),
         _always(
             "our_fault",
-            say("There is a fault on our side; the receiver has not been asked."),
-            say("We must mend it."),
+            say("The delivery failed because of an internal error on our side."),
+            say("We need to fix this. No change to the receiver is required."),
             FixedBy.SENDER,
         ),
     ),

@@ -139,4 +139,4 @@ def outcomes(delivered: int, retried: int, failed: int) -> str:
         gettext("{count} failed"): failed,
     }
     words = [form.format(count=amount(count)) for form, count in told.items() if count]
-    return ", ".join(words) or gettext("nothing sent")
+    return ", ".join(words) or gettext("no deliveries")

@@ -28,37 +28,37 @@ STATES = {
     "held": _("Held"),
     "waiting": _("Waiting"),
     "delivered": _("Delivered"),
-    "cancelled": _("Cancelled"),
+    "cancelled": _("Canceled"),
 }
 # Error codes as people choose them; what they read of one delivery is its cause.
 ANSWERS = {
     "status_5xx": _("Server error (5xx)"),
-    "status_4xx": _("Refused (4xx)"),
-    "status_410": _("Address is gone (410)"),
-    "timeout": _("No answer in time"),
-    "connect": _("Server not reached"),
-    "reset": _("Connection broke off"),
+    "status_4xx": _("Client error (4xx)"),
+    "status_410": _("Gone (410)"),
+    "timeout": _("Timed out"),
+    "connect": _("Connection failed"),
+    "reset": _("Connection reset"),
     "dns": _("Host name not found"),
-    "tls": _("Certificate or encryption"),
+    "tls": _("TLS error"),
     "redirect": _("Redirect"),
-    "invalid_response": _("Answer makes no sense"),
-    "ssrf_blocked": _("Address is not public"),
-    "invalid_url": _("Address is not valid"),
+    "invalid_response": _("Invalid response"),
+    "ssrf_blocked": _("URL is not public"),
+    "invalid_url": _("Invalid URL"),
     "receipt_missing": _("No receipt"),
-    "receipt_mismatch": _("Wrong receipt"),
-    "aborted_by_consumer": _("Event refused for good"),
+    "receipt_mismatch": _("Receipt mismatch"),
+    "aborted_by_consumer": _("Event permanently rejected"),
     "payload_too_large": _("Event is too large"),
-    "event_unavailable": _("Event is no longer kept"),
-    "endpoint_disabled": _("Webhook was off"),
+    "event_unavailable": _("Event is no longer stored"),
+    "endpoint_disabled": _("Webhook was disabled"),
     "endpoint_deleted": _("Webhook was deleted"),
     "secret_unavailable": _("Secret cannot be read"),
     "token_unavailable": _("No access token"),
-    "worker_lost": _("Worker died"),
-    "unauthorized": _("Login or permission refused"),
+    "worker_lost": _("Worker lost"),
+    "unauthorized": _("Access denied by the broker"),
     "target_missing": _("No such queue, topic or stream"),
-    "throttled": _("Broker takes no more now"),
+    "throttled": _("Throttled by the broker"),
     "unavailable": _("Broker cannot store events"),
-    "refused": _("Event refused by the broker"),
+    "refused": _("Event rejected by the broker"),
 }
 
 
@@ -74,10 +74,10 @@ def state_of(delivery: Delivery) -> str:
 def why_held(state: EndpointState) -> str:
     """Return why nothing leaves for a webhook; "" when something does."""
     reasons = {
-        _("The webhook is off."): not state.enabled,
+        _("The webhook is disabled."): not state.enabled,
         _("The webhook is paused."): state.paused_at,
         _("The customer is suspended."): state.held_from,
-        _("Kept back after many failures."): state.breaker != EndpointState.Breaker.CLOSED,
+        _("Deliveries are on hold after repeated failures."): state.breaker != EndpointState.Breaker.CLOSED,
     }
     return next((str(reason) for reason, is_so in reasons.items() if is_so), "")
 
@@ -102,7 +102,7 @@ def answer_of(delivery: Delivery, last: Attempt | None, *, whose: str = "Their")
             status=last.http_status, duration=amount(last.duration_ms)
         )
     if delivery.state == EXPIRED:
-        return gettext("Too old to send.")
+        return gettext("Expired before delivery.")
     result = AttemptResult(error=delivery.last_error)
     if last and last.error:
         result = AttemptResult(last.error, last.http_status, last.detail, last.duration_ms)

@@ -40,12 +40,12 @@ _REASON: Final = EndpointState.DisabledReason
 # How the sentence goes on that says since when a webhook is off.
 WHY_OFF: Final[Mapping[str, str | Promise]] = {
     _REASON.FAILING: _("after days of failures"),
-    _REASON.GONE: _("because its server said that the address is gone"),
-    _REASON.CONSUMER: _("because its server asked for that"),
-    _REASON.URL_CHANGED: _("until its new URL answers a test"),
-    _REASON.UNVERIFIED: _("until its URL answers a test"),
-    _REASON.EXPIRED: _("because its time is over"),
-    _REASON.PARTNER_CHANGED: _("because its tenant left the partner that chose the URL"),
+    _REASON.GONE: _("because the server returned 410 Gone"),
+    _REASON.CONSUMER: _("at the receiver's request"),
+    _REASON.URL_CHANGED: _("until a test event to the new URL succeeds"),
+    _REASON.UNVERIFIED: _("until a test event succeeds"),
+    _REASON.EXPIRED: _("because it expired"),
+    _REASON.PARTNER_CHANGED: _("because its tenant no longer belongs to the partner that set the URL"),
 }
 _RATE_LIMITS: Final = {
     "webhook": _("This webhook has reached its rate limit."),
@@ -143,7 +143,7 @@ def _name_of(figures: Figures, whose: str) -> str:
     if figures.http_status is not None:
         return isolated(status_name(figures.http_status))
     cause = cause_of(AttemptResult(error=figures.error or ""), whose=whose)
-    return translated(cause.message).rstrip(".") if cause else gettext("Taken")
+    return translated(cause.message).rstrip(".") if cause else gettext("Accepted")
 
 
 def about(endpoint: Endpoint, now: datetime) -> dict[str, str]:
@@ -157,10 +157,10 @@ def about(endpoint: Endpoint, now: datetime) -> dict[str, str]:
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )
     return {
-        gettext("Receives"): receives(endpoint.events),
-        gettext("Sent as"): form,
-        gettext("Signed by"): ", ".join(schemes_of(endpoint.secrets.all())) or texts.NOTHING,
-        gettext("Tries"): tries,
+        gettext("Subscribed events"): receives(endpoint.events),
+        gettext("Payload format"): form,
+        gettext("Signature scheme"): ", ".join(schemes_of(endpoint.secrets.all())) or texts.NOTHING,
+        gettext("Attempts"): tries,
     }
 
 

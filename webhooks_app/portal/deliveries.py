@@ -139,7 +139,7 @@ def _replay(request: HttpRequest, actor: Actor) -> HttpResponse:
     rows = visible_deliveries(actor).filter(pk__in=ids).select_related("endpoint__state", "event")
     chosen = list(rows)
     if not chosen:
-        raise InvalidRequest([("id", say("Tick the deliveries to replay."))])
+        raise InvalidRequest([("id", say("Select the deliveries to replay."))])
     endpoints = {row.endpoint for row in chosen}
     for endpoint in endpoints:  # before any is sent
         check_enabled(endpoint.state)

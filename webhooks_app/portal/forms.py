@@ -31,7 +31,7 @@ def choices(chosen: list[str], hidden: Collection[str]) -> list[tuple[str, list[
     groups: dict[str, list[tuple[str, str]]] = {}
     for name, title in types:
         groups.setdefault(group_title(name), []).append((name, title))
-    return [*groups.items(), *([(gettext("Others"), others)] if others else [])]
+    return [*groups.items(), *([(gettext("Other"), others)] if others else [])]
 
 
 class EventsField(forms.Field):

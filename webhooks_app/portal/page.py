@@ -55,16 +55,18 @@ _STATUS: Final[dict[type[ActionError], int]] = {
 }
 # What a page says after something was done, by the word in its address.
 DONE: Final = {
-    "paused": _("Paused. Events are kept until you resume."),
-    "resumed": _("Resumed. What was held is sent now."),
-    "off": _("Turned off. Nothing is sent until you turn it on."),
-    "on": _("Turned on. You can recover what it missed."),
+    "paused": _("Webhook paused. Events are held until you resume it."),
+    "resumed": _("Webhook resumed. Held events are being sent."),
+    "off": _("Webhook disabled. No events are sent until you enable it."),
+    "on": _("Webhook enabled. You can now recover missed events."),
     "saved": _("Saved."),
     "deleted": _("The webhook was deleted."),
-    "resent": _("Sent again, and taken."),
-    "refused": _("Sent again, and refused again."),
-    "replayed": _("They are sent again, with all tries."),
-    "partly": _("Some are sent again. The others are too old, or the webhook does not want them any more."),
+    "resent": _("Resent successfully."),
+    "refused": _("The event was resent, but the attempt failed."),
+    "replayed": _("The deliveries are queued and will be retried if they fail."),
+    "partly": _(
+        "Some deliveries were skipped because they are too old or the webhook no longer subscribes to them."
+    ),
 }
 PARTLY: Final = {"refused", "partly"}
 

@@ -54,9 +54,9 @@ def _offers(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime, int]]
     now, began = timezone.now(), endpoint.state.first_failure_at
     spans = {
         # An event is older than the request that failed, and that by less than a minute while all was well.
-        gettext("Since it began failing"): began and began - timedelta(minutes=1),
-        gettext("The last hour"): now - timedelta(hours=1),
-        gettext("The last 24 hours"): now - timedelta(days=1),
+        gettext("Since the first failure"): began and began - timedelta(minutes=1),
+        gettext("Last hour"): now - timedelta(hours=1),
+        gettext("Last 24 hours"): now - timedelta(days=1),
     }
     found: dict[datetime, str] = {}
     for name, since in spans.items():

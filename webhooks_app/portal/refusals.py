@@ -9,47 +9,56 @@ from django.utils.translation import gettext_lazy as _
 from ..exceptions import ActionError, InvalidRequest, NotFound
 from ..pages.texts import translated
 
-_GONE: Final = (_("This is not here, or not any more."), "")
+_GONE: Final = (_("This item does not exist or has been deleted."), "")
 # By the error's code: what is wrong, and what helps.
 WORDS: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
     "breaker_open": (
-        _("This webhook is kept back after many failures."),
-        _("It is tried again by itself. Once it works, do this again."),
+        _("Deliveries are on hold after repeated failures."),
+        _("They are retried automatically. Try again once the webhook has recovered."),
     ),
-    "conflict": (_("Something else has changed it meanwhile."), _("Load the page again.")),
+    "conflict": (_("This item has changed since you opened the page."), _("Reload the page.")),
     "deliveries_pending": (
-        _("Events still wait at this webhook that it may not have any more."),
-        _("Wait until they are gone, or cancel them."),
+        _("This change conflicts with the webhook's pending deliveries."),
+        _("Wait for them to finish, or cancel them."),
     ),
-    "delivery_in_flight": (_("It is being sent at this moment."), _("Look again in a few seconds.")),
-    "event_unavailable": (_("This event is not kept any more."), _("It cannot be sent again.")),
-    "job_ended": (_("This has ended already."), ""),
-    "link_used": (_("This link was used already, or is too old."), _("Load the page around this one again.")),
-    "no_customer": (_("This account has no webhooks of its own."), _("Log in as a customer.")),
+    "delivery_in_flight": (_("This delivery is in progress."), _("Check again in a few seconds.")),
+    "event_unavailable": (_("The event is no longer stored."), _("It cannot be sent again.")),
+    "job_ended": (_("This job has already finished."), ""),
+    "link_used": (
+        _("This link has expired or has already been used."),
+        _("Reload the page or request a new link."),
+    ),
+    "no_customer": (
+        _("This account does not have access to the webhook portal."),
+        _("Log in as a customer."),
+    ),
     "not_subscribed": (
-        _("This webhook does not receive this event type any more."),
-        _("Choose it in the settings first."),
+        _("This webhook no longer subscribes to this event type."),
+        _("Select the event type in the webhook's settings first."),
     ),
-    "permission_denied": (_("You may look, but not do this."), _("Ask somebody who may.")),
-    "rate_limited": (_("You have done this very often."), _("Wait a minute, then try again.")),
+    "permission_denied": (
+        _("You do not have permission to do this."),
+        _("Ask your account administrator for access."),
+    ),
+    "rate_limited": (_("Too many requests."), _("Wait a minute, then try again.")),
     "sent_already": (
-        _("This form was sent already."),
-        _("Look at your webhooks before you repeat it."),
+        _("This form has already been submitted."),
+        _("Check the result before you submit it again."),
     ),
     "storage_quota_exceeded": (
-        _("There is no room left for what this would write."),
-        _("Try again later, or ask us for more."),
+        _("Your storage quota has been reached."),
+        _("Try again later, or contact support to increase the quota."),
     ),
-    "tenant_suspended": (_("Your account is suspended."), _("Ask us why.")),
+    "tenant_suspended": (_("Your account is suspended."), _("Contact support for details.")),
     "too_many_secrets": (
-        _("This webhook has too many secrets at once."),
-        _("Wait until older ones have ended."),
+        _("This webhook has too many active secrets."),
+        _("Wait for an older secret to expire."),
     ),
-    "unavailable": (_("This is not possible at the moment."), _("Try again in a minute.")),
-    "webhook_disabled": (_("This webhook is off."), _("Turn it on first.")),
+    "unavailable": (_("The service is temporarily unavailable."), _("Try again in a minute.")),
+    "webhook_disabled": (_("The webhook is disabled."), _("Enable it first.")),
     "webhook_limit_reached": (
-        _("You have as many webhooks as you may have."),
-        _("Delete one that you do not need, or ask us for more."),
+        _("You have reached the maximum number of webhooks."),
+        _("Delete an unused webhook, or contact support to increase the limit."),
     ),
 }
 

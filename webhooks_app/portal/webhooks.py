@@ -129,7 +129,9 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     return render(request, "settings", form=form, **context)
 
 
-_WAITING: Final = _("Events still wait for the present address. Tick below to send them to the new one.")
+_WAITING: Final = _(
+    "Deliveries to the current URL are pending. Select the option below to send them to the new URL."
+)
 
 
 def _check_seen(request: HttpRequest, endpoint: Endpoint) -> None:

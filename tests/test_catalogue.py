@@ -154,7 +154,7 @@ def test_promises_are_kept_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert "Nothing that receivers were promised is broken." in capsys.readouterr().out
     event_types._types.clear()
     event_type("order.paid", schema=Model)
-    with pytest.raises(CommandError, match="total is gone"):
+    with pytest.raises(CommandError, match="total was removed"):
         call_command("webhooks_schemas", "check", file)
     event_types._types.clear()
     event_type("order.paid", schema=Model, version=2)

@@ -153,7 +153,7 @@ def test_each_view_sees_an_event_that_several_webhooks_get() -> None:
 
 
 def test_mistakes_are_told_at_the_start() -> None:
-    with pytest.raises(ValueError, match="schemes are some of"):
+    with pytest.raises(ValueError, match="each scheme must be one of"):
         webhook(SECRET, schemes=["rfc9421-es256"])
     with pytest.raises(SecretError):
         webhook("whsec_x")

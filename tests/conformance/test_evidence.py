@@ -60,7 +60,7 @@ def test_it_tells_every_attempt(exported: dict[str, Any]):
         (lambda hops: hops[1]["entry"].update(http_status=200), "entry 2 of .* was changed"),
         (lambda hops: hops[0]["entry"].update(at="2020-01-01T00:00:00.000Z"), "entry 1 of .* was changed"),
         (lambda hops: hops.pop(1), "entry 2 of .* is missing"),
-        (lambda hops: hops[3].update(body_sha256="00" * 32), "entry 4 of .* another body"),
+        (lambda hops: hops[3].update(body_sha256="00" * 32), "entry 4 of .* a different body"),
         (lambda hops: hops.reverse(), "entry 1 of .* is missing"),
     ],
 )

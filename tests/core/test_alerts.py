@@ -76,14 +76,14 @@ def test_a_message_says_who_has_to_mend_it() -> None:
     assert told.headline == "acme's server answers 500."
     assert told.more == (
         "40 webhooks have failed since 12:00: 3 events waiting, 1 given up. "
-        "The receiver has to mend it: Look into its log."
+        "The receiver must fix this: Look into its log."
     )
     ours = Cause("disabled", "The webhook is disabled.", "Enable it.", FixedBy.SENDER)
     assert (
         alerts.fails("acme", ours, "12:00", webhooks=1, counts="").headline
         == "acme: The webhook is disabled."
     )
-    assert "You can mend it: Enable it." in alerts.gives_up("acme", ours, "12:00", "1 event").more
+    assert "You can fix this: Enable it." in alerts.gives_up("acme", ours, "12:00", "1 event").more
 
 
 def test_many_causes_fit_into_one_message() -> None:

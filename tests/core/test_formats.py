@@ -155,7 +155,7 @@ def test_a_replayed_event_names_its_original(name: str) -> None:
 
 def test_what_is_no_envelope_is_refused() -> None:
     for body in (b"", b"{}", b'{"data":1}'):
-        with pytest.raises(ValueError, match="no envelope"):
+        with pytest.raises(ValueError, match="not a valid event envelope"):
             render(Event(body), Shape("raw"))
 
 

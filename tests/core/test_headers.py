@@ -158,13 +158,16 @@ def test_twenty_headers_and_no_more() -> None:
 
 def test_a_name_is_given_once_whatever_its_case() -> None:
     error = refused(header("X-Team"), header("X-Other"), header("x-tEAM"))
-    assert (error.path, error.message) == ("headers/2/name", "is given twice")
+    assert (error.path, error.message) == ("headers/2/name", "is a duplicate")
 
 
 @pytest.mark.parametrize("name", ["X_Team", "x_team", "X.Team"])
 def test_nor_are_names_given_that_are_one_to_a_receiver(name: str) -> None:
     error = refused(header("X-Team"), header(name))
-    assert (error.path, error.message) == ("headers/1/name", "is the same as X-Team to many receivers")
+    assert (error.path, error.message) == (
+        "headers/1/name",
+        "is treated as a duplicate of X-Team by many receivers",
+    )
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ def test_ids_sort_like_their_values(one: int, two: int) -> None:
 
 @pytest.mark.parametrize(("prefix", "value"), [("evt", -1), ("evt", 2**128), ("evt_", 1), ("nope", 1)])
 def test_no_id_for_a_foreign_prefix_or_a_value_out_of_range(prefix: str, value: int) -> None:
-    with pytest.raises(ValueError, match="no id"):
+    with pytest.raises(ValueError, match="cannot build an ID"):
         ids.format_id(prefix, value)
 
 

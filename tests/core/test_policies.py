@@ -139,8 +139,8 @@ def test_no_waits_are_one_attempt() -> None:
         ({"auto_disable": {"start_within": 0}}, "auto_disable/start_within", "1"),
         ({"auto_disable": {"start_span": -1}}, "auto_disable/start_span", "0"),
         ({"auto_disable": {"warnings": 0.5}}, "auto_disable/warnings", "list"),
-        ({"auto_disable": {"warnings": [0.5, 0.5]}}, "auto_disable/warnings", "rise"),
-        ({"auto_disable": {"warnings": [0.6, 0.5]}}, "auto_disable/warnings", "rise"),
+        ({"auto_disable": {"warnings": [0.5, 0.5]}}, "auto_disable/warnings", "ascending"),
+        ({"auto_disable": {"warnings": [0.6, 0.5]}}, "auto_disable/warnings", "ascending"),
         ({"auto_disable": {"warnings": [0.0099]}}, "auto_disable/warnings/0", "from 0.01 to"),
         ({"auto_disable": {"warnings": [0.9901]}}, "auto_disable/warnings/0", "to 0.99"),
         ({"auto_disable": {"warnings": [0.1, 0.2, 0.3, 0.4, 0.5, 0.6]}}, "auto_disable/warnings", "5"),
@@ -195,7 +195,9 @@ def test_a_policy_without_a_part_can_get_it() -> None:
     changed = with_overrides(QUICK, {"auto_disable": {"failures": 5, "span": 0}, "breaker": {"failures": 7}})
     assert changed.auto_disable == AutoDisable(failures=5, span=0.0)
     assert changed.breaker == Breaker(7, 30.0, 30.0, 1, 0, 1)
-    with pytest.raises(Fault, match="auto_disable/span: is required: quick has no auto_disable"):
+    with pytest.raises(
+        Fault, match="auto_disable/span: is required: the policy quick does not define auto_disable"
+    ):
         with_overrides(QUICK, {"auto_disable": {"failures": 5}})
 
 
@@ -346,7 +348,7 @@ def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
         ("mine", {"base": "strict", "default_max_in_flight": 0}, "default_max_in_flight", "1"),
         ("mine", {"base": "strict", "default_max_in_flight": 1001}, "default_max_in_flight", "1000"),
         ("mine", {"base": "strict", "default_signing": []}, "default_signing", "at least one"),
-        ("mine", {"base": "strict", "default_signing": ["v1", "v1"]}, "default_signing", "twice"),
+        ("mine", {"base": "strict", "default_signing": ["v1", "v1"]}, "default_signing", "duplicates"),
         ("mine", {"base": "strict", "default_signing": ["v9"]}, "default_signing/0", "sha256"),
         ("mine", {"base": "strict", "default_signing": "v1"}, "default_signing", "list"),
     ],

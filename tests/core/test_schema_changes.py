@@ -45,14 +45,17 @@ def test_what_adds_or_promises_more_breaks_nothing() -> None:
     ("new", "said"),
     [
         ({**OLD, "required": ["id"]}, "lines may be missing"),
-        ({**OLD, "properties": {"id": {"type": "integer"}}}, "state is gone"),
+        ({**OLD, "properties": {"id": {"type": "integer"}}}, "state was removed"),
         (changed(id={"type": "string"}), "id may be of another type: string"),
         (changed(id={}), "id may be of another type"),
         (changed(state={"enum": ["paid", "lost"]}), "state may have other values"),
         (changed(state={"type": "string"}), "state may have other values"),
-        (changed(note={"type": ["string", "null"], "maxLength": 10}), "note has another rule: maxLength"),
-        (changed(note={"type": ["string", "null"]}), "note has another rule: maxLength"),
-        ({**OLD, "$defs": {"line": {"type": "object", "properties": {}}}}, "lines[].sku is gone"),
+        (
+            changed(note={"type": ["string", "null"], "maxLength": 10}),
+            "note has a changed constraint: maxLength",
+        ),
+        (changed(note={"type": ["string", "null"]}), "note has a changed constraint: maxLength"),
+        ({**OLD, "$defs": {"line": {"type": "object", "properties": {}}}}, "lines[].sku was removed"),
     ],
 )
 def test_what_breaks_is_told(new: dict[str, Any], said: str) -> None:
@@ -81,7 +84,7 @@ def test_what_stands_behind_a_choice_is_compared_too() -> None:
         }
         more = {**city, "properties": {**city["properties"], "zip": {"type": "string"}}}
         assert breaking(old, {**old, "$defs": {"a": more}}) == []
-        assert breaking(old, {**old, "$defs": {"a": {"type": "object"}}}) == ["address.city is gone"]
+        assert breaking(old, {**old, "$defs": {"a": {"type": "object"}}}) == ["address.city was removed"]
 
 
 def test_a_field_that_becomes_personal_may_be_missing() -> None:

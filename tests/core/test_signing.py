@@ -93,7 +93,7 @@ def test_published_bad_pairs_are_refused(vector: dict[str, Any]) -> None:
 
 def test_a_public_half_of_another_key_is_refused() -> None:
     other = base64.b64decode(Ed25519(bytes([1] * 32)).public.removeprefix("whpk_"))
-    with pytest.raises(SecretError, match="belongs to another"):
+    with pytest.raises(SecretError, match="does not match the private key"):
         parse_key("whsk_" + base64.b64encode(bytes(32) + other).decode())
 
 

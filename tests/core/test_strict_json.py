@@ -278,13 +278,13 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def test_members_of_one_name_are_refused_wherever_they_are():
     assert loads('{"a": {"b": 1}, "c": [{}]}') == {"a": {"b": 1}, "c": [{}]}
     for text, name in (('{"a": 1, "b": 2, "a": 3}', "a"), ('{"x": [{"y": 1, "y": 1}]}', "y")):
-        with pytest.raises(PayloadError, match=f"The member {name} is given twice"):
+        with pytest.raises(PayloadError, match=f"The key {name} appears more than once"):
             loads(text)
 
 
 def test_many_doubled_members_cost_little():
     body = b"{" + b",".join(b'"k%d":1' % n for n in range(20_000)) + b',"k19999":1}'
-    with pytest.raises(PayloadError, match="k19999 is given twice"):
+    with pytest.raises(PayloadError, match="k19999 appears more than once"):
         loads(body)
 
 

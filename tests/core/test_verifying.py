@@ -38,7 +38,7 @@ def test_message_signatures_are_verified_too(kind: Any) -> None:
     options: dict[str, Any] = {"now": time.time(), "schemes": ["rfc9421"], "url": URL}
     assert verify(BODY, headers, pair.public, **options).scheme == "rfc9421"
     for body, public in ((BODY + b" ", pair.public), (BODY, kind(bytes([6] * 32)).public)):
-        with pytest.raises(VerificationError, match="no key"):
+        with pytest.raises(VerificationError, match="no signature matches"):
             verify(body, headers, public, **options)
 
 

@@ -52,7 +52,7 @@ def test_invalid_structures_are_rejected_with_the_cause(db: None):
         (Box([float("nan")]), "/data/content/0"),
         (cycle, "contains itself"),
         ({Status.PAID: 1, "paid": 2}, "equals another key"),
-        (Box, "no JSON form"),
+        (Box, "not JSON serializable"),
         (Payment(amount=Decimal(1), status=object()), "pydantic"),
     ]:
         with pytest.raises(InvalidEvent, match=message):

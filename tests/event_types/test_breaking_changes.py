@@ -118,7 +118,7 @@ def test_changes_that_pass_allow_no_new_data():
     for _ in range(500):
         old = generate(2)
         # A random schema can declare a property that never occurs, which counts as removed.
-        assert all(each.endswith("is gone") for each in breaking(old, old | {"minLength": 1})), old
+        assert all(each.endswith("was removed") for each in breaking(old, old | {"minLength": 1})), old
         new = rng.choice([old, {}]) | generate(2)
         if not breaking(old, new):
             passed += 1

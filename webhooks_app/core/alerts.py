@@ -100,12 +100,12 @@ def fails(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) ->
 
 def gives_up(name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False) -> Story:
     """Describe permanently failed events. `is_fixed` means that the cause no longer applies."""
-    headline = f"{name}: {lost} given up since {since}."
+    headline = f"{name}: {lost} failed permanently since {since}."
     can_recover = cause.fixed_by is not FixedBy.NOBODY
     if is_fixed and can_recover:
         advice = "Deliveries are succeeding again. Recover the missing events."
         return Story(headline, f"{advice} The cause at the time: {cause.message}")
-    recover = " Then recover what is missing." if can_recover else ""
+    recover = " Then recover the missing events." if can_recover else ""
     return Story(headline, f"{cause.message} {_remedy(cause)}{recover}")
 
 
@@ -119,12 +119,12 @@ def disabled(name: str, count: int) -> Story:
 
 def works_again(name: str, since: str, lost: str) -> Story:
     """Tell that webhooks work again, and what they lack; `lost` is "" for nothing."""
-    more = f"{lost} missing: recover them." if lost else "Nothing is missing."
-    return Story(f"{name}: webhooks work again since {since}.", more)
+    more = f"{lost} missing. Recover them." if lost else "No events are missing."
+    return Story(f"{name}: webhooks have been working again since {since}.", more)
 
 
 def _remedy(cause: Cause) -> str:
-    whose = {FixedBy.RECEIVER: "The receiver has to mend it: ", FixedBy.SENDER: "You can mend it: "}
+    whose = {FixedBy.RECEIVER: "The receiver must fix this: ", FixedBy.SENDER: "You can fix this: "}
     return f"{whose.get(cause.fixed_by, '')}{cause.fix}"
 
 

@@ -28,11 +28,11 @@ def timestamp(moment: datetime) -> str:
     Raises ValueError when it is naive or its UTC form lies outside the years 1 to 9999.
     """
     if moment.utcoffset() is None:
-        raise ValueError("a naive datetime names no moment; give it a time zone")
+        raise ValueError("must have a time zone, but is a naive datetime")
     try:
         utc = moment.astimezone(UTC)
     except OverflowError:
-        raise ValueError("the moment lies outside the years 1 to 9999") from None
+        raise ValueError("must be within the years 1 to 9999") from None
     return utc.isoformat(timespec="milliseconds").removesuffix("+00:00") + "Z"
 
 

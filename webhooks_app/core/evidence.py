@@ -51,11 +51,11 @@ def _faults(name: str, hops: Sequence[Mapping[str, Any]], event_id: str) -> Iter
             yield f"{where} is missing"
             return
         if entry["event_id"] != event_id:
-            yield f"{where} is about another event"
+            yield f"{where} refers to a different event"
         previous = link(previous, canonical(entry))
         if previous.hex() != hop["hash"]:
-            yield f"{where} was changed, or one before it"
+            yield f"{where} was changed, or an earlier entry was"
             return
         salt, digest = hop.get("salt"), hop.get("body_sha256")
         if salt and digest and commitment(bytes.fromhex(salt), bytes.fromhex(digest)) != entry["payload"]:
-            yield f"{where} is about another body"
+            yield f"{where} refers to a different body"

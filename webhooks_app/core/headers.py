@@ -126,7 +126,7 @@ def check_header(name: object, value: object, *, path: str, is_stored: bool = Fa
     if fault:
         raise Fault(f"{path}/name", fault)
     if not isinstance(value, str):
-        raise Fault(f"{path}/value", "must be text")
+        raise Fault(f"{path}/value", "must be a string")
     if not VALUE.fullmatch(value):
         raise Fault(f"{path}/value", f"must be 1 to {MAX_VALUE} visible ASCII characters")
 
@@ -145,7 +145,7 @@ def _header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
 
 def _name_fault(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
-        return "must be text"
+        return "must be a string"
     if not NAME.fullmatch(name):
         return f"must be 1 to {MAX_NAME} characters of letters, digits and !#$%&'*+-.^_`|~"
     compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_folded(name), _RESERVED)
@@ -162,6 +162,8 @@ def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
         for other in names[:index]:
             if other.lower() == name.lower():
-                raise Fault(f"headers/{index}/name", "is given twice")
+                raise Fault(f"headers/{index}/name", "is a duplicate")
             if _folded(other) == _folded(name) and not (name in stored and other in stored):
-                raise Fault(f"headers/{index}/name", f"is the same as {other} to many receivers")
+                raise Fault(
+                    f"headers/{index}/name", f"is treated as a duplicate of {other} by many receivers"
+                )

@@ -40,7 +40,9 @@ def format_id(prefix: str, value: int) -> str:
     Raises ValueError for a prefix that is not in PREFIXES and for a value outside 0 .. 2**128 - 1.
     """
     if prefix not in PREFIXES or not 0 <= value < 1 << 128:
-        raise ValueError(f"no id for prefix {prefix!r} and a value of {value.bit_length()} bits")
+        raise ValueError(
+            f"cannot build an ID from prefix {prefix!r} and a value of {value.bit_length()} bits"
+        )
     return prefix + "_" + "".join([_PAIRS[value >> shift & 1023] for shift in _SHIFTS])
 
 
@@ -58,7 +60,7 @@ def parse_id(prefix: str, text: str) -> int | None:
 def check_event_id(text: str) -> None:
     """Raise IdError unless `text` matches EVENT_ID (no `.`: Standard Webhooks, "Signature scheme")."""
     if not isinstance(text, str) or not EVENT_ID.fullmatch(text):
-        raise IdError("an event id has 1 to 64 characters of A-Z, a-z, 0-9, '_' and '-'")
+        raise IdError("an event ID must have 1 to 64 characters of A-Z, a-z, 0-9, '_' and '-'")
 
 
 def tenant_event_id(
@@ -115,7 +117,7 @@ def delivery_id(pk: int, created_at: datetime) -> str:
     Raises ValueError for a naive `created_at` and for a `pk` that is no bigint key.
     """
     if not 0 <= pk <= _MAX_PK:
-        raise ValueError("a delivery's key is a positive bigint")
+        raise ValueError("a delivery's primary key must be a non-negative bigint")
     return format_id("dlv", _millis(created_at) << 80 | pk)
 
 
@@ -152,10 +154,10 @@ def _netstring(text: str) -> bytes:
 
 def _millis(at: datetime) -> int:
     if at.utcoffset() is None:
-        raise ValueError("a naive datetime names no moment")
+        raise ValueError("the timestamp of an ID must not be a naive datetime")
     millis = (at - _EPOCH) // _MILLISECOND
     if not 0 <= millis < 1 << 48:
-        raise ValueError("the time of an id lies between 1970 and 10889")
+        raise ValueError("the timestamp of an ID must be between 1970 and 10889")
     return millis
 
 

@@ -30,12 +30,12 @@ def account_of(name: str, value: Any) -> Account:
     scheme = name.partition("/")[0]
     if isinstance(value, Mapping):
         if value.keys() != {"scheme", "secrets"} or not isinstance(value["scheme"], str):
-            raise ValueError(f'must have "scheme" and "secrets" at {name}')
+            raise ValueError(f'must have "scheme" and "secrets" for {name}')
         scheme, value = value["scheme"], value["secrets"]
     secrets = value if isinstance(value, list | tuple) else [value]
     # None: the variable of the environment that it is read from is not set. An empty secret verifies nothing.
     if not all(isinstance(each, str | None) for each in secrets):
-        raise TypeError(f"must have a secret, or a list of them, at {name}")
+        raise TypeError(f"must have a secret or a list of secrets for {name}")
     return Account(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
 
 
@@ -44,8 +44,10 @@ def accounts_of(value: Any) -> Mapping[str, Account] | str:
     if isinstance(value, str) and value:
         return value
     if not isinstance(value, Mapping):
-        raise TypeError("must be a dict of provider to secrets, or the path of a function")
+        raise TypeError("must be a dict that maps providers to secrets, or the dotted path of a function")
     for name in value:
         if not isinstance(name, str) or not NAME.fullmatch(name):
-            raise ValueError("must have names as in the URL: stripe, or stripe/acme for a tenant")
+            raise ValueError(
+                "must use the provider names from the URL as keys, such as stripe, or stripe/acme for a tenant"
+            )
     return {name: account_of(name, secrets) for name, secrets in value.items()}

@@ -50,7 +50,7 @@ def _problem(name: object, *, alone: bool, seen: set[str]) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if name == EVERYTHING:
-        return None if alone else say('"*" means every event and must stand alone')
+        return None if alone else say('"*" matches all events and cannot be combined with other entries')
     if len(name) > MAX_PATTERN_LENGTH:
         return say("must have at most {most} characters", most=MAX_PATTERN_LENGTH)
     if not EVENT_PATTERN.fullmatch(name):

@@ -82,7 +82,7 @@ def bounds_of(values: Mapping[str, object]) -> Bounds:
     given: dict[str, float] = {}
     for name, value in mapping("", values).items():
         if name not in BOUND_LIMITS:
-            raise Fault(str(name), f"unknown bound, known are {', '.join(sorted(BOUND_LIMITS))}")
+            raise Fault(str(name), f"unknown bound, expected one of {', '.join(sorted(BOUND_LIMITS))}")
         check = whole if name in _WHOLE else number
         given[name] = check(name, value, *BOUND_LIMITS[name])
     return Bounds(**given, configured=frozenset(given))  # type: ignore[arg-type]
@@ -146,7 +146,7 @@ def _signing(path: str, value: object, bounds: Bounds) -> tuple[str, ...]:
     given = several(path, value, len(SIGNING))
     schemes = tuple(choice(f"{path}/{place}", scheme, SIGNING) for place, scheme in enumerate(given))
     if not schemes or len(set(schemes)) != len(schemes):
-        raise Fault(path, "must name at least one scheme, and none twice")
+        raise Fault(path, "must name at least one scheme, without duplicates")
     return schemes
 
 
@@ -154,7 +154,7 @@ def _warnings(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
     given = several(path, value, MAX_WARNINGS)
     shares = tuple(number(f"{path}/{place}", share, 0.01, 0.99) for place, share in enumerate(given))
     if list(shares) != sorted(set(shares)):
-        raise Fault(path, "must rise")
+        raise Fault(path, "must be in strictly ascending order")
     return shares
 
 
@@ -273,7 +273,7 @@ def _changed(
         elif key in checks:
             values[key] = checks[key](key, value, bounds)
         else:
-            raise Fault(str(key), f"unknown field, known are {', '.join(sorted({*checks, *_PARTS}))}")
+            raise Fault(str(key), f"unknown field, expected one of {', '.join(sorted({*checks, *_PARTS}))}")
     if "total_timeout" in values:
         values.setdefault("connect_timeout", min(policy.connect_timeout, values["total_timeout"]))
     changed = replace(policy, **values)
@@ -295,12 +295,12 @@ def _part(policy: Policy, key: str, value: object, bounds: Bounds) -> AutoDisabl
     given: dict[str, Any] = {}
     for name, item in value.items():
         if name not in checks:
-            raise Fault(f"{key}/{name}", f"unknown field, known are {', '.join(checks)}")
+            raise Fault(f"{key}/{name}", f"unknown field, expected one of {', '.join(checks)}")
         given[name] = checks[name](f"{key}/{name}", item, bounds)
     own: AutoDisable | Breaker | None = getattr(policy, key)
     missing = [each.name for each in fields(form) if each.default is MISSING and each.name not in given]
     if own is None and missing:
-        raise Fault(f"{key}/{missing[0]}", f"is required: {policy.name} has no {key} of its own")
+        raise Fault(f"{key}/{missing[0]}", f"is required: the policy {policy.name} does not define {key}")
     return form(**given) if own is None else replace(own, **given)
 
 
@@ -371,9 +371,9 @@ def custom_policy(
     ``_``, when the base is unknown, or as ``with_overrides`` does.
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise Fault("", "the name must be 1 to 64 of a-z, 0-9, - and _, a letter first")
+        raise Fault("", "the name must be 1 to 64 characters of a-z, 0-9, - and _, starting with a letter")
     if name in presets:
-        raise Fault("", "the name is a preset's; give it another one")
+        raise Fault("", "the name is already used by a preset; choose a different name")
     values = dict(mapping("", definition))
     base = presets[choice("base", values.pop("base", None), tuple(presets))]
     return replace(_validated(base, values, bounds, OVERRIDES | DEFAULTS), name=name)

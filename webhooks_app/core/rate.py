@@ -38,7 +38,7 @@ def parse_rate(value: object) -> Rate | None:
         raise Fault("", 'must be {"per_second": number, "burst": number} or null')
     for name in value:
         if name not in _LIMITS:
-            raise Fault(str(name), "unknown field, known are per_second, burst")
+            raise Fault(str(name), "unknown field, expected one of per_second, burst")
     if "per_second" not in value:
         raise Fault("per_second", "is required")
     checked = {name: number(name, given, *_LIMITS[name]) for name, given in value.items()}

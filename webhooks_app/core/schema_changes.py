@@ -126,7 +126,7 @@ class _Comparison:
             and not _has_object(variants)
             and _has_object(self._split([old], self.old))
         ):
-            check.problems += [(f"{step}.{name}", "is gone") for name in old.get("properties", ())]
+            check.problems += [(f"{step}.{name}", "was removed") for name in old.get("properties", ())]
 
     def _compare(self, check: _Check, old: Any, new: Variant) -> None:
         if isinstance(old, bool):
@@ -140,7 +140,7 @@ class _Comparison:
             check.problems.append(("", _OTHER_VALUES))
         for keyword in (*KEYWORDS_BY_TYPE[new.type], "not", "if"):
             if keyword in old and keyword not in _STRUCTURAL and not self._keeps(old, keyword, new):
-                check.problems.append(("", f"has another rule: {keyword}"))
+                check.problems.append(("", f"has a changed constraint: {keyword}"))
         if new.type == "object":
             self._compare_properties(check, old, new)
             self._compare_extra_properties(check, old, new)
@@ -183,7 +183,7 @@ class _Comparison:
         declared = old.get("properties", {})
         for name in dict.fromkeys([*declared, *old.get("required", ())]):
             if name in declared and self._is_removed(declared[name], new.properties.get(name)):
-                check.problems.append((f".{name}", "is gone"))
+                check.problems.append((f".{name}", "was removed"))
                 continue
             if name in old.get("required", ()) and name not in required:
                 check.problems.append((f".{name}", "may be missing"))

@@ -28,7 +28,7 @@ _NUL: Final = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 _UNWRITABLE: Final = "cannot be written as JSON"
 _HAS_NUL: Final = "contains the character NUL (U+0000)"
 _TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
-_ODD_KEYS: Final = "has keys that are no text"
+_ODD_KEYS: Final = "has keys that are not strings"
 _EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 
 _CONTAINERS: Final = (dict, list, tuple)
@@ -86,7 +86,7 @@ def _members(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
         twice, _ = Counter(name for name, _ in pairs).most_common(1)[0]
-        raise PayloadError("", f"The member {shown(twice)} is given twice in one object.")
+        raise PayloadError("", f"The key {shown(twice)} appears more than once in an object.")
     return found
 
 
@@ -239,7 +239,7 @@ class _Search:
         except Unfit as fault:
             return str(fault)
         except (TypeError, ValueError, RecursionError):
-            return f"a value of type {type(value).__qualname__} has no JSON form"
+            return f"a value of type {type(value).__qualname__} is not JSON serializable"
 
 
 def _is_harmless(value: object) -> bool:
@@ -258,11 +258,14 @@ def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
         if text is None and is_enum_key(key):
             raise _StructureFound
         fault = (
-            "a key is neither text, a writable integer, a boolean nor null"
+            "a key must be a string, a serializable integer, a boolean or null"
             if text is None
             else _text_fault(text)
         )
-        _refuse(fault or ("two keys are equal once written" if text in written else None), (*path, key))
+        _refuse(
+            fault or ("two keys are equal after conversion to strings" if text in written else None),
+            (*path, key),
+        )
         written.add(text)
 
 
@@ -280,7 +283,7 @@ def _scalar_fault(value: str | int | float | None) -> str | None:
     if isinstance(value, str):
         return _text_fault(value)
     if isinstance(value, float):
-        return None if isfinite(value) else "NaN and Infinity are no JSON numbers"
+        return None if isfinite(value) else "NaN and Infinity are not valid JSON numbers"
     if isinstance(value, int) and _digits(value) is None:
         return "an integer has too many digits"
     return None

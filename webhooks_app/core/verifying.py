@@ -73,7 +73,7 @@ def verify(
     ring = check_keys(keys, schemes)
     found = given.get(ID, "")
     if not found or len(found) > MAX_ID:
-        raise VerificationError("missing_header", f"the header {ID} is missing, or too long")
+        raise VerificationError("missing_header", f"the header {ID} is missing or too long")
     verdicts: list[str | None] = []
     if set(schemes) & set(STANDARD) and SIGNATURE in given:
         verdicts.append(ring.standard(_unsigned(found, given, body, now), given[SIGNATURE], schemes))
@@ -83,34 +83,36 @@ def verify(
     if MESSAGE in schemes and "signature-input" in given:
         verdicts.append(ring.message(SimpleNamespace(method=method, url=url, headers=given), body))
     if not verdicts:
-        raise VerificationError("missing_header", "there is no signature of a scheme that is accepted")
+        raise VerificationError("missing_header", "the request has no signature in an accepted scheme")
     # While a sender changes over, it signs by the old scheme and by the new one.
     for scheme in filter(None, verdicts):
         return Received(found, scheme, body)
     raise VerificationError(
-        "no_match", "no key has signed this request; compare the raw body, before parsing"
+        "no_match", "no signature matches; check the key and verify the raw body, before parsing"
     )
 
 
 def check_keys(keys: str | Sequence[str], schemes: Sequence[str]) -> "_Ring":
     """Return keys as they are used. Raises SecretError for one that is none, ValueError for other schemes."""
     if not set(schemes) <= set(SCHEMES):
-        raise ValueError(f"schemes are some of {', '.join(SCHEMES)}")
+        raise ValueError(f"each scheme must be one of {', '.join(SCHEMES)}")
     return _Ring([keys] if isinstance(keys, str) else keys)
 
 
 def _unsigned(id: str, headers: Mapping[str, str], body: bytes, now: float) -> Unsigned:
     given = headers.get(TIMESTAMP, "")
     if not _TIMESTAMP.fullmatch(given):
-        raise VerificationError("invalid_header", f"the header {TIMESTAMP} is no number of seconds")
+        raise VerificationError(
+            "invalid_header", f"the header {TIMESTAMP} is not a Unix timestamp in seconds"
+        )
     if int(given) < now - TOLERANCE:
-        raise VerificationError("too_old", f"it was sent more than {TOLERANCE // 60} minutes ago")
+        raise VerificationError("too_old", f"the request was sent more than {TOLERANCE // 60} minutes ago")
     if int(given) > now + TOLERANCE:
-        raise VerificationError("too_new", "it was sent in the future; check the clocks")
+        raise VerificationError("too_new", "the request's timestamp is in the future; check the clocks")
     try:
         return Unsigned(id, int(given), body)
     except ValueError:
-        raise VerificationError("invalid_header", f"the header {ID} is no id") from None
+        raise VerificationError("invalid_header", f"the header {ID} is not a valid ID") from None
 
 
 class _Ring:
@@ -120,7 +122,7 @@ class _Ring:
         self._secrets = [Secret.parse(trim(key)) for key in keys if trim(key).startswith(Secret.PREFIX)]
         self._public = [_public(trim(key)) for key in keys if not trim(key).startswith(Secret.PREFIX)]
         if not keys:
-            raise SecretError("there is no key to verify with")
+            raise SecretError("at least one verification key is required")
 
     def standard(self, request: Unsigned, header: str, schemes: Sequence[str]) -> str | None:
         """Return the scheme of the first signature that one of the keys has made."""
@@ -192,7 +194,7 @@ def _public(text: str) -> Any:
             )
         return load_der_public_key(base64.b64decode(text, validate=True))
     except ValueError:
-        told = f"a key starts with {Secret.PREFIX} or {PUBLIC_PREFIX}, or is the base64 of a public key"
+        told = f"a key must start with {Secret.PREFIX} or {PUBLIC_PREFIX}, or be a base64 public key"
         raise SecretError(told) from None
 
 

@@ -60,7 +60,7 @@ class Event:
     def _head(self) -> re.Match[bytes]:
         found = _HEAD.match(self.envelope)
         if found is None:
-            raise ValueError("the body is no envelope")
+            raise ValueError("the body is not a valid event envelope")
         return found
 
     @property

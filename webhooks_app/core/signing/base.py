@@ -43,7 +43,7 @@ class Unsigned:
 
     def __post_init__(self) -> None:
         if type(self.timestamp) is not int:
-            raise TypeError("timestamp is whole seconds since 1970, an int")
+            raise TypeError("timestamp must be an int (Unix time in seconds)")
         if not _MESSAGE_ID.fullmatch(self.id):
             raise SigningError("bad_id")
         if self.timestamp < 0:

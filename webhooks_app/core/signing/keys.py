@@ -45,7 +45,7 @@ class Secret:
 
     def __init__(self, raw: bytes) -> None:
         if len(raw) not in self.SIZES:
-            raise SecretError(f"a secret holds {self.SIZES[0]} to {self.SIZES[-1]} bytes")
+            raise SecretError(f"a secret must contain {self.SIZES[0]} to {self.SIZES[-1]} bytes")
         self.raw, self.text = raw, self.PREFIX + _to_text(raw)
 
     @classmethod
@@ -89,7 +89,7 @@ class Ed25519:
         raw = _from_text(text, cls.PREFIX, (32, 64))
         found = cls(raw[:32])
         if raw[32:] and found.public != PUBLIC_PREFIX + _to_text(raw[32:]):
-            raise SecretError("the public half in the key belongs to another private one")
+            raise SecretError("the embedded public key does not match the private key")
         return found
 
     def sign(self, content: bytes) -> bytes:
@@ -146,7 +146,7 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
     for kind in KEYS.values():
         if found.startswith(kind.PREFIX):
             return kind.parse(found)
-    raise SecretError(f"a secret starts with {Secret.PREFIX}, a private key with {Ed25519.PREFIX}")
+    raise SecretError(f"a secret must start with {Secret.PREFIX}, and a private key with {Ed25519.PREFIX}")
 
 
 def plain_es256(signature: bytes) -> bytes:
@@ -176,12 +176,12 @@ def public_text(key: object) -> str:
         try:
             key = load_pem_public_key(key) if key.startswith(b"-----") else load_der_public_key(key)
         except ValueError:
-            raise SecretError("a public key is DER or PEM") from None
+            raise SecretError("a public key must be in DER or PEM format") from None
     if isinstance(key, Ed25519PublicKey):
         return PUBLIC_PREFIX + _to_text(key.public_bytes_raw())
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1):
         return _to_text(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
-    raise SecretError("a public key is one for Ed25519 or P-256")
+    raise SecretError("a public key must be an Ed25519 or P-256 key")
 
 
 def jwk(public: str) -> dict[str, Any]:
@@ -207,10 +207,10 @@ def _from_text(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes:
     try:
         raw = base64.b64decode(encoded, validate=True) if len(encoded) <= 4 * -(-sizes[-1] // 3) else b""
     except ValueError:
-        raise SecretError("a key is standard base64 with its padding") from None
+        raise SecretError("a key must be standard base64 with padding") from None
     if len(raw) not in sizes:
-        raise SecretError(f"a key of this kind holds {sizes[0]} to {sizes[-1]} bytes")
+        raise SecretError(f"a key of this type must contain {sizes[0]} to {sizes[-1]} bytes")
     # Encoding again is the strictest check there is: one key has one spelling.
     if _to_text(raw) != encoded:
-        raise SecretError("a key is standard base64 with its padding")
+        raise SecretError("a key must be standard base64 with padding")
     return raw

@@ -1,4 +1,4 @@
-"""Who is calling: the host's own resolver, an API key, or a session of Django's staff, in this order."""
+"""Authenticate API requests with the project's resolver, an API key or a staff session, in that order."""
 
 from copy import copy
 from dataclasses import replace
@@ -17,58 +17,62 @@ from .admin_sites import has_admin_access
 from .exceptions import ApiError
 
 REALM: Final = 'Bearer realm="webhooks"'
-# RFC 6750, section 3: a request without credentials is told no error.
+# RFC 6750, section 3: the challenge includes an error code only if the request had credentials.
 INVALID_TOKEN: Final = f'{REALM}, error="invalid_token"'
 
-# What another site's page can make a browser send as Authorization ("" is nothing); a token it cannot add.
-_SENT_BY_BROWSERS: Final = frozenset({"", "basic", "digest", "negotiate", "ntlm"})
-# What browsers say in Sec-Fetch-Site of requests that pages of another origin cause (W3C Fetch Metadata).
-_FOREIGN: Final = frozenset({"cross-site", "same-site"})
+# Authorization schemes that a browser can attach to a cross-site request ("" means no header). Another site
+# cannot make the browser add a bearer token.
+_BROWSER_AUTH_SCHEMES: Final = frozenset({"", "basic", "digest", "negotiate", "ntlm"})
+# Sec-Fetch-Site values of requests that come from another origin (W3C Fetch Metadata).
+_CROSS_ORIGIN_FETCH_SITES: Final = frozenset({"cross-site", "same-site"})
 
-Identified = tuple[Any, Actor]
+UserAndActor = tuple[Any, Actor]
 
 
 class _Authentication(BaseAuthentication):
-    """Sets `request.user` to the user of Django, if there is one, and `request.auth` to the Actor."""
+    """Base class that sets `request.auth` to the Actor and `request.user` to the Django user, if any."""
 
-    def authenticate(self, request: Request) -> Identified | None:
-        """Return who calls, None when this kind of credentials is not used; raise when it is and is wrong."""
+    def authenticate(self, request: Request) -> UserAndActor | None:
+        """Return the user and actor, or None if the request does not use this type of credentials.
+
+        Invalid credentials raise an exception.
+        """
         http: HttpRequest = request._request
-        found = self.identify(http)
-        if found is None:
+        identity = self.identify(http)
+        if identity is None:
             return None
-        user, actor = found
+        user, actor = identity
         return user, replace(actor, request_id=getattr(http, "request_id", ""))
 
     def authenticate_header(self, request: Request) -> str:
-        """Return the WWW-Authenticate of a 401."""
-        return REALM if _bearer(request._request) is None else INVALID_TOKEN
+        """Return the WWW-Authenticate header for a 401 response."""
+        return REALM if _get_bearer_token(request._request) is None else INVALID_TOKEN
 
-    def identify(self, request: HttpRequest) -> Identified | None:
-        """Return user and actor, without the request's id."""
+    def identify(self, request: HttpRequest) -> UserAndActor | None:
+        """Return the user and actor. `authenticate()` adds the request ID."""
         raise NotImplementedError
 
 
 class ResolverAuthentication(_Authentication):
-    """The callable named by WEBHOOKS["ACTOR_RESOLVER"], which knows the host's own users."""
+    """Authenticate the project's own users through WEBHOOKS["ACTOR_RESOLVER"]."""
 
-    def identify(self, request: HttpRequest) -> Identified | None:
-        """Ask the resolver; one that may have gone by a cookie is held to Django's CSRF rules."""
+    def identify(self, request: HttpRequest) -> UserAndActor | None:
+        """Call the resolver, and enforce CSRF protection if it may have relied on a cookie."""
         actor = resolved_actor(request)
         if actor is None:
             return None
         scheme = request.META.get("HTTP_AUTHORIZATION", "").partition(" ")[0].lower()
-        if request.COOKIES and scheme in _SENT_BY_BROWSERS:
+        if request.COOKIES and scheme in _BROWSER_AUTH_SCHEMES:
             _enforce_csrf(request)
         return getattr(request, "user", None) or AnonymousUser(), actor
 
 
 class KeyAuthentication(_Authentication):
-    """`Authorization: Bearer` and an API key. Wrong, expired and revoked ones get the same response."""
+    """Authenticate a bearer API key. Unknown, expired and revoked keys get the same response."""
 
-    def identify(self, request: HttpRequest) -> Identified | None:
+    def identify(self, request: HttpRequest) -> UserAndActor | None:
         """Look the key up by its hash."""
-        key = _bearer(request)
+        key = _get_bearer_token(request)
         if key is None:
             return None
         actor = authenticate(key)
@@ -80,7 +84,7 @@ class KeyAuthentication(_Authentication):
 class StaffAuthentication(_Authentication):
     """Authenticate a session that the project's admin accepts. Django's CSRF rules apply."""
 
-    def identify(self, request: HttpRequest) -> Identified | None:
+    def identify(self, request: HttpRequest) -> UserAndActor | None:
         """Return the staff member as an operator."""
         user = getattr(request, "user", None)
         if user is None or not has_admin_access(request):
@@ -89,8 +93,8 @@ class StaffAuthentication(_Authentication):
         return user, staff_actor(user)
 
 
-def _bearer(request: HttpRequest) -> str | None:
-    """Return the token of `Authorization: Bearer`, "" for a malformed one, None without that scheme."""
+def _get_bearer_token(request: HttpRequest) -> str | None:
+    """Return the bearer token, "" if it is malformed, or None if the request has no bearer token."""
     scheme, _, token = request.META.get("HTTP_AUTHORIZATION", "").partition(" ")
     if scheme.lower() != "bearer":
         return None
@@ -99,19 +103,19 @@ def _bearer(request: HttpRequest) -> str | None:
 
 
 def _enforce_csrf(request: HttpRequest) -> None:
-    """Refuse what Django's rules refuse, and a GET of another site's page.
+    """Apply Django's CSRF check, and also reject GET requests from untrusted origins.
 
-    Such a page cannot read the response, but could use up its visitor's rate limit.
+    A page on another site cannot read the response, but it could exhaust the visitor's rate limit.
     """
     check = CSRFCheck(lambda _: None)
     check.process_request(request)
-    # The token comes in its header alone: to look for a form's field Django would read any body to the end.
-    bare = copy(request)
-    bare._post = QueryDict()  # type: ignore[attr-defined]
-    reason = check.process_view(bare, None, (), {})
+    # Accept the token only in the header. To find a form field, Django would read a body of any size.
+    without_body = copy(request)
+    without_body._post = QueryDict()  # type: ignore[attr-defined]
+    reason = check.process_view(without_body, None, (), {})
     if reason:
         raise ApiError("csrf_failed", f"{reason}")
-    if request.META.get("HTTP_SEC_FETCH_SITE") in _FOREIGN and not (
+    if request.META.get("HTTP_SEC_FETCH_SITE") in _CROSS_ORIGIN_FETCH_SITES and not (
         "HTTP_ORIGIN" in request.META and check._origin_verified(request)
     ):
         text = "The request comes from another site, which CSRF_TRUSTED_ORIGINS does not list."

@@ -1,4 +1,4 @@
-"""CloudEvents 1.0.2 over HTTP (bindings/http-protocol-binding.md): the form one came in, and what it says."""
+"""Detect and validate CloudEvents 1.0.2 requests, as specified by the HTTP protocol binding."""
 
 import hashlib
 import re
@@ -17,10 +17,12 @@ from .serializers.fields import Array, Choice, Moment, Object, Strict, Text
 
 STRUCTURED: Final = "application/cloudevents+json"
 BATCH: Final = "application/cloudevents-batch+json"
-_PREFIX: Final = "HTTP_CE_"
-# An intermediary may add headers of its own; one of these says that somebody means it.
-_MARKS: Final = frozenset({f"{_PREFIX}{name}" for name in ("SPECVERSION", "ID", "SOURCE", "TYPE")})
-# What `emit` calls its arguments, and the API in between, in the words of CloudEvents.
+_HEADER_PREFIX: Final = "HTTP_CE_"
+# A proxy may add other `ce-` headers, so only the required attributes identify a binary CloudEvent.
+_REQUIRED_HEADERS: Final = frozenset(
+    {f"{_HEADER_PREFIX}{name}" for name in ("SPECVERSION", "ID", "SOURCE", "TYPE")}
+)
+# Maps `emit()` arguments and API fields to CloudEvents attribute names for error messages.
 NAMES: Final[Names] = {
     "tenant": "tenantid",
     "tenant_id": "tenantid",
@@ -32,15 +34,15 @@ NAMES: Final[Names] = {
     "event_id": "id",
 }
 
-# Core specification, "Attribute Naming Convention"; and `data` is no attribute.
-_NAME: Final = re.compile("(?!data)[a-z0-9]{1,100}")
-# RFC 3986: what may stand in a URI-reference.
-_REFERENCE: Final = r"[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=%-]+"
+# See "Attribute Naming Convention" in the core specification. `data` is not an attribute.
+_ATTRIBUTE_NAME: Final = re.compile("(?!data)[a-z0-9]{1,100}")
+# The characters that RFC 3986 allows in a URI-reference.
+_URI_REFERENCE: Final = r"[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=%-]+"
 _JSON: Final = re.compile(r"application/(?:[a-z0-9.-]+\+)?json\s*(?:;.*)?", re.I)
 
 
 class Attribute(Text):
-    """A string of CloudEvents; checked here, for events of ours have other rules."""
+    """A CloudEvents string attribute. It validates its own pattern, because `emit()` has different rules."""
 
     default_error_messages: ClassVar = {"pattern": "Must not contain control characters."}
 
@@ -48,7 +50,7 @@ class Attribute(Text):
         super().__init__(**{"pattern": r"[^\x00-\x1f\x7f-\x9f]+", "trim_whitespace": False, **options})
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the string, or refuse."""
+        """Validate the string against the pattern."""
         text = super().to_internal_value(data)
         return text if not text or re.fullmatch(self.pattern, text) else self.fail("pattern")
 
@@ -63,7 +65,7 @@ class CloudEvent(Strict):
     required_fields = ("specversion", "id", "source", "type")
     hints: ClassVar = {"data_base64": "Binary data is not supported. Send a JSON object as data."}
     keywords: ClassVar = {
-        "patternProperties": {f"^{_NAME.pattern}$": {}},
+        "patternProperties": {f"^{_ATTRIBUTE_NAME.pattern}$": {}},
         "additionalProperties": {"type": "null"},
     }
     specversion = Choice(choices=["1.0"], help_text="`1.0`.")
@@ -73,7 +75,7 @@ class CloudEvent(Strict):
     )
     source = Attribute(
         max_length=2048,
-        pattern=_REFERENCE,
+        pattern=_URI_REFERENCE,
         error_messages={"pattern": "Must be a URI-reference; percent-encode other characters."},
         help_text="A URI-reference. Not stored, except as part of the event's id.",
     )
@@ -91,7 +93,7 @@ class CloudEvent(Strict):
         source="tenant_id",
         max_length=128,
         allow_null=True,
-        help_text="The event's tenant. Default: the key's.",
+        help_text="The event's tenant. Default: the API key's tenant.",
     )
     identityid = Attribute(
         source="identity_id",
@@ -103,26 +105,35 @@ class CloudEvent(Strict):
         source="owner.kind",
         max_length=64,
         allow_null=True,
-        help_text="With `ownerid`: the object the event belongs to.",
+        help_text="The type of object that the event belongs to. Requires `ownerid`.",
     )
-    ownerid = Attribute(source="owner.id", max_length=128, allow_null=True, help_text="Requires `ownerkind`.")
-    environment = Choice(choices=ENVIRONMENTS, allow_null=True, help_text="Default: the key's.")
-    expirytime = Moment(source="expires_at", allow_null=True, help_text="Not sent after this time.")
+    ownerid = Attribute(
+        source="owner.id",
+        max_length=128,
+        allow_null=True,
+        help_text="The ID of that object. Requires `ownerkind`.",
+    )
+    environment = Choice(
+        choices=ENVIRONMENTS, allow_null=True, help_text="Default: the API key's environment."
+    )
+    expirytime = Moment(
+        source="expires_at", allow_null=True, help_text="The event is not sent after this time."
+    )
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the values; an attribute that is null is one that is absent (JSON format, section 2.2)."""
+        """Validate the event, treating null attributes as absent (JSON format, section 2.2)."""
         if isinstance(data, dict):
             data = {name: value for name, value in data.items() if value is not None}
         return super().to_internal_value(data)
 
     def validate_datacontenttype(self, value: str) -> str:
-        """Refuse data of another type."""
+        """Reject content types other than JSON."""
         if not _JSON.fullmatch(value):
             raise serializers.ValidationError("Must be application/json.")
         return value
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the values of an event of ours; source and id together are its identity."""
+        """Return the values for `ingest()`, with an event ID derived from `source` and `id`."""
         owner = attrs.get("owner")
         if owner and len(owner) < 2:
             missing = "ownerid" if "kind" in owner else "ownerkind"
@@ -131,20 +142,20 @@ class CloudEvent(Strict):
         return {"data": {}, **attrs, "event_id": hashlib.sha256(identity.encode()).hexdigest()}
 
     def _unknown(self, names: Iterable[str]) -> Iterator[str]:
-        """Yield what can be no extension; those that are one may say what they like."""
-        return (name for name in names if name not in self.fields and not _NAME.fullmatch(name))
+        """Yield the undeclared names that are not valid extension names. Extensions can have any value."""
+        return (name for name in names if name not in self.fields and not _ATTRIBUTE_NAME.fullmatch(name))
 
     def _refusal(self, name: str) -> str:
         return self.hints.get(name, "Invalid attribute name. CloudEvents allows a-z and 0-9.")
 
 
 class CloudEventList(serializers.ListSerializer):
-    """A batch of the JSON format."""
+    """A batch of events in the CloudEvents JSON format."""
 
     child = CloudEvent()
 
     def to_internal_value(self, data: Any) -> list[Any]:
-        """Return the values of every event, or refuse."""
+        """Validate every event in the batch."""
         events: list[Any] = Array(child=CloudEvent(), max_length=MAX_BATCH).run_validation(data)
         return events
 
@@ -156,16 +167,16 @@ def is_batch(headers: Mapping[str, Any]) -> bool:
 
 def is_binary(headers: Mapping[str, Any]) -> bool:
     """Whether the request is a CloudEvent whose attributes are headers (section 3.1)."""
-    return media_type_of(headers) not in (STRUCTURED, BATCH) and not _MARKS.isdisjoint(headers)
+    return media_type_of(headers) not in (STRUCTURED, BATCH) and not _REQUIRED_HEADERS.isdisjoint(headers)
 
 
 def from_headers(headers: Mapping[str, Any], data: Any) -> dict[str, Any]:
-    """Return a CloudEvent of the binary form as one of the structured form.
+    """Convert a binary-mode CloudEvent to structured mode.
 
-    Raises ValidationError for a header that is no UTF-8.
+    Raise ValidationError if a header is not valid UTF-8.
     """
-    names = [name for name in headers if name.startswith(_PREFIX)]
-    event = {name[len(_PREFIX) :].lower(): _decoded(name, headers[name]) for name in names}
+    names = [name for name in headers if name.startswith(_HEADER_PREFIX)]
+    event = {name[len(_HEADER_PREFIX) :].lower(): _decode_header(name, headers[name]) for name in names}
     if headers.get("CONTENT_TYPE"):
         event["datacontenttype"] = headers["CONTENT_TYPE"]
     if headers.get("CONTENT_LENGTH") not in (None, "", "0"):
@@ -173,12 +184,12 @@ def from_headers(headers: Mapping[str, Any], data: Any) -> dict[str, Any]:
     return event
 
 
-def _decoded(name: str, value: str) -> str:
-    """Return the value of a header (section 3.1.3.2); a server hands its bytes over as Latin-1."""
+def _decode_header(name: str, value: str) -> str:
+    """Decode a header value (section 3.1.3.2). The server passes the raw bytes as Latin-1."""
     if len(value) > 1 and value[0] == value[-1] == '"':
         value = value[1:-1].replace('\\"', '"').replace("\\\\", "\\")
     try:
         return unquote_to_bytes(value.encode("latin-1")).decode()
     except UnicodeError:
-        shown = name[len(_PREFIX) :].lower()
-        raise serializers.ValidationError({shown: ["Must be percent-encoded UTF-8."]}) from None
+        attribute = name[len(_HEADER_PREFIX) :].lower()
+        raise serializers.ValidationError({attribute: ["Must be percent-encoded UTF-8."]}) from None

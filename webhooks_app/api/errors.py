@@ -1,6 +1,6 @@
-"""The catalogue of error codes: what every `code` of a response means.
+"""The catalog of API error codes.
 
-A test holds `docs/reference/errors.md` to it.
+A test checks that `docs/reference/errors.md` matches it.
 """
 
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class ErrorKind:
-    """One row: HTTP status, title, what the caller can do, whether the same request may succeed later."""
+    """The HTTP status, title and suggested fix of an error code, and whether a retry can succeed."""
 
     status: int
     title: str
@@ -18,8 +18,8 @@ class ErrorKind:
     retryable: bool = False
 
 
-_CHECK_ID: Final = "Check the id, and that the key's scope and environment cover it."
-_WAIT: Final = "Repeat the request after the number of seconds in Retry-After"
+_CHECK_ID: Final = "Check the ID, and that the key's scope and environment cover it."
+_WAIT: Final = "Retry the request after the number of seconds in Retry-After"
 _SUPPORT: Final = "If the error persists, contact the operator with the request_id."
 
 CATALOGUE: Final[Mapping[str, ErrorKind]] = {
@@ -39,7 +39,7 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
     "invalid_receipt": ErrorKind(
         401,
         "The receipt is not signed by the webhook's secret",
-        "Sign with the secret that verifies the webhook's requests, over the headers as they came.",
+        "Sign with the secret that verifies the webhook's requests, using the header values as received.",
     ),
     "permission_denied": ErrorKind(
         403, "Permission denied", "Use a key that has every permission listed in `details.required`."
@@ -47,12 +47,12 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
     "csrf_failed": ErrorKind(
         403,
         "The CSRF token is missing or wrong",
-        "Send the session's CSRF token in the header X-CSRFToken, or use an API key.",
+        "Send the session's CSRF token in the X-CSRFToken header, or use an API key.",
     ),
     "route_not_found": ErrorKind(
         404, "Path not found", "Compare the path with `/v1/openapi.json`. Paths do not end in a slash."
     ),
-    "not_found": ErrorKind(404, "Object not found", "Check the id and the key's scope."),
+    "not_found": ErrorKind(404, "Object not found", "Check the ID and the key's scope."),
     "webhook_not_found": ErrorKind(404, "Webhook not found", _CHECK_ID),
     "event_not_found": ErrorKind(404, "Event not found", _CHECK_ID),
     "delivery_not_found": ErrorKind(404, "Delivery not found", _CHECK_ID),
@@ -60,43 +60,46 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
     "job_not_found": ErrorKind(404, "Job not found", _CHECK_ID),
     "portal_link_not_found": ErrorKind(404, "Portal link not found", _CHECK_ID),
     "subscription_not_found": ErrorKind(
-        404, "Subscription not found", "Check the id, and that the key is the platform's."
+        404, "Subscription not found", "Check the ID, and that the key has platform scope."
     ),
-    "api_key_not_found": ErrorKind(404, "API key not found", "Check the id."),
+    "api_key_not_found": ErrorKind(404, "API key not found", "Check the ID."),
     "tenant_not_found": ErrorKind(404, "Tenant not found", "Use a tenant that the key's scope covers."),
     "partner_not_found": ErrorKind(404, "Partner not found", "Use the partner that the key belongs to."),
     "method_not_allowed": ErrorKind(
-        405, "Method not allowed", "Use one of the methods listed in the header Allow."
+        405, "Method not allowed", "Use one of the methods listed in the Allow header."
     ),
     "conflict": ErrorKind(
         409,
         "The object's current state does not allow this",
-        "Get the object, then decide whether to repeat the request.",
+        "Get the object, then decide whether to retry the request.",
     ),
     "deliveries_pending": ErrorKind(
         409,
-        "The webhook has open deliveries",
-        "Wait until they have ended, or send `retarget_pending: true` to move them to the new URL. If they "
-        "are older than your ownership of the tenant, ask the tenant or the operator to make the change.",
+        "The webhook has pending deliveries",
+        "Wait until they finish, or send `retarget_pending: true` to move them to the new URL. If they "
+        "predate your ownership of the tenant, ask the tenant or the operator to make the change.",
     ),
     "receipt_late": ErrorKind(
         409,
-        "The receipt came too late",
-        "Send the receipt as soon as the event is stored. The event is sent again unless it was given up.",
+        "The receipt arrived too late",
+        "Send the receipt as soon as the event is stored. The delivery is retried unless it has failed "
+        "permanently.",
     ),
     "receipt_mismatch": ErrorKind(
         409,
-        "The receiver has another body than was sent",
-        "Hash the raw body, and find out what changes it on its way.",
+        "The received body differs from the body that was sent",
+        "Hash the raw body, and check whether a proxy or middleware modifies it.",
     ),
     "delivery_in_flight": ErrorKind(409, "The delivery is being sent", "Retry in a minute.", retryable=True),
     "delivery_ended": ErrorKind(
-        409, "The delivery has ended", "It can no longer be cancelled. To send it again, replay the event."
+        409,
+        "The delivery has already finished",
+        "It can no longer be cancelled. To send it again, replay the event.",
     ),
     "event_unavailable": ErrorKind(
         409,
         "The event can no longer be sent",
-        "The event has expired, is past its retention or was erased. Create a new event if the receiver "
+        "The event has expired, is past its retention period or was erased. Create a new event if the receiver "
         "still needs it.",
     ),
     "not_subscribed": ErrorKind(
@@ -105,10 +108,10 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
     "breaker_open": ErrorKind(
         409,
         "The webhook's circuit breaker is open",
-        "Wait until the receiver recovers. The webhook's health shows when it is tried next.",
+        "Wait until the receiver recovers. The webhook's health shows the time of the next probe.",
         retryable=True,
     ),
-    "job_ended": ErrorKind(409, "The job has ended", "Get the job to see its result."),
+    "job_ended": ErrorKind(409, "The job has already finished", "Get the job to see its result."),
     "webhook_disabled": ErrorKind(
         409, "The webhook is disabled", 'Enable it with `PATCH {"enabled": true}`.'
     ),
@@ -131,7 +134,7 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
         409, "The same request is in progress", f"{_WAIT}, with the same Idempotency-Key.", retryable=True
     ),
     "cursor_expired": ErrorKind(410, "The cursor has expired", "List again from the first page."),
-    "length_required": ErrorKind(411, "Content-Length is missing", "Send the header Content-Length."),
+    "length_required": ErrorKind(411, "Content-Length is missing", "Send the Content-Length header."),
     "precondition_failed": ErrorKind(412, "The object has changed", "Get it again and send its new ETag."),
     "payload_too_large": ErrorKind(413, "The body is too large", "Send less data, or a link to it."),
     "unsupported_media_type": ErrorKind(
@@ -141,13 +144,16 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
         422, "The maximum number of webhooks is reached", "Delete a webhook that is no longer used."
     ),
     "rate_limited": ErrorKind(
-        429, "Too many requests", f"{_WAIT}. `details.bucket` names it.", retryable=True
+        429, "Too many requests", f"{_WAIT}. `details.bucket` identifies the limit.", retryable=True
     ),
     "storage_quota_exceeded": ErrorKind(
-        429, "The storage quota is used up", f"{_WAIT}, or ask the operator for more.", retryable=True
+        429,
+        "The storage quota is exceeded",
+        f"{_WAIT}, or ask the operator to raise the quota.",
+        retryable=True,
     ),
     "internal_error": ErrorKind(
-        500, "Internal error", f"Repeat the request later. {_SUPPORT}", retryable=True
+        500, "Internal error", f"Retry the request later. {_SUPPORT}", retryable=True
     ),
     "misconfigured": ErrorKind(
         500,

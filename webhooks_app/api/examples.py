@@ -1,6 +1,6 @@
-"""Examples for every operation of the OpenAPI document.
+"""Examples for every operation in the OpenAPI document.
 
-The examples of requests are written by hand, those of responses are made from their schemas.
+Request examples are written manually. Response examples are generated from their schemas.
 """
 
 from collections.abc import Mapping
@@ -10,13 +10,13 @@ from ..core.receipts import SCHEME
 
 Schema = Mapping[str, Any]
 
-_TAIL: Final = "_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
-_MOMENT: Final = "2026-10-01T12:00:00.000Z"
+_ID_SUFFIX: Final = "_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
+_TIMESTAMP: Final = "2026-10-01T12:00:00.000Z"
 _WEBHOOK: Final = {"url": "https://hooks.example.com/in", "events": ["order.*"]}
 _EVENT: Final = {"type": "order.paid", "data": {"order_id": 7, "total": "12.50"}}
 _TOPIC: Final = "rediss://redis.example.com/orders"
 _CLOUDEVENT: Final = {"specversion": "1.0", "id": "7", "source": "/shop", **_EVENT}
-# By the component that a body is.
+# Request examples by component name.
 REQUESTS: Final[Mapping[str, Any]] = {
     "EventCreate": {**_EVENT, "owner": {"kind": "order", "id": "7"}, "event_id": "order-7-paid"},
     "EventBatch": {"events": [_EVENT, {"type": "order.sent", "data": {"order_id": 7}}]},
@@ -29,9 +29,9 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "BulkRetry": {"status": "dead", "error": "timeout"},
     "ReceiptInput": {
         "scheme": SCHEME,
-        "webhook_id": f"evt{_TAIL}",
-        "delivery_id": f"att{_TAIL}",
-        "endpoint_id": f"whk{_TAIL}",
+        "webhook_id": f"evt{_ID_SUFFIX}",
+        "delivery_id": f"att{_ID_SUFFIX}",
+        "endpoint_id": f"whk{_ID_SUFFIX}",
         "body_sha256": "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",
         "timestamp": 1790856000,
         "signature": "g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
@@ -40,22 +40,22 @@ REQUESTS: Final[Mapping[str, Any]] = {
     "SubscriptionCreate": {"url": _TOPIC, "from": "earliest", "tenant_id": "42"},
     "PatchedSubscriptionUpdate": {"enabled": False},
 }
-# By the name of a member of an answer, or of a component and its member.
-_NAMED: Final[Mapping[str, Any]] = {
-    "Event.id": f"evt{_TAIL}",
-    "EventDetail.id": f"evt{_TAIL}",
-    "EventAccepted.id": f"evt{_TAIL}",
-    "Delivery.id": f"dlv{_TAIL}",
-    "Attempt.id": f"att{_TAIL}",
-    "ReceiptAccepted.id": f"dlv{_TAIL}",
-    "VerificationKey.id": f"whk{_TAIL}.1",
+# Example values of response fields, keyed by "field" or "Component.field".
+_FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
+    "Event.id": f"evt{_ID_SUFFIX}",
+    "EventDetail.id": f"evt{_ID_SUFFIX}",
+    "EventAccepted.id": f"evt{_ID_SUFFIX}",
+    "Delivery.id": f"dlv{_ID_SUFFIX}",
+    "Attempt.id": f"att{_ID_SUFFIX}",
+    "ReceiptAccepted.id": f"dlv{_ID_SUFFIX}",
+    "VerificationKey.id": f"whk{_ID_SUFFIX}.1",
     "VerificationKey.signing": ["v1a"],
     "VerificationKey.public_key": "whpk_11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
-    "JsonWebKey.kid": f"whk{_TAIL}.1",
+    "JsonWebKey.kid": f"whk{_ID_SUFFIX}.1",
     "JsonWebKey.x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
-    "Job.id": f"job{_TAIL}",
-    "AuditEntry.id": f"aud{_TAIL}",
-    "AuditActor.id": f"key{_TAIL}",
+    "Job.id": f"job{_ID_SUFFIX}",
+    "AuditEntry.id": f"aud{_ID_SUFFIX}",
+    "AuditActor.id": f"key{_ID_SUFFIX}",
     "AuditActor.kind": "key",
     "AuditTarget.type": "webhook",
     "Owner.kind": "order",
@@ -70,14 +70,14 @@ _NAMED: Final[Mapping[str, Any]] = {
     "MissedEvent.state": "exhausted",
     "MissedEvent.last_error": "timeout",
     "Attempt.reply": {"headers": [{"name": "Content-Type", "value": "text/plain"}], "body": "ok"},
-    "Subscription.id": f"sub{_TAIL}",
+    "Subscription.id": f"sub{_ID_SUFFIX}",
     "Subscription.url": _TOPIC,
     "Subscription.events": 1000,
-    "id": f"whk{_TAIL}",
-    "webhook_id": f"whk{_TAIL}",
-    "event_id": f"evt{_TAIL}",
-    "delivery_id": f"dlv{_TAIL}",
-    "request_id": f"req{_TAIL}",
+    "id": f"whk{_ID_SUFFIX}",
+    "webhook_id": f"whk{_ID_SUFFIX}",
+    "event_id": f"evt{_ID_SUFFIX}",
+    "delivery_id": f"dlv{_ID_SUFFIX}",
+    "request_id": f"req{_ID_SUFFIX}",
     "action": "webhook.updated",
     "attempts": 1,
     "code": "timeout",
@@ -98,61 +98,74 @@ _NAMED: Final[Mapping[str, Any]] = {
     "type": "order.paid",
     "url": _WEBHOOK["url"],
 }
-# What is not null in an example, though it may be.
-_FILLED: Final = {
+# Nullable fields that get a value in the examples. Other nullable fields are shown as null.
+_NON_NULL_FIELDS: Final = {
     *("at", "disable_progress", "first_delivered_at", "last_delivery_at", "last_success_at", "latency_ms"),
     *("limited_by", "p50_ms", "p95_ms", "p99_ms", "previous_expires_at", "sequence", "started_at"),
     *("success_rate", "total"),
 }
-_LEFT_OUT: Final = frozenset({"secret_replayed", "y"})
-_PLAIN: Final = {"string": "text", "integer": 1, "number": 0.5, "boolean": True, "object": {}, "null": None}
+_OMITTED_FIELDS: Final = frozenset({"secret_replayed", "y"})
+_TYPE_EXAMPLES: Final = {
+    "string": "text",
+    "integer": 1,
+    "number": 0.5,
+    "boolean": True,
+    "object": {},
+    "null": None,
+}
 
 
 def with_examples(result: Any, **_: Any) -> Any:
-    """Put an example into every body and every success of the document."""
+    """Add an example to every request body and successful response (a postprocessing hook)."""
     components = result["components"]["schemas"]
     for operation in (each for methods in result["paths"].values() for each in methods.values()):
         for media in operation.get("requestBody", {}).get("content", {}).values():
-            media["example"] = _request(media["schema"])
+            media["example"] = _get_request_example(media["schema"])
         for status, response in operation["responses"].items():
             for media in response.get("content", {}).values() if status.startswith("2") else ():
-                media["example"] = sample(media["schema"], components)
+                media["example"] = build_example(media["schema"], components)
     return result
 
 
-def sample(schema: Schema, components: Mapping[str, Schema], name: str = "", within: str = "") -> Any:
-    """Return a value of the schema; `name` is the member's and `within` its component's."""
-    for known in (f"{within}.{name}", name):
-        if known in _NAMED and name:
-            return _NAMED[known]
+def build_example(
+    schema: Schema, components: Mapping[str, Schema], name: str = "", component: str = ""
+) -> Any:
+    """Return an example for the schema of the field `name` in the component `component`."""
+    for key in (f"{component}.{name}", name):
+        if key in _FIELD_EXAMPLES and name:
+            return _FIELD_EXAMPLES[key]
     if "oneOf" in schema or "allOf" in schema:
         choices = (*schema.get("oneOf", ()), *schema.get("allOf", ()))
         nullable = any(each.get("type") == "null" for each in choices)
-        return None if nullable and name not in _FILLED else sample(choices[0], components, name, within)
+        return (
+            None
+            if nullable and name not in _NON_NULL_FIELDS
+            else build_example(choices[0], components, name, component)
+        )
     if "$ref" in schema:
-        within = schema["$ref"].rpartition("/")[2]
-        return sample(components[within], components, "", within)
-    return _of_type(schema, components, name, within)
+        component = schema["$ref"].rpartition("/")[2]
+        return build_example(components[component], components, "", component)
+    return _build_typed_example(schema, components, name, component)
 
 
-def _of_type(schema: Schema, components: Mapping[str, Schema], name: str, within: str) -> Any:
-    kinds = schema.get("type", "object")
-    kinds = [kinds] if isinstance(kinds, str) else kinds
-    if "null" in kinds and name not in _FILLED:
+def _build_typed_example(schema: Schema, components: Mapping[str, Schema], name: str, component: str) -> Any:
+    types = schema.get("type", "object")
+    types = [types] if isinstance(types, str) else types
+    if "null" in types and name not in _NON_NULL_FIELDS:
         return None
     if "enum" in schema:
         return schema["enum"][0]
     if schema.get("format") == "date-time":
-        return _MOMENT
-    if kinds[0] == "array":
-        return [sample(schema["items"], components, "", within)]
+        return _TIMESTAMP
+    if types[0] == "array":
+        return [build_example(schema["items"], components, "", component)]
     if "properties" in schema:
-        members = {name: each for name, each in schema["properties"].items() if name not in _LEFT_OUT}
-        return {name: sample(each, components, name, within) for name, each in members.items()}
-    return _PLAIN[kinds[0]]
+        fields = {name: each for name, each in schema["properties"].items() if name not in _OMITTED_FIELDS}
+        return {name: build_example(each, components, name, component) for name, each in fields.items()}
+    return _TYPE_EXAMPLES[types[0]]
 
 
-def _request(schema: Schema) -> Any:
+def _get_request_example(schema: Schema) -> Any:
     if "allOf" in schema:
-        return [_request(schema["allOf"][0]["items"])]
+        return [_get_request_example(schema["allOf"][0]["items"])]
     return REQUESTS.get(schema["$ref"].rpartition("/")[2], {})

@@ -1,4 +1,4 @@
-"""The exception handler: only here exceptions become responses, all of them problem+json (RFC 9457)."""
+"""Convert exceptions to `application/problem+json` responses (RFC 9457)."""
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,7 +20,7 @@ from rest_framework.views import set_rollback
 
 from .. import conf, exceptions
 from ..core.untrusted import printable, shown
-from ..db.transactions import is_passing
+from ..db.transactions import close_if_broken, is_transient_error
 from ..routing import reverse_url
 from .errors import CATALOGUE
 
@@ -32,7 +32,7 @@ MAX_ERRORS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """What a response says; whatever is left out comes from the catalogue."""
+    """The content of an error response. An empty `detail` or `fix` is filled in from the catalog."""
 
     code: str
     detail: str = ""
@@ -43,30 +43,32 @@ class Problem:
 
 
 class ApiError(drf.APIException):
-    """An error of the API's own, by its code in the catalogue. Takes what a Problem takes."""
+    """An error identified by its code in the catalog. It accepts the same arguments as `Problem`."""
 
-    def __init__(self, code: str, detail: str = "", **more: Any) -> None:
+    def __init__(self, code: str, detail: str = "", **options: Any) -> None:
         super().__init__(detail, code)
-        self.problem = Problem(code, detail, **more)
+        self.problem = Problem(code, detail, **options)
 
 
 def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
-    """Return the response to a request that raised `error`; server errors are logged and signalled."""
+    """Return the error response. Server errors are logged and send `got_request_exception`."""
     set_rollback()
     request: HttpRequest = context["request"]._request
     request_id = getattr(request, "request_id", "")
     problem = problem_of(error)
     kind = CATALOGUE[problem.code]
     if kind.status >= 500:
-        why = f": {printable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
-        logger.error("request %s failed%s", request_id, why, exc_info=error, extra={"request_id": request_id})
+        reason = f": {printable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
+        logger.error(
+            "Request %s failed%s", request_id, reason, exc_info=error, extra={"request_id": request_id}
+        )
         got_request_exception.send(sender=None, request=request)
     try:
-        explained = f"{reverse_url('webhooks_app:docs', request=request)}#{problem.code}"
+        docs_url = f"{reverse_url('webhooks_app:docs', request=request)}#{problem.code}"
     except NoReverseMatch:
-        explained = "about:blank"
+        docs_url = "about:blank"
     body = {
-        "type": explained,
+        "type": docs_url,
         "title": kind.title,
         "status": kind.status,
         "detail": problem.detail or f"{kind.title}.",
@@ -82,22 +84,22 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
 
 @singledispatch
 def problem_of(error: Exception) -> Problem:
-    """Return what to tell the caller about `error`; an unknown one is a server error and says nothing."""
+    """Convert an exception to a Problem. Unknown exceptions become a 500 that reveals no details."""
     return Problem("internal_error")
 
 
 @problem_of.register
-def _api(error: ApiError) -> Problem:
+def _convert_api_error(error: ApiError) -> Problem:
     return error.problem
 
 
 @problem_of.register
-def _action(error: exceptions.ActionError) -> Problem:
+def _convert_action_error(error: exceptions.ActionError) -> Problem:
     code = error.code
     details: dict[str, Any] = {}
     headers: dict[str, str] = {}
     if code not in CATALOGUE:
-        code = next((code for kind, code in _FAMILIES if isinstance(error, kind)), "invalid_request")
+        code = next((code for kind, code in _FALLBACK_CODES if isinstance(error, kind)), "invalid_request")
     if isinstance(error, exceptions.PermissionDenied):
         details = {"required": error.required}
     if isinstance(error, exceptions.TooManyRequests):
@@ -109,31 +111,36 @@ def _action(error: exceptions.ActionError) -> Problem:
 
 @problem_of.register(exceptions.InvalidRequest)
 @problem_of.register(exceptions.InvalidEvent)
-def _values(error: Any) -> Problem:
+def _convert_invalid_values(error: Any) -> Problem:
     errors = error.errors if hasattr(error, "errors") else [(error.path, error.message)]
-    return _invalid(errors, code=error.code, fix=getattr(error, "fix", ""))
+    return _build_validation_problem(errors, code=error.code, fix=getattr(error, "fix", ""))
 
 
 @problem_of.register(drf.ValidationError)
 @problem_of.register(drf.ParseError)
-def _validation(error: Any) -> Problem:
-    return _invalid(list(faults_of(error.detail)))
+def _convert_validation_error(error: Any) -> Problem:
+    return _build_validation_problem(list(faults_of(error.detail)))
 
 
 @problem_of.register(drf.NotAuthenticated)
 @problem_of.register(drf.AuthenticationFailed)
-def _unauthenticated(error: Any) -> Problem:
+def _convert_authentication_error(error: Any) -> Problem:
     headers = {"WWW-Authenticate": getattr(error, "auth_header", "Bearer")}
     return Problem("unauthenticated", f"{error.detail}", headers=headers)
 
 
 @problem_of.register
-def _database(error: InternalError) -> Problem:
-    """A session that a failover left read-only ends with this one; any other is a fault of ours."""
-    return _UNAVAILABLE if is_passing(conf.current().DATABASE, error) else Problem("internal_error")
+def _convert_database_error(error: InternalError) -> Problem:
+    """Return a 503 and close the connection if a failover left it read-only. Otherwise, return a 500."""
+    alias = conf.current().DATABASE
+    is_transient = is_transient_error(alias, error)
+    close_if_broken(alias, error)
+    return _UNAVAILABLE if is_transient else Problem("internal_error")
 
 
-def _invalid(errors: Sequence[tuple[str, str]], *, code: str = "invalid_request", fix: str = "") -> Problem:
+def _build_validation_problem(
+    errors: Sequence[tuple[str, str]], *, code: str = "invalid_request", fix: str = ""
+) -> Problem:
     errors = [(path.lstrip("/"), message) for path, message in errors]
     path, message = errors[0]
     code = code if code in CATALOGUE else "invalid_request"
@@ -141,14 +148,14 @@ def _invalid(errors: Sequence[tuple[str, str]], *, code: str = "invalid_request"
 
 
 _UNAVAILABLE: Final = Problem("unavailable", headers={"Retry-After": "5"})
-# For a code of an action that the catalogue does not have.
-_FAMILIES: Final = (
+# Fallbacks by exception class, for actions that raise a code that is not in the catalog.
+_FALLBACK_CODES: Final = (
     (exceptions.NotFound, "not_found"),
     (exceptions.Conflict, "conflict"),
     (exceptions.LimitReached, "webhook_limit_reached"),
     (exceptions.PermissionDenied, "permission_denied"),
 )
-_FIXED: Final[Mapping[type[Exception], Problem]] = {
+_PROBLEMS_BY_EXCEPTION: Final[Mapping[type[Exception], Problem]] = {
     exceptions.ConfigurationError: Problem("misconfigured"),
     drf.MethodNotAllowed: Problem("method_not_allowed"),
     drf.UnsupportedMediaType: Problem("unsupported_media_type"),
@@ -158,25 +165,25 @@ _FIXED: Final[Mapping[type[Exception], Problem]] = {
     Http404: Problem("not_found"),
     OperationalError: _UNAVAILABLE,
     InterfaceError: _UNAVAILABLE,
-    UnreadablePostError: _invalid([("", "The body ended early.")]),
+    UnreadablePostError: _build_validation_problem([("", "The body ended early.")]),
     RequestDataTooBig: Problem("payload_too_large", "The body exceeds this site's limit."),
     SuspiciousOperation: Problem("invalid_request", "The request cannot be read."),
     BadRequest: Problem("invalid_request", "The request cannot be read."),
     MultiPartParserError: Problem("invalid_request", "The request cannot be read."),
 }
-for _kind, _problem in _FIXED.items():
+for _kind, _problem in _PROBLEMS_BY_EXCEPTION.items():
     problem_of.register(_kind, lambda _, problem=_problem: problem)
 
 
 def faults_of(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
-    """Yield path and message of every leaf of a serializer's errors."""
+    """Yield a path and message for each error in a serializer's nested errors."""
     if isinstance(detail, Mapping):
-        for name, below in detail.items():
+        for name, nested in detail.items():
             step = () if name == api_settings.NON_FIELD_ERRORS_KEY else (shown(name),)
-            yield from faults_of(below, path + step)
+            yield from faults_of(nested, path + step)
     elif isinstance(detail, list):
-        for index, below in enumerate(detail):
-            step = () if isinstance(below, str) else (str(index),)
-            yield from faults_of(below, path + step)
+        for index, nested in enumerate(detail):
+            step = () if isinstance(nested, str) else (str(index),)
+            yield from faults_of(nested, path + step)
     else:
         yield "/".join(path), str(detail)

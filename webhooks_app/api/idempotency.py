@@ -1,8 +1,8 @@
-"""`Idempotency-Key`: a POST that is sent again does nothing again and gets the first one's answer.
+"""Support for `Idempotency-Key`: a retried POST returns the original response without running again.
 
-The record is written before the action, in a transaction of its own, and completed after it: actions keep
-their short transactions. A process that dies in between leaves the key in progress; after the longest time
-that a request may take the next one with it acts, because then nobody can tell whether the first one did.
+The record is created in its own transaction before the action and completed afterward, so that actions keep
+their short transactions. If the process dies in between, the key stays in progress and the outcome is
+unknown. After `CLAIM_TIMEOUT`, the next request with that key runs the action.
 """
 
 import hashlib
@@ -36,24 +36,26 @@ from ..pipeline.manual import LONGEST_WAIT
 from ..pipeline.quotas import ROW
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY, KEY_PATTERN, MAX_KEY, Operation
-from .stored_answers import repeated, stored
+from .stored_answers import replay_response, serialize_response
 
 logger = logging.getLogger("webhooks_app.api")
 
-# No request takes longer: it waits for a receiver, before that for locks, and then to note the outcome.
+# The longest that a request can take to acquire locks, wait for a receiver and record the result.
 TAKEN_FOR_DEAD: Final = timedelta(seconds=LONGEST_WAIT + 30)
 _KEY: Final = re.compile(KEY_PATTERN)
-_MAX_PATH: Final = 512
+_MAX_PATH_LENGTH: Final = 512
 _PURPOSE: Final = "idempotent requests"
-_WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|WITH\b.*\b(INSERT|UPDATE|DELETE))\b", re.I | re.S)
-# Book-keeping about the request itself is no change that it made.
-_BUDGETS: Final = RateBucket._meta.db_table
+_WRITE_STATEMENT: Final = re.compile(
+    r"\s*(INSERT|UPDATE|DELETE|WITH\b.*\b(INSERT|UPDATE|DELETE))\b", re.I | re.S
+)
+# Updates to rate limit counters do not count as changes made by the request.
+_RATE_LIMIT_TABLE: Final = RateBucket._meta.db_table
 
 State = IdempotencyRecord.State
 
 
 class Repeated(Exception):
-    """The request was carried out before; `response` is its answer."""
+    """Raised when the request has already been processed. `response` is the stored response."""
 
     def __init__(self, response: HttpResponseBase) -> None:
         super().__init__()
@@ -62,10 +64,12 @@ class Repeated(Exception):
 
 @dataclass(slots=True)
 class Claim:
-    """A key that this request holds while it acts.
+    """An idempotency key that the current request holds while it runs.
 
-    Was a write ``attempted``, and is one there to stay (``committed``)? One that is rolled back, alone or
-    with its savepoint, does not stay. When the database is lost while it answers a COMMIT, nobody knows.
+    Attributes:
+        attempted: Whether the request executed a write.
+        committed: Whether a write is known to be committed. This stays False if the transaction or savepoint
+            is rolled back, or if the connection is lost during COMMIT.
     """
 
     row: IdempotencyRecord
@@ -74,44 +78,48 @@ class Claim:
     attempted: bool = False
     committed: bool = False
 
-    def watching(self) -> AbstractContextManager[None]:
-        """Return the context in which the request's writes are noticed."""
+    def track_writes(self) -> AbstractContextManager[None]:
+        """Return a context manager that tracks the request's database writes."""
         return connections[conf.current().DATABASE].execute_wrapper(self._execute)
 
-    def settle(self, response: Response) -> None:
-        """Keep the response; forget the key when the request failed without having changed anything."""
+    def finish(self, response: Response) -> None:
+        """Store the response, or release the key if the request failed without changing anything."""
         connection = connections[conf.current().DATABASE]
         try:
-            self._settle(response)
+            self._store_or_release(response)
         except Error:
             # The request may have lost its connection.
             if not connection.in_atomic_block:
                 connection.close_if_unusable_or_obsolete()
             try:
-                self._settle(response)
+                self._store_or_release(response)
             except Error:
-                # What was done is done; the caller gets the response all the same.
-                logger.exception("the answer to an idempotent request could not be kept")
+                # The action has already run, so the caller still gets its response.
+                logger.exception("Could not store the response to an idempotent request.")
 
-    def _settle(self, response: Response) -> None:
-        # Unless somebody took it over meanwhile.
-        mine = _records().filter(pk=self.row.pk, state=State.IN_PROGRESS, started_at=self.row.started_at)
+    def _store_or_release(self, response: Response) -> None:
+        # This matches no row if another request has taken over the key.
+        claimed = _get_records().filter(
+            pk=self.row.pk, state=State.IN_PROGRESS, started_at=self.row.started_at
+        )
         if response.status_code < 400 or self.committed:
-            kept = stored(response, self.operation)
+            columns = serialize_response(response, self.operation)
             with transaction.atomic(using=conf.current().DATABASE):
-                # What it was done for is done, room or not; the next request is refused.
-                if mine.update(state=State.COMPLETED, **kept):
+                # The action has already run, so store the response even if it exceeds the quota. The next
+                # request is rejected instead.
+                if claimed.update(state=State.COMPLETED, **columns):
                     with suppress(QuotaExceeded):
-                        charge(self.actor, max(0, len(kept["body"]) - ROW), overdraw=True)
-        # Lost while it committed, perhaps: whether to act again is asked when the key counts as stuck.
+                        charge(self.actor, max(0, len(columns["body"]) - ROW), overdraw=True)
+        # After a write and a 503, the commit may have succeeded. The key then stays in progress until the
+        # claim times out.
         elif not (self.attempted and response.status_code == HTTP_503_SERVICE_UNAVAILABLE):
-            mine.delete()
+            claimed.delete()
 
     def _execute(self, execute: Callable[..., Any], sql: Any, *rest: Any) -> Any:
         result = execute(sql, *rest)
-        if _WRITE.match(str(sql)) and _BUDGETS not in str(sql):
+        if _WRITE_STATEMENT.match(str(sql)) and _RATE_LIMIT_TABLE not in str(sql):
             self.attempted = True
-            # Without a transaction Django calls it at once, which is when such a write is committed.
+            # In autocommit mode, the write is already committed and Django runs the callback immediately.
             transaction.on_commit(self._commit, using=conf.current().DATABASE, robust=True)
         return result
 
@@ -120,7 +128,7 @@ class Claim:
 
 
 def key_of(request: HttpRequest) -> str | None:
-    """Return the request's key, None without one. Raises InvalidRequest (`invalid_idempotency_key`)."""
+    """Return the Idempotency-Key header, or None. Raise InvalidRequest if it is malformed."""
     key: str | None = request.META.get("HTTP_IDEMPOTENCY_KEY")
     if key is not None and not _KEY.fullmatch(key):
         text = f"Must be 1 to {MAX_KEY} printable ASCII characters."
@@ -129,48 +137,48 @@ def key_of(request: HttpRequest) -> str | None:
 
 
 def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation, payload: Any) -> Claim:
-    """Take the key for this request.
+    """Claim an idempotency key for this request.
 
     Args:
-        payload: the body as parsed; two spellings of one JSON value are the same request.
+        payload: The parsed body, so that differences in JSON formatting are ignored.
 
     Raises:
-        Repeated: with the answer that the same request got before.
-        Conflict: `idempotency_conflict`, the key belongs to another request.
-        ApiError: `request_in_progress`, the same request is being carried out at this moment.
-        QuotaExceeded: the caller's keys have written far too much.
+        AlreadyProcessed: The request has a stored response.
+        Conflict: The key was used for a different request (`idempotency_conflict`).
+        ApiError: The same request is still running (`request_in_progress`).
+        QuotaExceeded: The caller is far over its storage quota.
     """
     now, path = transactions.db_now(conf.current().DATABASE), escape_uri_path(request.path)
-    # All that makes a request the same as another, its secrets included; and whose it is, or the guesses of
-    # somebody else would get the same fingerprint.
-    mark = caller_mark(actor)
+    # The fingerprint covers the whole request, including secrets. It also covers the caller, so that another
+    # caller cannot reproduce it by guessing the content.
+    caller = caller_mark(actor)
     content = [request.method, path, request.META.get("QUERY_STRING", ""), payload]
-    serialized = _serialize([mark, key, *content], HashingEncoder)
-    asked = {
+    serialized = _serialize([caller, key, *content], HashingEncoder)
+    values = {
         "method": request.method,
-        "path": path[:_MAX_PATH],
+        "path": path[:_MAX_PATH_LENGTH],
         "fingerprint": fingerprints(_PURPOSE).of(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.KEPT,
     }
-    found = _records().filter(caller=mark, key=key).first()
-    if found is None:
-        new = IdempotencyRecord(caller=mark, key=key, **asked)
-        return Claim(_insert(actor, new), operation, actor)
-    if found.expires_at > now:
-        same = _matches(found, serialized, content)
+    existing = _get_records().filter(caller=caller, key=key).first()
+    if existing is None:
+        new = IdempotencyRecord(caller=caller, key=key, **values)
+        return Claim(_insert_record(actor, new), operation, actor)
+    if existing.expires_at > now:
+        same = _matches(existing, serialized, content)
         if same is None:
             # Version 0.2.0 cleared the fingerprint, or its master key has been removed. A repeated request
             # must not run twice, so the method and path decide.
-            same = (found.method, found.path) == (asked["method"], asked["path"])
+            same = (existing.method, existing.path) == (values["method"], values["path"])
         if not same:
             raise Conflict("The key was used for a different request", code="idempotency_conflict")
-        if found.state == State.COMPLETED:
-            raise Repeated(repeated(found, request, operation))
-        if now - found.started_at < TAKEN_FOR_DEAD:
-            raise _in_progress()
-    return Claim(_take_over(found, asked), operation, actor)
+        if existing.state == State.COMPLETED:
+            raise Repeated(replay_response(existing, request, operation))
+        if now - existing.started_at < TAKEN_FOR_DEAD:
+            raise _build_in_progress_error()
+    return Claim(_take_over_record(existing, values), operation, actor)
 
 
 def _serialize(value: Any, encoder: type[json.JSONEncoder] = json.JSONEncoder) -> bytes:
@@ -192,29 +200,29 @@ def _matches(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -
     return keyed.matches(record.fingerprint, _serialize([record.caller, record.key, *content]))
 
 
-def _insert(actor: Actor, row: IdempotencyRecord) -> IdempotencyRecord:
+def _insert_record(actor: Actor, row: IdempotencyRecord) -> IdempotencyRecord:
     alias = conf.current().DATABASE
     try:
         with transaction.atomic(using=alias):
             row.save(using=alias, force_insert=True)
             charge(actor, ROW, overdraw=True)
     except IntegrityError:
-        raise _in_progress() from None
+        raise _build_in_progress_error() from None
     return row
 
 
-def _take_over(found: IdempotencyRecord, asked: Mapping[str, Any]) -> IdempotencyRecord:
-    """Begin anew with a record that is stuck or expired; one of those who try at once gets it."""
-    same = _records().filter(pk=found.pk, started_at=found.started_at, state=found.state)
-    if not same.update(**asked, status=None, headers={}, body=None):
-        raise _in_progress()
-    found.started_at = asked["started_at"]
-    return found
+def _take_over_record(existing: IdempotencyRecord, values: Mapping[str, Any]) -> IdempotencyRecord:
+    """Reuse an abandoned or expired record. Only one of several concurrent requests succeeds."""
+    same = _get_records().filter(pk=existing.pk, started_at=existing.started_at, state=existing.state)
+    if not same.update(**values, status=None, headers={}, body=None):
+        raise _build_in_progress_error()
+    existing.started_at = values["started_at"]
+    return existing
 
 
-def _in_progress() -> ApiError:
+def _build_in_progress_error() -> ApiError:
     return ApiError("request_in_progress", headers={"Retry-After": "1"})
 
 
-def _records() -> QuerySet[IdempotencyRecord]:
+def _get_records() -> QuerySet[IdempotencyRecord]:
     return IdempotencyRecord.objects.using(conf.current().DATABASE)

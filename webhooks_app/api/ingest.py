@@ -1,4 +1,4 @@
-"""Events that come in through the API: for whom the caller may speak, and the id that keeps tenants apart."""
+"""Record events submitted through the API, enforcing the caller's scope and scoping IDs by tenant."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -25,15 +25,16 @@ from ..pipeline.quotas import ROW
 from ..tenancy import partner_of, partners_of
 from .legacy_event_ids import find_legacy_ids
 
-# In so many rows and indexes the labels of an event stand, besides its body.
-PLACES: Final = 5
-# What a row has room for.
-USUAL: Final = 200
+# The number of rows and indexes that store an event's labels, in addition to its body.
+LABEL_COPIES: Final = 5
+# The label size that the fixed charge per row already covers.
+INCLUDED_LABEL_BYTES: Final = 200
 Names = Mapping[str, str]
-# Place in the list and path within the event -> the path in the caller's words; the empty path is the event.
-NameAt = Callable[[str, str], str]
-PartnerOf = Callable[[str], str | None]
-# What `emit` calls its arguments, in the words of the API.
+# Maps an event's index and a path within the event to the path in the request. An empty path refers to the
+# whole event.
+PathMapper = Callable[[str, str], str]
+PartnerLookup = Callable[[str], str | None]
+# Maps `emit()` arguments to API field names for error messages.
 NAMES: Final[Names] = {
     "tenant": "tenant_id",
     "identity": "identity_id",
@@ -44,131 +45,136 @@ NAMES: Final[Names] = {
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """Events as recorded, in their order, and what is left of the caller's storage quota, if it has one."""
+    """The recorded events in request order, and the caller's remaining storage quota, if it has one."""
 
     refs: list[EventRef]
     quota: Quota | None
 
 
 def ingest(actor: Actor, values: Mapping[str, Any], names: Names = NAMES) -> Recorded:
-    """Record one event for the caller's tenant, for one of its tenants, or (platform) for any or none.
+    """Record one event for a tenant in the caller's scope. Platform callers can omit the tenant.
 
     Args:
-        names: what the caller calls the values, for its errors.
+        names: Maps internal names to the request's field names for error messages.
 
     Raises:
-        InvalidRequest, InvalidEvent: a value is refused.
-        NotFound: `tenant_not_found`, somebody else's.
-        QuotaExceeded: the caller's keys have written too much.
+        InvalidRequest, InvalidEvent: A value is invalid.
+        NotFound: The tenant is outside the caller's scope (`tenant_not_found`).
+        QuotaExceeded: The caller has exceeded its storage quota.
     """
-    return _ingest(actor, [values], lambda _, path: _renamed(path, names))
+    return _ingest(actor, [values], lambda _, path: _rename_path(path, names))
 
 
 def ingest_many(
     actor: Actor, events: Sequence[Mapping[str, Any]], *, at: str = "", names: Names = NAMES
 ) -> Recorded:
-    """Record events in one transaction, all or none; errors name the place of the event in the list.
+    """Record several events atomically. Errors are those of `ingest()`, with the event's index.
 
     Args:
-        at: where the list stands in the request, such as `events/`.
-
-    Raises as `ingest`.
+        at: The path of the list in the request, such as `events/`.
     """
-    return _ingest(actor, events, lambda place, path: f"{at}{place}/{_renamed(path, names)}".rstrip("/"))
+    return _ingest(actor, events, lambda index, path: f"{at}{index}/{_rename_path(path, names)}".rstrip("/"))
 
 
-def tenant_for(actor: Actor, given: str | None, partner: PartnerOf | None = None) -> str | None:
-    """Return the tenant that an event of the caller's is about.
+def tenant_for(actor: Actor, requested: str | None, partner: PartnerLookup | None = None) -> str | None:
+    """Return the tenant ID for an event that the caller submits.
 
     Args:
-        partner: tells the partner of a tenant; default: it is looked up.
+        partner: A function that returns a tenant's partner. By default, the database is queried.
 
     Raises:
-        InvalidRequest: a partner has to name one of its tenants.
-        NotFound: `tenant_not_found`, somebody else's.
+        InvalidRequest: A partner did not specify a tenant.
+        NotFound: The tenant is outside the caller's scope (`tenant_not_found`).
     """
     if actor.scope == "platform":
-        return given
+        return requested
     if actor.scope == "partner":
-        if given is None:
-            raise InvalidRequest([("tenant_id", "is required: name one of the partner's tenants")])
+        if requested is None:
+            raise InvalidRequest([("tenant_id", "is required: specify one of the partner's tenants")])
         look_up = partner or partial(partner_of, conf.current().DATABASE)
-        own = look_up(given) == actor.scope_id
+        own = look_up(requested) == actor.scope_id
     else:
-        own = given in (None, actor.scope_id)
+        own = requested in (None, actor.scope_id)
     if not own or actor.scope_id is None:
         raise NotFound("there is no such tenant", code="tenant_not_found")
-    return given or actor.scope_id
+    return requested or actor.scope_id
 
 
-def environment_for(actor: Actor, given: str | None) -> str:
-    """Return the environment of an event of the caller's. Raises InvalidRequest for another than its own."""
-    if given is not None and actor.environment not in (None, given):
-        raise InvalidRequest([("environment", f"must be {actor.environment}, like the key's")])
-    return given or actor.environment or "live"
+def environment_for(actor: Actor, requested: str | None) -> str:
+    """Return the event's environment. Raise InvalidRequest if it differs from the caller's."""
+    if requested is not None and actor.environment not in (None, requested):
+        raise InvalidRequest([("environment", f"must be {actor.environment} to match the API key")])
+    return requested or actor.environment or "live"
 
 
 @contextmanager
-def told_as(name: Callable[[str], str]) -> Iterator[None]:
-    """Let errors speak of values by the caller's names; `name` turns a path of ours into one of theirs."""
+def rename_error_paths(name: Callable[[str], str]) -> Iterator[None]:
+    """Re-raise errors with the request's field names. `name` converts each internal path."""
     try:
         yield
     except InvalidEvent as error:
         raise type(error)(name(error.path.lstrip("/")), error.message) from None
     except InvalidRequest as error:
-        told = [(name(path), message) for path, message in error.errors]
-        raise InvalidRequest(told, code=error.code, fix=error.fix) from None
+        errors = [(name(path), message) for path, message in error.errors]
+        raise InvalidRequest(errors, code=error.code, fix=error.fix) from None
     except ActionError as error:
-        place = name("")
-        message = f"{place}: {error.message}" if place else error.message
+        prefix = name("")
+        message = f"{prefix}: {error.message}" if prefix else error.message
         raise type(error)(message, code=error.code, fix=error.fix) from None
 
 
-def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: NameAt) -> Recorded:
-    tenant = partial(tenant_for, actor, partner=_partners(actor, events).get)
+def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper) -> Recorded:
+    tenant = partial(tenant_for, actor, partner=_load_partners(actor, events).get)
     items = []
-    for place, values in enumerate(events):
-        with told_as(partial(name, str(place))):
-            items.append(_item(actor, values, tenant))
-    given_ids = [values.get("event_id") for values in events]
-    for place, event_id in find_legacy_ids(items, given_ids, is_partner=actor.scope == "partner").items():
-        items[place]["event_id"] = event_id
-    # Before anything is locked: the caller's webhooks may be many.
-    deliveries = [] if actor.scope == "platform" else _deliveries(actor, items)
+    for index, values in enumerate(events):
+        with rename_error_paths(partial(name, str(index))):
+            items.append(_build_emit_arguments(actor, values, tenant))
+    requested_ids = [values.get("event_id") for values in events]
+    for index, event_id in find_legacy_ids(items, requested_ids, is_partner=actor.scope == "partner").items():
+        items[index]["event_id"] = event_id
+    # Count before taking any locks, because the caller may have many endpoints.
+    deliveries = [] if actor.scope == "platform" else _count_deliveries(actor, items)
     with transaction.atomic(using=conf.current().DATABASE):
-        with told_as(lambda path: name(*path.partition("/")[::2])):
+        with rename_error_paths(lambda path: name(*path.partition("/")[::2])):
             refs = emit_many(items, using=conf.current().DATABASE)
-        quota = None if actor.scope == "platform" else charge(actor, _size(refs, items, deliveries))
+        quota = (
+            None
+            if actor.scope == "platform"
+            else charge(actor, _calculate_storage_bytes(refs, items, deliveries))
+        )
         if actor.kind == "staff":
             tenants, ids = {item["tenant"] for item in items}, [ref.id for ref in refs if ref.created]
-            about = tenants.pop() if len(tenants) == 1 else None
-            audit.record(actor, "events.created", about, details={"event_ids": ids})
+            tenant_id = tenants.pop() if len(tenants) == 1 else None
+            audit.record(actor, "events.created", tenant_id, details={"event_ids": ids})
     return Recorded(refs, quota)
 
 
-def _size(refs: Sequence[EventRef], items: Sequence[Mapping[str, Any]], deliveries: Sequence[int]) -> int:
-    """Return what events cost; one that was known already costs the place of its answer.
+def _calculate_storage_bytes(
+    refs: Sequence[EventRef], items: Sequence[Mapping[str, Any]], deliveries: Sequence[int]
+) -> int:
+    """Return the bytes to charge to the storage quota.
 
-    An owner's first event pays for the row that counts them, which is kept for good.
+    A duplicate event costs one row, for its stored response. The first event of a sequence owner is also
+    charged for the counter row, which is kept permanently.
     """
-    made = [place for place, ref in enumerate(refs) if ref.created]
-    if not made:
+    created = [index for index, ref in enumerate(refs) if ref.created]
+    if not created:
         return ROW * len(refs)
     entries = OutboxEntry.objects.using(conf.current().DATABASE)
-    mine = entries.filter(event_id__in=[refs[place].id for place in made])
-    size = mine.aggregate(size=Sum(Length("body")))["size"] or 0
-    rows = len(refs) + sum((refs[place].sequence == 1) + deliveries[place] for place in made)
-    return ROW * rows + size + PLACES * sum(_labels(items[place]) for place in made)
+    new_entries = entries.filter(event_id__in=[refs[index].id for index in created])
+    size = new_entries.aggregate(size=Sum(Length("body")))["size"] or 0
+    rows = len(refs) + sum((refs[index].sequence == 1) + deliveries[index] for index in created)
+    return ROW * rows + size + LABEL_COPIES * sum(_count_extra_label_bytes(items[index]) for index in created)
 
 
-def _labels(item: Mapping[str, Any]) -> int:
-    """Return by how much an event's labels, which stand in its rows and their indexes too, are long."""
+def _count_extra_label_bytes(item: Mapping[str, Any]) -> int:
+    """Return the size of the event's labels in excess of `INCLUDED_LABEL_BYTES`."""
     labels = "".join(str(item[name] or "") for name in ("type", "identity", "owner", "subject"))
-    return max(0, len(labels.encode("utf-8", "replace")) - USUAL)
+    return max(0, len(labels.encode("utf-8", "replace")) - INCLUDED_LABEL_BYTES)
 
 
-def _deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[int]:
-    """Count how many of the webhooks in the caller's reach get each; those above are none of its business."""
+def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[int]:
+    """Count the matching endpoints for each event, excluding endpoints above the caller's scope."""
     alias, own = conf.current().DATABASE, str(actor.scope_id)
     is_partner = actor.scope == "partner"
     partner_id = own if is_partner else partner_of(alias, own)
@@ -177,10 +183,10 @@ def _deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[int]:
     with reading(alias) as tx:
         found = read_subscribers(tx, tenants, [own] if is_partner else [], identities=identities)
     subscribers = replace(found, platform=[])
-    return [len(subscribers.of(_facts(item, partner_id))) for item in items]
+    return [len(subscribers.of(_build_event_facts(item, partner_id))) for item in items]
 
 
-def _facts(item: Mapping[str, Any], partner_id: str | None) -> EventFacts:
+def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> EventFacts:
     return EventFacts(
         type=item["type"],
         tenant_id=item["tenant"],
@@ -190,19 +196,19 @@ def _facts(item: Mapping[str, Any], partner_id: str | None) -> EventFacts:
     )
 
 
-def _partners(actor: Actor, events: Sequence[Mapping[str, Any]]) -> Mapping[str, str]:
-    """Return the partners of the tenants named, where they are asked for; one query for all."""
+def _load_partners(actor: Actor, events: Sequence[Mapping[str, Any]]) -> Mapping[str, str]:
+    """Load the partners of the events' tenants in one query. Only partner callers need them."""
     if actor.scope != "partner":
         return {}
-    named = {values["tenant_id"] for values in events if values.get("tenant_id") is not None}
+    tenant_ids = {values["tenant_id"] for values in events if values.get("tenant_id") is not None}
     with reading(conf.current().DATABASE) as tx:
-        return partners_of(tx, named)
+        return partners_of(tx, tenant_ids)
 
 
-def _item(
+def _build_emit_arguments(
     actor: Actor, values: Mapping[str, Any], tenant: Callable[[str | None], str | None]
 ) -> dict[str, Any]:
-    """Return the arguments of `emit`."""
+    """Return the keyword arguments for `emit()`."""
     tenant_id, owner = tenant(values.get("tenant_id")), values.get("owner")
     environment = environment_for(actor, values.get("environment"))
     return {
@@ -212,23 +218,25 @@ def _item(
         "identity": values.get("identity_id"),
         "owner": (owner["kind"], owner["id"]) if owner else None,
         "subject": values.get("subject"),
-        "event_id": _event_id(actor, tenant_id, environment, values.get("event_id")),
+        "event_id": _scope_event_id(actor, tenant_id, environment, values.get("event_id")),
         "occurred_at": values.get("occurred_at"),
         "expires_at": values.get("expires_at"),
         "environment": environment,
     }
 
 
-def _event_id(actor: Actor, tenant_id: str | None, environment: str, given: str | None) -> str | None:
-    if given is None:
+def _scope_event_id(
+    actor: Actor, tenant_id: str | None, environment: str, requested: str | None
+) -> str | None:
+    if requested is None:
         return None
     partner = actor.scope_id if actor.scope == "partner" else None
     try:
-        return tenant_event_id(tenant_id, given, partner=partner, environment=environment)
+        return tenant_event_id(tenant_id, requested, partner=partner, environment=environment)
     except IdError as error:
         raise InvalidRequest([("event_id", str(error))]) from None
 
 
-def _renamed(path: str, names: Names) -> str:
+def _rename_path(path: str, names: Names) -> str:
     first, *rest = path.split("/")
     return "/".join([names.get(first, first), *rest])

@@ -20,18 +20,18 @@ _COLUMNS: Final = ("environment", "type", "recorded_at")
 
 
 def find_legacy_ids(
-    items: Sequence[Mapping[str, Any]], given_ids: Sequence[str | None], *, is_partner: bool
+    items: Sequence[Mapping[str, Any]], requested_ids: Sequence[str | None], *, is_partner: bool
 ) -> dict[int, str]:
     """Return the existing public ID of each item that repeats an event from version 0.1.0, by index.
 
     Args:
         items: The arguments for `emit()`.
-        given_ids: The `event_id` that the caller sent for each item.
+        requested_ids: The `event_id` that the caller sent for each item.
     """
     candidates = {
-        index: tenant_event_id(item["tenant"], given)
-        for index, (item, given) in enumerate(zip(items, given_ids, strict=True))
-        if given is not None and (is_partner or item["environment"] != "live")
+        index: tenant_event_id(item["tenant"], requested)
+        for index, (item, requested) in enumerate(zip(items, requested_ids, strict=True))
+        if requested is not None and (is_partner or item["environment"] != "live")
     }
     if not candidates:
         return {}

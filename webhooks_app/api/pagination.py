@@ -1,8 +1,8 @@
-"""Pages by keyset: the rows after the last key seen, newest first; none skipped, none doubled, no count.
+"""Keyset pagination, newest first. It never skips or duplicates rows and does not count them.
 
-DRF's CursorPagination lets callers change its cursors, and reads a whole table for a filter that few rows
-pass. Here a cursor is signed for one caller, list and set of filters, and is good for a day; and a filtered
-page looks at so many rows at most, then ends, short or empty, with a cursor.
+DRF's CursorPagination lets callers modify cursors, and scans a whole table for a selective filter. Here, a
+cursor is signed for one caller, list and set of filters, and is valid for a day. Each filtered page scans a
+limited number of rows, so it can be short or empty and still have a next cursor.
 """
 
 import hashlib
@@ -28,16 +28,17 @@ from .exceptions import ApiError
 
 DEFAULT_LIMIT: Final = 25
 MAX_LIMIT: Final = 100
-GOOD_FOR: Final = timedelta(hours=24)
+CURSOR_LIFETIME: Final = timedelta(hours=24)
 MAX_CURSOR: Final = 500
-MAX_WEIGHT: Final = 262_144
+MAX_PAGE_BYTES: Final = 262_144
 
 
 class KeysetPagination(BasePagination):
-    """Pages of a queryset in its own order, which is descending and unique; without one, the newest first.
+    """Paginate a queryset by its ordering, which must be descending and unique. The default is `-pk`.
 
-    ``part``    the rows that a page looks at; None = all
-    ``weight``  of a row; a page ends early where its rows are heavy
+    Attributes:
+        part: Limits the rows that one page scans. None means no limit.
+        weight: Estimates a row's size in bytes. A page ends early when it reaches `MAX_PAGE_BYTES`.
     """
 
     part: Part | None = None
@@ -45,35 +46,38 @@ class KeysetPagination(BasePagination):
     next_cursor: str | None = None
 
     def paginate_queryset(self, queryset: QuerySet[Any], request: Request, view: Any = None) -> list[Any]:
-        """Return the rows of the page that the query asks for."""
+        """Return the rows of the requested page."""
         keys = [str(name).removeprefix("-") for name in queryset.query.order_by] or ["pk"]
 
         def read(last: Key | None, limit: int) -> tuple[list[Any], Key | None]:
-            among, lowest = (Q(), None) if self.part is None else self.part(last, limit)
-            rows = queryset.filter(among, between(keys, last, lowest))
-            found = list(rows.order_by(*(f"-{key}" for key in keys))[: limit + 1])
-            limit = self._fitting(found, limit)
-            if len(found) > limit:
-                lowest = [getattr(found[limit - 1], name) for name in keys]
-            return found[:limit], lowest
+            scan_range, lowest = (Q(), None) if self.part is None else self.part(last, limit)
+            rows = queryset.filter(scan_range, between(keys, last, lowest))
+            results = list(rows.order_by(*(f"-{key}" for key in keys))[: limit + 1])
+            limit = self._count_fitting_rows(results, limit)
+            if len(results) > limit:
+                lowest = [getattr(results[limit - 1], name) for name in keys]
+            return results[:limit], lowest
 
         return self.paginate(read, request, view)
 
-    def _fitting(self, rows: Sequence[Any], limit: int) -> int:
-        """Return how many rows the page takes, the first in any case."""
+    def _count_fitting_rows(self, rows: Sequence[Any], limit: int) -> int:
+        """Return how many rows fit in the page. The first row is always included."""
         weights = accumulate(map(self.weight, rows[:limit]))
-        return max(1, sum(weight <= MAX_WEIGHT for weight in weights)) if rows else limit
+        return max(1, sum(weight <= MAX_PAGE_BYTES for weight in weights)) if rows else limit
 
     def paginate(
         self, read: Callable[[Key | None, int], tuple[list[Any], Key | None]], request: Request, view: Any
     ) -> list[Any]:
-        """Return what `read` finds after a key, up to a limit; it returns the last key too, None at the end.
+        """Return the page that `read` loads, and set `next_cursor`.
 
-        Raises ValidationError for a cursor that this list did not give out, ApiError for one that is too old.
+        `read` takes the previous page's last key and a limit. It returns the rows and the key to continue
+        from, which is None on the last page.
+
+        Raise ValidationError if the cursor was not issued for this list, or ApiError if it has expired.
         """
         filters = sorted((name, _filter_text(name, value, request)) for name, value in view.filters.items())
-        mark = hashlib.sha256(json.dumps([caller_mark(request.auth), request.path, filters]).encode())
-        signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {mark.hexdigest()}", sep=".")
+        listing_hash = hashlib.sha256(json.dumps([caller_mark(request.auth), request.path, filters]).encode())
+        signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {listing_hash.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
         try:
             last = None if cursor is None else _read_cursor(cursor, signer, request, view)
@@ -82,36 +86,41 @@ class KeysetPagination(BasePagination):
         except BadSignature:
             message = "Must be a next_cursor of this list, with the same filters and the same key."
             raise ValidationError({"cursor": [message]}) from None
-        found, following = read(last, view.query["limit"])
-        if following is not None:
-            plain = [part if isinstance(part, int) else str(part) for part in following]
+        results, next_key = read(last, view.query["limit"])
+        if next_key is not None:
+            plain = [part if isinstance(part, int) else str(part) for part in next_key]
             self.next_cursor = signer.sign_object(plain)
-        return found
+        return results
 
     def get_paginated_response(self, data: Any) -> Response:
         """Return the page with the cursor of the next one."""
         return Response({"data": data, "next_cursor": self.next_cursor})
 
     def get_paginated_response_schema(self, schema: Any) -> dict[str, Any]:
-        """Return what the OpenAPI document says of a page."""
-        text = "The `cursor` of the next page. Null on the last page only; others may be short or empty."
+        """Return the OpenAPI schema of a page."""
+        text = "The `cursor` of the next page. Null only on the last page. Any page can be short or empty."
         cursor = append_meta({"type": "string", "minLength": 1}, {"nullable": True, "description": text})
-        members = {"data": schema, "next_cursor": cursor}
-        about = "A page of results."
-        return {"type": "object", "description": about, "properties": members, "required": list(members)}
+        properties = {"data": schema, "next_cursor": cursor}
+        description = "A page of results."
+        return {
+            "type": "object",
+            "description": description,
+            "properties": properties,
+            "required": list(properties),
+        }
 
 
 def _filter_text(lookup: str, value: Any, request: Request) -> str:
     """Return the text to sign for a filter. An age such as `7d` is a different time on every page."""
     parameter = {"gte": "since", "lt": "until"}.get(lookup.rpartition("__")[2], "")
-    given: str = request.query_params.get(parameter, "")
-    return given if is_age(given) else str(value)
+    raw_value: str = request.query_params.get(parameter, "")
+    return raw_value if is_age(raw_value) else str(value)
 
 
 def _read_cursor(cursor: str, signer: TimestampSigner, request: Request, view: Any) -> Key:
     """Return the key that a cursor contains. Raise BadSignature or SignatureExpired if it is not valid."""
     try:
-        return list(signer.unsign_object(cursor, max_age=GOOD_FOR))
+        return list(signer.unsign_object(cursor, max_age=CURSOR_LIFETIME))
     except SignatureExpired:
         raise
     except BadSignature:
@@ -134,6 +143,6 @@ def _read_legacy_cursor(cursor: str, request: Request, view: Any) -> Key:
     listing = json.dumps([caller_mark(request.auth), request.path, filters])
     if fingerprint != hashlib.sha256(listing.encode()).hexdigest()[:32]:
         raise BadSignature("The cursor belongs to a different caller, list or set of filters.")
-    if time.time() - issued_at > GOOD_FOR.total_seconds():
+    if time.time() - issued_at > CURSOR_LIFETIME.total_seconds():
         raise SignatureExpired("The cursor has expired.")
     return list(key)

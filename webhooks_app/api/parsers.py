@@ -1,4 +1,4 @@
-"""Reading a request's body: limited in size, and JSON without its traps (RFC 8259, sections 4 and 6)."""
+"""Parse request bodies as strict JSON (RFC 8259, sections 4 and 6), with a size limit."""
 
 from collections.abc import Collection, Mapping
 from typing import Any, BinaryIO, Final
@@ -14,9 +14,9 @@ MEDIA_TYPE: Final = "application/json"
 
 
 class StrictJSONParser(BaseParser):
-    """JSON in UTF-8 without NaN, Infinity, numbers beyond a double, or two members of one name.
+    """Parse UTF-8 JSON, rejecting NaN, Infinity, numbers that overflow a double, and duplicate keys.
 
-    DRF's own parser accepts all of these but the first two, and reads a body of any size.
+    DRF's parser rejects only NaN and Infinity, and reads a body of any size.
     """
 
     media_type = MEDIA_TYPE
@@ -24,12 +24,12 @@ class StrictJSONParser(BaseParser):
     def parse(
         self, stream: BinaryIO, media_type: str | None = None, parser_context: Mapping[str, Any] | None = None
     ) -> Any:
-        """Return the value. Raises ParseError, and ApiError above the view's limit."""
+        """Parse the body. Raise ParseError if it is invalid, or ApiError if it is too large."""
         view = (parser_context or {})["view"]
         limit = view.body_limit()
         raw = stream.read(limit + 1)
         if len(raw) > limit:
-            raise too_large(limit)
+            raise build_too_large_error(limit)
         view.admit(len(raw))
         try:
             return loads(raw)
@@ -38,20 +38,20 @@ class StrictJSONParser(BaseParser):
 
 
 def check_body(request: Request, limit: int, media_types: Collection[str]) -> None:
-    """Refuse, before anything is read, a body that is too long, of unknown length, or of another type."""
+    """Reject an oversized body, an unknown length or an unsupported type before reading the body."""
     headers = request.META
     if headers.get("HTTP_TRANSFER_ENCODING"):
         raise ApiError("length_required")
     length = length_of(headers)
     if length > limit:
-        raise too_large(limit)
+        raise build_too_large_error(limit)
     coding = headers.get("HTTP_CONTENT_ENCODING", "").strip().lower()
     if length and (media_type_of(headers) not in media_types or coding not in ("", "identity")):
         raise UnsupportedMediaType(headers.get("CONTENT_TYPE", ""))
 
 
-def too_large(limit: int) -> ApiError:
-    """Return the error of a body above its limit."""
+def build_too_large_error(limit: int) -> ApiError:
+    """Return the error for a body that exceeds `limit` bytes."""
     return ApiError("payload_too_large", f"The body has more than {limit} bytes.")
 
 
@@ -61,6 +61,9 @@ def media_type_of(headers: Mapping[str, str]) -> str:
 
 
 def length_of(headers: Mapping[str, str]) -> int:
-    """Return the Content-Length; the server has checked its form, and cut digits still say "too long"."""
+    """Return the Content-Length, whose syntax the server has already validated.
+
+    Only 18 digits are converted. A truncated value still exceeds every limit.
+    """
     text = headers.get("CONTENT_LENGTH")
     return int(text[:18]) if text and text.isascii() and text.isdigit() else 0

@@ -1,4 +1,4 @@
-"""How responses are written, and their entity tags (RFC 9110, sections 8.8.3 and 13)."""
+"""Response rendering and ETags (RFC 9110, sections 8.8.3 and 13)."""
 
 import hashlib
 from typing import Any
@@ -18,7 +18,7 @@ class _Encoder(ExactEncoder, JSONEncoder):
 
 
 class ApiRenderer(JSONRenderer):
-    """Compact UTF-8 JSON, whatever the host's settings of DRF say."""
+    """Render compact UTF-8 JSON, regardless of the project's DRF settings."""
 
     encoder_class = _Encoder
     charset = None
@@ -28,37 +28,37 @@ class ApiRenderer(JSONRenderer):
 
 
 class AlwaysJson(BaseContentNegotiation):
-    """Responds in JSON whatever is asked for, as RFC 9110, section 12.5.1, allows."""
+    """Respond with JSON regardless of the Accept header, as RFC 9110, section 12.5.1, allows."""
 
     def select_parser(self, request: Request, parsers: list[Any]) -> Any:
-        """Return the one parser."""
+        """Return the view's only parser."""
         return parsers[0]
 
     def select_renderer(
         self, request: Request, renderers: list[BaseRenderer], format_suffix: str | None = None
     ) -> tuple[BaseRenderer, str]:
-        """Return the one renderer."""
+        """Return the view's only renderer."""
         return renderers[0], renderers[0].media_type
 
 
 def digest(content: bytes) -> str:
-    """Return what an entity tag says of the content."""
+    """Return the content hash used in ETags."""
     return hashlib.sha256(content).hexdigest()[:24]
 
 
-# Ours have thirty characters. Django's parser takes long over a header that is made of commas.
+# The API's ETags have about 30 characters. Django's parser is slow on a long header full of commas.
 MAX_TAGS = 1_024
 
 
 def tags_of(header: str) -> list[str]:
-    """Return the entity tags of a condition; none of one that is far too long."""
+    """Return the ETags in a conditional header, or an empty list if the header is too long."""
     return parse_etags(header) if len(header) <= MAX_TAGS else []
 
 
 def is_unchanged(request: HttpRequest, etag: str) -> bool:
-    """Whether `If-None-Match` says that the caller has this already; weak tags match too (section 13.1.2).
+    """Return whether `If-None-Match` matches the ETag, using weak comparison (section 13.1.2).
 
-    Django's own conditional responses also obey `If-Match`, which is for changes here.
+    Django's conditional responses also evaluate `If-Match`, which this API applies only to writes.
     """
     tags = tags_of(request.META.get("HTTP_IF_NONE_MATCH", ""))
     return tags == ["*"] or etag in (tag.removeprefix("W/") for tag in tags)

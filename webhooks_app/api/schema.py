@@ -1,4 +1,4 @@
-"""`Operation` describes an action: its view obeys it, and the OpenAPI document, made here, shows it."""
+"""Declare API operations and generate the OpenAPI document from them."""
 
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
@@ -34,17 +34,17 @@ Action = TypeVar("Action", bound=Callable[..., Any])
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 REPLAYED: Final = "Idempotency-Replayed"
 MAX_KEY: Final = 255
-# Printable ASCII, no blank at its ends.
+# Printable ASCII without leading or trailing spaces.
 KEY_PATTERN: Final = "[!-~](?:[ -~]{0,253}[!-~])?"
 
-# What a staff session needs where the admin asks for nothing else.
-_STAFF: Final = {
+# The Django permissions that a staff session needs by default, for each API permission.
+_STAFF_PERMISSIONS: Final = {
     EVENTS_WRITE: ("add_event",),
     WEBHOOKS_READ: ("view_endpoint",),
     **dict.fromkeys((WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE), ("change_endpoint",)),
 }
 _VERBS: Final = {"create": "post", "partial_update": "patch", "destroy": "delete"}
-_ERRORS: Final = (
+_COMMON_ERRORS: Final = (
     "invalid_request",
     "unauthenticated",
     "permission_denied",
@@ -53,30 +53,33 @@ _ERRORS: Final = (
     "misconfigured",
     "unavailable",
 )
-_ERRORS_OF_BODIES: Final = ("length_required", "payload_too_large", "unsupported_media_type")
-_ERRORS_OF_KEYS: Final = ("invalid_idempotency_key", "idempotency_conflict", "request_in_progress")
+_BODY_ERRORS: Final = ("length_required", "payload_too_large", "unsupported_media_type")
+_IDEMPOTENCY_ERRORS: Final = ("invalid_idempotency_key", "idempotency_conflict", "request_in_progress")
 
 
 @dataclass(frozen=True)
 class Operation:
-    """drf-spectacular's `extend_schema` for an action, whose view obeys what it says.
+    """A decorator that declares a viewset action's contract.
 
-    The first line of the action's docstring is the summary, the rest the description.
+    `ApiViewSet` enforces the contract, and drf-spectacular documents it. The first line of the action's
+    docstring becomes the summary, and the rest becomes the description.
 
-    ``id``           OpenAPI's operationId
-    ``permission``   what the caller must hold; by default to read webhooks for GET, else to manage them
-    ``staff``        Django's model permissions that a staff session must hold instead, all of them: those
-                     that the admin asks for; by default what `permission` stands for
-    ``request``      serializer of the request's JSON object; a POST without one takes an empty object
-    ``media_types``  media type -> serializer of other bodies that the action accepts
-    ``query``        serializer of the query parameters of a list; None = the action is none
-    ``response``     serializer of a successful response, of a list of each result; None = no content
-    ``also``         serializer of what some requests get instead
-    ``status``       HTTP status of a success
-    ``errors``       codes of the catalogue beyond those that every operation may return
-    ``etag``         the response has an ETag, and the request may set a condition with it
-    ``costly``       has a rate limit of its own besides the caller's
-    ``shown_once``   members of the response that a repeated request does not get again
+    Attributes:
+        id: The OpenAPI operationId.
+        permission: The required permission. Defaults to `webhooks:read` for GET and to `webhooks:manage`
+            otherwise.
+        staff: The Django model permissions that a staff session needs instead. They match the admin's, and
+            all are required. The default is derived from `permission`.
+        request: The serializer of the JSON body. A POST without one accepts an empty object.
+        media_types: The serializers of other accepted bodies, by media type.
+        query: The serializer of a list's query parameters. None if the action is not a list.
+        response: The serializer of a successful response, or of each list item. None for no content.
+        alternate_response: The serializer of a second possible successful response.
+        status: The HTTP status of a successful response.
+        errors: Error codes in addition to those that every operation can return.
+        etag: Whether the action returns an ETag and supports conditional requests.
+        costly: Whether the action has its own rate limit in addition to the caller's.
+        shown_once: Response fields that are omitted when an idempotent request is replayed.
     """
 
     id: str
@@ -86,7 +89,7 @@ class Operation:
     media_types: Mapping[str, type[serializers.BaseSerializer]] = field(default_factory=dict)
     query: type[Strict] | None = None
     response: type[serializers.Serializer] | None = None
-    also: type[serializers.Serializer] | None = None
+    alternate_response: type[serializers.Serializer] | None = None
     status: int = 200
     errors: tuple[str, ...] = ()
     etag: bool = False
@@ -95,67 +98,71 @@ class Operation:
     staff: tuple[str, ...] = ()
 
     def __call__(self, action: Action) -> Action:
-        """Describe an action; stands above `@action`, which says its method."""
+        """Decorate an action. Place this above `@action`, which sets the HTTP method."""
         verb = next(iter(getattr(action, "mapping", ())), _VERBS.get(action.__name__, "get"))
         permission = self.permission or (WEBHOOKS_READ if verb == "get" else WEBHOOKS_MANAGE)
         request = self.request or (Nothing if verb == "post" else None)
-        staff = self.staff or _STAFF[permission]
+        staff = self.staff or _STAFF_PERMISSIONS[permission]
         operation = replace(self, permission=permission, staff=staff, request=request)
         action.operation = operation  # type: ignore[attr-defined]
-        # What is extended is ours, not the host's DEFAULT_SCHEMA_CLASS.
+        # Make `extend_schema` subclass this app's Schema instead of the project's DEFAULT_SCHEMA_CLASS.
         action.kwargs = {**getattr(action, "kwargs", {}), "schema": Schema}  # type: ignore[attr-defined]
         extend: Callable[[Action], Action] = operation._extend_schema(verb, getdoc(action) or self.id)
         return extend(action)
 
     @property
     def only_reads(self) -> bool:
-        """Whether it changes nothing, whatever its method: then it may be repeated without a key."""
+        """Whether the action changes nothing, even as a POST, and so needs no idempotency record."""
         return self.permission == WEBHOOKS_READ
 
     def _extend_schema(self, verb: str, text: str) -> Any:
         summary, _, description = text.partition("\n")
         staff = ", ".join(f"`{name}`" for name in self.staff)
-        needs = (
+        requirements = (
             f"Requires the permission `{self.permission}`. Staff sessions require {staff} in Django instead."
         )
         return extend_schema(
             operation_id=self.id,
             summary=summary.rstrip("."),
-            description=" ".join([*description.split(), needs]),
+            description=" ".join([*description.split(), requirements]),
             request={JSON: self.request, **self.media_types} if self.request else None,
             parameters=[*([self.query] if self.query else []), *self._headers(verb)],
             responses=self._responses(verb),
         )
 
     def _headers(self, verb: str) -> list[OpenApiParameter]:
-        headers = [*_ALWAYS]
+        headers = [*_COMMON_HEADERS]
         if verb == "post":
-            headers += _IDEMPOTENCY
+            headers += _IDEMPOTENCY_HEADERS
         if self.permission == EVENTS_WRITE:
-            headers += _STORAGE
+            headers += _STORAGE_HEADERS
         if self.etag and verb == "get":
-            headers.append(_header("If-None-Match", str, "ETags: returns 304 without a body if one matches."))
+            headers.append(
+                _header("If-None-Match", str, "Returns 304 without a body if one of these ETags matches.")
+            )
         if self.etag and verb in ("patch", "delete"):
-            text = "ETags: returns 412 and changes nothing unless one matches. `*` matches any webhook."
+            text = "Returns 412 and changes nothing unless an ETag matches. `*` matches any webhook."
             headers.append(_header("If-Match", str, text))
         if self.etag and verb != "delete":
-            headers.append(_header("ETag", str, "Changes with every change.", response=[self.status]))
+            headers.append(
+                _header("ETag", str, "Identifies the current version of the webhook.", response=[self.status])
+            )
         return headers
 
     def _responses(self, verb: str) -> dict[Any, OpenApiResponse]:
         success: Any = self.response(many=True) if self.response and self.query else self.response
-        if self.response and self.also:
-            name = f"{self.response.__name__}Or{self.also.__name__}"
-            success = PolymorphicProxySerializer(name, [self.response, self.also], None)
+        if self.response and self.alternate_response:
+            name = f"{self.response.__name__}Or{self.alternate_response.__name__}"
+            success = PolymorphicProxySerializer(name, [self.response, self.alternate_response], None)
         responses: dict[Any, Any] = {self.status: OpenApiResponse(success, description="Success.")}
         if self.etag and verb == "get":
             responses[304] = OpenApiResponse(description="Not modified.")
         return responses | _error_responses(
-            *_ERRORS,
+            *_COMMON_ERRORS,
             *self.errors,
             *(("cursor_expired",) if self.query else ()),
-            *(_ERRORS_OF_BODIES if self.request else ()),
-            *(_ERRORS_OF_KEYS if verb == "post" else ()),
+            *(_BODY_ERRORS if self.request else ()),
+            *(_IDEMPOTENCY_ERRORS if verb == "post" else ()),
             *(() if self.only_reads else ("storage_quota_exceeded",)),
         )
 
@@ -182,7 +189,7 @@ def receiver_operation(
     codes = (*errors, "internal_error", "misconfigured", "unavailable")
     responses: dict[Any, Any] = {(200, media_type): OpenApiResponse(response, description="Success.")}
     if request:
-        codes += ("invalid_request", *_ERRORS_OF_BODIES)
+        codes += ("invalid_request", *_BODY_ERRORS)
     else:
         responses[304] = OpenApiResponse(description="Not modified.")
 
@@ -221,7 +228,7 @@ class Problem(serializers.Serializer):
     detail = serializers.CharField()
     code = serializers.CharField(help_text="The machine-readable error code.")
     retryable = serializers.BooleanField(help_text="Whether the same request may succeed later.")
-    fix = serializers.CharField(help_text="What you can do.")
+    fix = serializers.CharField(help_text="How to resolve the error.")
     request_id = serializers.CharField()
     errors = ProblemError(many=True)
     details = serializers.DictField(help_text="Machine-readable details, such as the `required` permissions.")
@@ -234,28 +241,33 @@ def _header(
 
 
 _REQUEST_ID: Final = _header(
-    "Request-Id", str, "The request's id; include it when you contact the operator.", response=True
+    "Request-Id", str, "The request ID. Include it when you contact the operator.", response=True
 )
-_ALWAYS: Final = (
+_COMMON_HEADERS: Final = (
     _REQUEST_ID,
-    _header("RateLimit-Limit", int, "Requests per minute that the nearest rate limit allows.", response=True),
+    _header(
+        "RateLimit-Limit",
+        int,
+        "Requests per minute allowed by the limit closest to being reached.",
+        response=True,
+    ),
     _header("RateLimit-Remaining", int, "Requests left in this minute.", response=True),
     _header("RateLimit-Reset", int, "Seconds until the next minute begins.", response=True),
 )
-_IDEMPOTENCY: Final = (
+_IDEMPOTENCY_HEADERS: Final = (
     _header(
         IDEMPOTENCY_KEY,
         {"type": "string", "minLength": 1, "maxLength": MAX_KEY, "pattern": f"^{KEY_PATTERN}$"},
-        "A unique key, such as a UUID. For 30 days, repeating the request with it is safe: it acts once.",
+        "A unique key, such as a UUID. Retries with the same key within 30 days take effect only once.",
     ),
-    _header(REPLAYED, str, "`true` in the response to a repeated request.", response=True),
+    _header(REPLAYED, str, "`true` if the response is replayed from an earlier request.", response=True),
 )
-_STORAGE: Final = (
+_STORAGE_HEADERS: Final = (
     _header("Storage-Limit", int, "Bytes that you can write within the retention period.", response=[202]),
-    _header("Storage-Remaining", int, "Bytes left; they are restored gradually.", response=[202]),
+    _header("Storage-Remaining", int, "Bytes left in the quota, which refills gradually.", response=[202]),
 )
-# Whose pages have another name.
-_PAGES: Final = {"HealthFacts": "WebhookHealth", "AuditEntry": "Audit", "MissedEvent": "Missed"}
+# Serializers whose page component has a different base name.
+_PAGE_NAMES: Final = {"HealthFacts": "WebhookHealth", "AuditEntry": "Audit", "MissedEvent": "Missed"}
 
 
 _is_own_document: ContextVar[bool] = ContextVar("is_own_document", default=False)
@@ -267,23 +279,23 @@ def _component_name(name: str) -> str:
 
 
 class Schema(AutoSchema):
-    """What drf-spectacular does not do by itself."""
+    """Extends drf-spectacular's AutoSchema for this API's authentication, fields and pagination."""
 
     def get_auth(self) -> list[dict[str, list[str]]]:
-        """Return the ways in; a host's own resolver is the host's to describe."""
+        """Return the security schemes. A project's ACTOR_RESOLVER is not described."""
         if not self.view.authentication_classes:
             return []
         cookie, staff = settings.SESSION_COOKIE_NAME, "A Django admin session; writing requires X-CSRFToken."
-        ways = {
+        schemes = {
             "apiKey": {"type": "http", "scheme": "bearer", "description": "An API key."},
             "staffSession": {"type": "apiKey", "in": "cookie", "name": cookie, "description": staff},
         }
-        ways = {_component_name(name): definition for name, definition in ways.items()}
-        for name, definition in ways.items():
+        schemes = {_component_name(name): definition for name, definition in schemes.items()}
+        for name, definition in schemes.items():
             kind = ResolvedComponent.SECURITY_SCHEMA
             component = ResolvedComponent(name, kind, definition, object=name)  # type: ignore[no-untyped-call]
             self.registry.register_on_missing(component)
-        return [{name: []} for name in ways]
+        return [{name: []} for name in schemes]
 
     def _get_serializer_name(self, serializer: Any, direction: Any, bypass_extensions: bool = False) -> str:
         return _component_name(super()._get_serializer_name(serializer, direction, bypass_extensions))
@@ -301,46 +313,46 @@ class Schema(AutoSchema):
         return body
 
     def _is_list_view(self, serializer: Any = None) -> bool:
-        """Return whether it is a page: an action called `list` need not return one."""
+        """Return whether the response is paginated. Not every action named `list` is."""
         return isinstance(serializer, serializers.ListSerializer)
 
     def get_paginated_name(self, serializer_name: str) -> str:
         """Return the name of a page's component."""
-        return f"{_PAGES.get(serializer_name, serializer_name)}Page"
+        return f"{_PAGE_NAMES.get(serializer_name, serializer_name)}Page"
 
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
-        """Show patterns, and hide enumerations: a host's document would warn of names that clash."""
+        """Add patterns, and wrap enums in `allOf` to avoid name clash warnings in a project's schema."""
         if isinstance(field, OrFalse):
             shape = self._map_serializer(field.shape, direction)  # type: ignore[no-untyped-call]
             meta = self._get_serializer_field_meta(field, direction)  # type: ignore[no-untyped-call]
             return {"oneOf": [shape, {"type": "boolean", "enum": [False]}], **meta}
-        found = super()._map_serializer_field(field, direction, bypass_extensions)  # type: ignore[no-untyped-call]
+        schema = super()._map_serializer_field(field, direction, bypass_extensions)  # type: ignore[no-untyped-call]
         if getattr(field, "pattern", ""):
-            found["pattern"] = f"^{field.pattern}$"
-        if isinstance(found, dict) and found.pop("x-spec-enum-id", None):
-            inner = {name: found.pop(name) for name in ("enum", "type") if name in found}
-            return {"allOf": [inner], **found}
-        return found
+            schema["pattern"] = f"^{field.pattern}$"
+        if isinstance(schema, dict) and schema.pop("x-spec-enum-id", None):
+            inner = {name: schema.pop(name) for name in ("enum", "type") if name in schema}
+            return {"allOf": [inner], **schema}
+        return schema
 
     def _map_basic_serializer(self, serializer: Any, direction: Any) -> Any:
-        """Say what is true of a body as a whole, such as that unknown members are refused."""
-        found = super()._map_basic_serializer(serializer, direction)  # type: ignore[no-untyped-call]
+        """Add object-level keywords, such as `additionalProperties: false`."""
+        schema = super()._map_basic_serializer(serializer, direction)  # type: ignore[no-untyped-call]
         if isinstance(serializer, Strict) and direction == "request":
-            # A host's own document may be of OpenAPI 3.0, which does not know all keywords.
-            is_older = str(spectacular_settings.OAS_VERSION).startswith("3.0")
-            if not (is_older and "patternProperties" in serializer.keywords):
-                found.update(serializer.keywords)
-        return found
+            # A project's schema may use OpenAPI 3.0, which does not support `patternProperties`.
+            is_openapi_3_0 = str(spectacular_settings.OAS_VERSION).startswith("3.0")
+            if not (is_openapi_3_0 and "patternProperties" in serializer.keywords):
+                schema.update(serializer.keywords)
+        return schema
 
 
 _TAGS: Final = {
-    "Events": "Create events, and look up those that were created.",
+    "Events": "Create, list and retrieve events.",
     "Webhooks": "Manage the URLs that events are sent to, for a tenant, a partner or the platform.",
-    "Deliveries": "See what was sent to a webhook and every request that was made, and send it again.",
-    "Portal": "Let your customers into the portal from your own pages.",
+    "Deliveries": "Inspect deliveries and their attempts, and retry or cancel them.",
+    "Portal": "Give your customers access to the portal from your application.",
     "Subscriptions": "Read events from topics of a message broker.",
-    "Jobs": "Follow and cancel work in the background, such as a recovery.",
-    "Statistics": "See how many attempts succeeded, and how fast.",
+    "Jobs": "Monitor and cancel background jobs, such as recoveries.",
+    "Statistics": "Get attempt counts and response times.",
     "Audit": "See who changed what.",
     "Receivers": "Fetch the keys that verify signatures, and confirm deliveries with receipts.",
 }
@@ -360,7 +372,7 @@ _SETTINGS: Final = {
     "ENFORCE_NON_BLANK_FIELDS": True,
     "ENABLE_DJANGO_DEPLOY_CHECK": False,
 }
-_made: list[dict[str, Any]] = []
+_document_cache: list[dict[str, Any]] = []
 
 
 class Generator(SchemaGenerator):
@@ -381,16 +393,16 @@ class Generator(SchemaGenerator):
 
 def document() -> Mapping[str, Any]:
     """Return the OpenAPI document. Each process generates it once."""
-    if not _made:
+    if not _document_cache:
         # This holds a lock, so concurrent first requests wait for one result.
         with isolated_settings(_SETTINGS):
-            if not _made:
-                _made.append(Generator().get_schema())
-    return _made[0]
+            if not _document_cache:
+                _document_cache.append(Generator().get_schema())
+    return _document_cache[0]
 
 
 def with_plain_enums(result: Any, **_: Any) -> Any:
-    """Undo what hides the enumerations from a host's own document."""
+    """Remove the `allOf` wrappers that `Schema` puts around enums (a postprocessing hook)."""
     if isinstance(result, dict):
         plain = {name: with_plain_enums(each) for name, each in result.items()}
         inner = plain.get("allOf", [{}])[0]

@@ -1,4 +1,4 @@
-"""How many requests a caller may send in a minute, as a throttle of DRF's."""
+"""A DRF throttle that enforces the API's per-minute rate limits."""
 
 import math
 from typing import Any, Final
@@ -11,28 +11,29 @@ from ..actions.access.callers import Limit, count_requests
 from .exceptions import ApiError
 from .parsers import length_of
 
-# So much of a body takes as long to read and check as a small request in all.
+# Parsing and validating this many bytes takes about as long as handling one small request.
 BODY_BYTES: Final = 64 * 1024
-# And so many events of a batch, however small.
-EVENTS: Final = 50
+# This many events in a batch count as one request, regardless of their size.
+EVENTS_PER_REQUEST: Final = 50
 
 
 class CallerThrottle(BaseThrottle):
-    """Limits for the key, its tenant or partner, and each costly operation; a large body counts as several.
+    """Apply the rate limits of the API key, its tenant or partner, and each costly operation.
 
-    Sets the headers of the limit that is nearest.
+    A large body counts as several requests. The RateLimit headers describe the limit that is closest to being
+    reached.
     """
 
     def allow_request(self, request: Request, view: Any) -> bool:
-        """Count the request and return True; raise ApiError when a limit had been reached before."""
+        """Count the request and return True. Raise ApiError if a limit has already been reached."""
         length = length_of(request.META) if view.operation.request else 0
-        # What is above the limit of its path is not read.
+        # An oversized body is never read, so it counts as one request.
         weight = max(1, math.ceil(length / BODY_BYTES)) if length <= view.body_limit() else 1
         self.count(request, view, weight)
         return True
 
     def count(self, request: Request, view: Any, weight: int) -> None:
-        """Count so many requests. Raises ApiError when a limit had been reached before."""
+        """Count `weight` requests. Raise ApiError if a limit has already been reached."""
         limit = count_requests(request.auth, weight, view.operation.id if view.operation.costly else "")
         if limit is None:
             return
@@ -46,7 +47,10 @@ def _limit_error(limit: Limit, actor: Actor, operation_id: str) -> ApiError:
     detail = f"Too many requests. The limit for this {limit.bucket} is {limit.most} per minute."
     fix = "Retry the request after the number of seconds in Retry-After."
     if operation_id == "createEvent":
-        fix += f" To send many events, use POST v1/events/batch, where up to {EVENTS} count as one request."
+        fix += (
+            " To send many events, use POST v1/events/batch, "
+            f"where up to {EVENTS_PER_REQUEST} count as one request."
+        )
     if actor.scope == "platform":
         fix += f' To raise the limit, set WEBHOOKS["API_RATE_LIMITS"]["{limit.bucket}"].'
     return ApiError("rate_limited", detail, fix=fix, details={"bucket": limit.bucket}, headers=limit.headers)

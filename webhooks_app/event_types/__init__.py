@@ -81,27 +81,27 @@ def event_type(
     if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= MAX_VERSION:
         raise ConfigurationError(f"the version of {name} must be a whole number from 1 to {MAX_VERSION}")
     if isinstance(personal, str):
-        raise ConfigurationError(f'personal of {name} must be a list such as ["customer.email"]')
-    found = schema_of(name, schema)
-    validator = None if found is None else compiled(name, found)
-    made = EventType(
+        raise ConfigurationError(f'the personal fields of {name} must be a list such as ["customer.email"]')
+    json_schema = schema_of(name, schema)
+    validator = None if json_schema is None else compiled(name, json_schema)
+    definition = EventType(
         name=name,
         permission=permission,
         description=description,
-        example=None if example is None else _checked_example(name, example, validator),
+        example=None if example is None else _validate_example(name, example, validator),
         title=title,
         version=version,
-        schema=found,
+        schema=json_schema,
         personal=tuple(personal),
         validator=validator,
     )
-    _check_personal(made)
-    if _types.setdefault(name, made) != made:
+    _check_personal(definition)
+    if _types.setdefault(name, definition) != definition:
         raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
-    return made
+    return definition
 
 
-def _checked_example(name: str, example: Any, validator: Validator | None) -> Any:
+def _validate_example(name: str, example: Any, validator: Validator | None) -> Any:
     """Return the example as receivers get it. Raise ConfigurationError if it contradicts the schema."""
     try:
         sent = as_sent(example)
@@ -120,38 +120,42 @@ def _checked_example(name: str, example: Any, validator: Validator | None) -> An
     raise ConfigurationError(f"the example of {name} does not fit its schema: {fault}")
 
 
-def _check_personal(made: EventType) -> None:
+def _check_personal(definition: EventType) -> None:
     """Reject personal paths that the schema lacks, because a typo would expose the data."""
-    if made.schema is None:
-        for path in made.personal:
-            _check_path(made.name, path)
+    if definition.schema is None:
+        for path in definition.personal:
+            _check_path(definition.name, path)
         return
-    for path in made.personal:
-        if not has_path(made.schema, path):
-            raise ConfigurationError(f"personal of {made.name} names {path}, which is not in its schema")
+    for path in definition.personal:
+        if not has_path(definition.schema, path):
+            raise ConfigurationError(
+                f"the personal fields of {definition.name} include {path}, which is not in its schema"
+            )
 
 
 def _check_path(name: str, path: str) -> None:
-    """Refuse a path that can name nothing; a typo that looks like a name is found by a schema alone."""
+    """Reject a malformed path. Without a schema, a misspelled field name cannot be detected."""
     steps = path.split(".")
     if any(step != step.strip() or not step for step in steps):
-        raise ConfigurationError(f"personal of {name} names {path!r}; write names joined by full stops")
+        raise ConfigurationError(
+            f"the personal fields of {name} include {path!r}; use field names separated by dots"
+        )
     if steps[0] == "data" and len(steps) > 1:
-        raise ConfigurationError(f"personal of {name} names {path}; leave out data, where all paths begin")
+        raise ConfigurationError(f"the personal fields of {name} include {path}; omit the 'data.' prefix")
 
 
 def event_types() -> tuple[EventType, ...]:
-    """Return every registered type, by name."""
+    """Return all registered event types, sorted by name."""
     return tuple(_types[name] for name in sorted(_types))
 
 
 def known_type(name: str) -> EventType | None:
-    """Return a registered type."""
+    """Return the event type with this name, or None if it is not registered."""
     return _types.get(name)
 
 
 def subscribed(patterns: Collection[str]) -> tuple[EventType, ...]:
-    """Return the registered types that event patterns name: `*`, types, prefixes such as `order.*`."""
+    """Return the registered types that match patterns such as `*`, `order.paid` or `order.*`."""
     prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
     everything = EVERYTHING in patterns
     return tuple(
@@ -162,12 +166,12 @@ def subscribed(patterns: Collection[str]) -> tuple[EventType, ...]:
 
 
 def permissions_for(patterns: Collection[str]) -> frozenset[str]:
-    """Return the permissions that a list of event patterns takes."""
+    """Return the permissions required to subscribe to these event patterns."""
     return frozenset(each.permission for each in subscribed(patterns) if each.permission)
 
 
 def promises() -> Mapping[str, Any]:
-    """Return the version and schema of every type that has one: what receivers may rely on."""
+    """Return the version and published schema of each event type that has a schema."""
     return {
         each.name: {"version": each.version, "schema": each.published_schema}
         for each in event_types()

@@ -1,4 +1,4 @@
-"""How a webhook and its receiver know each other, as requests say it and answers show it."""
+"""Serializers for an endpoint's credentials and TLS settings."""
 
 from rest_framework import serializers
 
@@ -13,18 +13,19 @@ class ClientCertificate(Strict):
 
     required_fields = ("certificate",)
     certificate = Text(
-        max_length=MAX_PEM, help_text="As PEM text, followed by those between it and its authority."
+        max_length=MAX_PEM,
+        help_text="The PEM-encoded certificate, followed by any intermediate certificates.",
     )
     key = Text(
         max_length=MAX_KEY,
         write_only=True,
-        help_text="Its private key as PEM text. It is never returned. Omit to keep the stored one.",
+        help_text="The PEM-encoded private key. It is never returned. Omit to keep the stored one.",
     )
-    expires_at = Moment(help_text="Ignored: the certificate says it. So you can send back what you got.")
+    expires_at = Moment(help_text="Ignored. Accepted so that you can resubmit an object from a response.")
 
 
 class OAuth(Strict):
-    """An OAuth 2.0 client, which gets access tokens by the grant `client_credentials`."""
+    """An OAuth 2.0 client that obtains access tokens with the `client_credentials` grant."""
 
     required_fields = ("token_url", "client_id")
     token_url = Text(max_length=MAX_URL, help_text="The https URL that issues access tokens.")
@@ -32,14 +33,14 @@ class OAuth(Strict):
     client_secret = Text(
         max_length=MAX_TEXT,
         write_only=True,
-        help_text="It is never returned. Omit to keep the stored one.",
+        help_text="The client secret. It is never returned. Omit to keep the stored one.",
     )
-    scope = Text(max_length=MAX_TEXT, help_text="The scopes to ask for, separated by spaces.")
-    audience = Text(max_length=MAX_TEXT, help_text="The `audience` to ask for, if the server needs one.")
+    scope = Text(max_length=MAX_TEXT, help_text="The scopes to request, separated by spaces.")
+    audience = Text(max_length=MAX_TEXT, help_text="The `audience` to request, if the server needs one.")
 
 
 class Login(Strict):
-    """Who the webhook is to a broker or queue."""
+    """Credentials for a broker, queue or bucket."""
 
     required_fields = ()
     username = Text(max_length=MAX_TEXT, allow_null=True, help_text="The user name or access key ID, if any.")
@@ -52,7 +53,7 @@ class Login(Strict):
 
 
 class Authentication(Strict):
-    """How the webhook and its receiver know each other, besides signatures."""
+    """Credentials and TLS settings, used in addition to signatures."""
 
     required_fields = ()
     client_certificate = ClientCertificate(
@@ -61,8 +62,8 @@ class Authentication(Strict):
     ca_certificates = Text(
         max_length=MAX_PEM,
         allow_null=True,
-        help_text="PEM text of the authorities that may have issued the receiver's certificate, instead of "
-        "the public ones.",
+        help_text="PEM-encoded CA certificates that verify the receiver's certificate. They replace "
+        "the public certificate authorities.",
     )
     oauth = OAuth(allow_null=True, help_text="For receivers that require an access token.")
     login = Login(allow_null=True, help_text="For brokers, queues and buckets.")
@@ -91,7 +92,7 @@ class LoginShown(serializers.Serializer):
 
 
 class AuthenticationShown(serializers.Serializer):
-    """How the webhook and its receiver know each other, besides signatures."""
+    """Credentials and TLS settings, without their secrets."""
 
     client_certificate = ClientCertificateShown(allow_null=True)
     ca_certificates = serializers.CharField(allow_null=True)

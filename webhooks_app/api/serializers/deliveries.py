@@ -1,4 +1,4 @@
-"""Deliveries and their attempts, what sends events again, and the jobs that do so in the background."""
+"""Serializers for deliveries, attempts, replays and background jobs."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from rest_framework import serializers
 from ...actions.deliveries.replay import REASONS
 from ...actions.deliveries.replay_selection import MAX_IDS, NEW, SAME, STATUSES
 from ...actions.endpoints.fields import MAX_ID
-from ...actions.jobs.bulk_retry import STATUSES as RETRIED
+from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
 from ...core.matching import MAX_PATTERN_LENGTH
 from ...core.states import DEAD, ERRORS, State
 from ...models import Attempt as AttemptRow
@@ -17,8 +17,8 @@ from .fields import Array, Choice, Digits, ExactText, Moment, OrNull, PageQuery,
 from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
-_STATUS = (
-    "The deliveries' status. `dead`: ended without being delivered; `failed`: the last attempt failed and "
+_STATUS_HELP = (
+    "The delivery status. `dead`: finished without being delivered; `failed`: the last attempt failed and "
     "another one is due"
 )
 
@@ -27,7 +27,9 @@ class DeliveryQuery(TimeQuery):
     """Filters of the list of a webhook's deliveries."""
 
     state = Choice(choices=STATES, help_text="Only deliveries in this state.")
-    status = Choice(choices=list(STATUSES), help_text=f"{_STATUS}; `succeeded`: delivered at least once.")
+    status = Choice(
+        choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
+    )
     error = Choice(choices=sorted(ERRORS), source="last_error", help_text="Only deliveries with this error.")
     event_type = EventTypeFilter(max_length=128, help_text="Only deliveries of events of this type.")
 
@@ -40,7 +42,7 @@ class AllDeliveriesQuery(DeliveryQuery):
 
 
 class Delivery(serializers.Serializer):
-    """An event on its way to a webhook."""
+    """The delivery of one event to one webhook."""
 
     id = serializers.CharField(source="public_id")
     webhook_id = serializers.CharField(source="endpoint.public_id", read_only=True)
@@ -80,15 +82,17 @@ class Reply(serializers.Serializer):
 
 
 class Sent(serializers.Serializer):
-    """The evidence of what was sent."""
+    """A record of the request that was sent."""
 
     body_sha256 = serializers.CharField(allow_null=True, help_text="The SHA-256 of the body, in hex.")
     signature = serializers.CharField(
         allow_null=True,
-        help_text="The value of `webhook-signature`. Other headers that sign follow on lines of their own; "
-        "a `sha256` signature is shortened, because it could be used again.",
+        help_text="The value of `webhook-signature`. Other signature headers follow on separate lines. "
+        "A `sha256` signature is truncated, because it could be replayed.",
     )
-    target_ip = serializers.CharField(allow_null=True, help_text="The address that it was sent to.")
+    target_ip = serializers.CharField(
+        allow_null=True, help_text="The IP address that the request was sent to."
+    )
 
 
 class Attempt(serializers.Serializer):
@@ -105,25 +109,25 @@ class Attempt(serializers.Serializer):
     trigger = serializers.ChoiceField(choices=AttemptRow.Trigger.values)
     status = serializers.ChoiceField(choices=AttemptRow.Status.values)
     error = OrNull(help_text="Why the attempt failed; null if it succeeded.")
-    detail = OrNull(help_text="A short code that says more about the error, such as `refused` or `NOAUTH`.")
+    detail = OrNull(help_text="A short code with details of the error, such as `refused` or `NOAUTH`.")
     http_status = serializers.IntegerField(allow_null=True)
     duration_ms = serializers.IntegerField()
     url = serializers.CharField(
-        allow_blank=True, help_text="The first 100 characters of the URL; of an HTTPS URL without its query."
+        allow_blank=True, help_text="The first 100 characters of the URL. HTTPS URLs omit the query string."
     )
     reply = serializers.SerializerMethodField(
         help_text="The receiver's response; null if you may not read the event. Empty for failures between "
         "the third and the last attempt of a delivery."
     )
     request = serializers.SerializerMethodField(
-        help_text="What was sent, as evidence; null if you may not read the event."
+        help_text="Details of the request; null if you may not read the event."
     )
     next_attempt_at = Moment(allow_null=True)
     created_at = Moment()
 
     @extend_schema_field(Sent(allow_null=True))
     def get_request(self, attempt: AttemptRow) -> dict[str, Any] | None:
-        """Return the evidence; from a plain digest a short body could be guessed."""
+        """Return the request details, unless they are withheld. A hash could reveal a short body."""
         if attempt.pk in self.context.get("withheld", ()):
             return None
         digest = attempt.body_sha256
@@ -135,7 +139,7 @@ class Attempt(serializers.Serializer):
 
     @extend_schema_field(Reply(allow_null=True))
     def get_reply(self, attempt: AttemptRow) -> dict[str, Any] | None:
-        """Return the reply as text; a receiver may repeat what it got."""
+        """Return the response as text, unless it is withheld. A receiver may echo the event's data."""
         if attempt.pk in self.context.get("withheld", ()):
             return None
         body = bytes(attempt.reply_body).decode(errors="replace").replace("\0", "")
@@ -163,7 +167,7 @@ class MissedEvent(serializers.Serializer):
         choices=sorted(state.value for state in DEAD),
         read_only=True,
         allow_null=True,
-        help_text="How the delivery ended; null without a delivery.",
+        help_text="The delivery's final state. Null if there is no delivery.",
     )
     last_error = OrNull(source="delivery.last_error", help_text="Why the delivery ended; null if unknown.")
 
@@ -177,13 +181,13 @@ class Recover(Strict):
 
 
 class BulkRetry(Strict):
-    """The deliveries to retry; a filter that is omitted selects all."""
+    """Filters that select the deliveries to retry. All are optional."""
 
     required_fields = ()
     webhook_id = Text(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
     status = Choice(
-        choices=list(RETRIED),
-        help_text=f"{_STATUS}; or the state that they ended in. Default: `dead` without cancelled ones.",
+        choices=list(RETRYABLE_STATUSES),
+        help_text=f"{_STATUS_HELP}; or a specific final state. Default: `dead`, excluding `cancelled`.",
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
@@ -200,11 +204,13 @@ class Replay(Strict):
         min_length=1,
         max_length=MAX_IDS,
         example='["evt_…"]',
-        help_text="At most 100.",
+        help_text="The IDs of up to 100 events.",
     )
     since = Moment(help_text="Replay events that occurred at this time or later.")
     until = Moment(help_text="Replay events that occurred before this time. Default: now.")
-    status = Choice(choices=list(STATUSES), help_text=f"{_STATUS}; `succeeded`: delivered at least once.")
+    status = Choice(
+        choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
+    )
     to = Text(
         max_length=MAX_ID,
         help_text="Another webhook of the same environment to send the events to. Its scope and filters "
@@ -213,12 +219,12 @@ class Replay(Strict):
     webhook_id = Choice(
         choices=[SAME, NEW],
         help_text="The `webhook-id` to send. `same`: the original id; `new`: a copy with a new id and a "
-        "member `replay`. Default: as the webhook's policy says.",
+        "`replay` field. Default: set by the webhook's policy.",
     )
 
 
 class Skipped(serializers.Serializer):
-    """An event of `event_ids` that was not queued."""
+    """An event in `event_ids` that was not queued."""
 
     event_id = serializers.CharField()
     reason = serializers.ChoiceField(
@@ -247,7 +253,7 @@ class JobQuery(PageQuery):
 
 
 class Job(serializers.Serializer):
-    """Work that runs in the background."""
+    """A background job."""
 
     id = serializers.CharField(source="public_id")
     kind = serializers.ChoiceField(choices=JobRow.Kind.values)

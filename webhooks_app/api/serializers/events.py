@@ -1,4 +1,4 @@
-"""Events and their types, and the audit log."""
+"""Serializers for events, event types and the audit log."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -30,18 +30,20 @@ class EventCreate(Strict):
     required_fields = ("type", "data")
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
     data = Object(help_text="The payload, sent unchanged. Integers of any size are preserved.")
-    tenant_id = ExactText(max_length=128, help_text="The event's tenant. Default: the key's.")
+    tenant_id = ExactText(max_length=128, help_text="The event's tenant. Default: the API key's tenant.")
     identity_id = ExactText(
         max_length=128, help_text="A user or account within the tenant; webhooks can filter by it."
     )
-    owner = OwnerInput(help_text="The object the event belongs to; its events are numbered.")
+    owner = OwnerInput(help_text="The object the event belongs to. Its events get sequence numbers.")
     subject = ExactText(max_length=256, help_text="What the event is about.")
-    event_id = Text(max_length=64, help_text="Your own id. If it exists, the existing event is returned.")
+    event_id = Text(
+        max_length=64, help_text="Your ID for deduplication. Reusing it returns the existing event."
+    )
     occurred_at = Moment(
         help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now."
     )
-    expires_at = Moment(help_text="Not sent after this time.")
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the key's.")
+    expires_at = Moment(help_text="The event is not sent after this time.")
+    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
 
 class EventAccepted(serializers.Serializer):
@@ -49,7 +51,7 @@ class EventAccepted(serializers.Serializer):
 
     id = serializers.CharField(help_text="Sent to webhooks as the header `webhook-id`.")
     sequence = serializers.IntegerField(
-        allow_null=True, help_text="Its number among the owner's events; null without an owner."
+        allow_null=True, help_text="The sequence number among the owner's events; null without an owner."
     )
     created = serializers.BooleanField(help_text="False if the `event_id` already existed.")
 
@@ -57,7 +59,7 @@ class EventAccepted(serializers.Serializer):
 class EventBatch(Strict):
     """Several new events."""
 
-    events = Array(child=EventCreate(), min_length=1, max_length=MAX_BATCH, help_text="At most 500.")
+    events = Array(child=EventCreate(), min_length=1, max_length=MAX_BATCH, help_text="Up to 500 events.")
 
 
 class EventsAccepted(serializers.Serializer):
@@ -77,7 +79,7 @@ class EventQuery(TimeQuery):
     owner_id = ExactText(max_length=128, help_text="Only events of this owner; requires `owner_kind`.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Refuse an owner's id without its kind."""
+        """Require `owner_kind` when `owner_id` is set."""
         if "owner_id" in attrs and "owner_kind" not in attrs:
             raise serializers.ValidationError({"owner_kind": ["Must be given with owner_id."]})
         return super().validate(attrs)
@@ -108,7 +110,7 @@ class Event(serializers.Serializer):
 
     @extend_schema_field(Owner(allow_null=True))
     def get_owner(self, event: EventRow) -> dict[str, str | None] | None:
-        """Return kind and id, or None."""
+        """Return the sequence owner's kind and ID, or None."""
         return None if event.owner_id is None else {"kind": event.owner_kind, "id": event.owner_id}
 
 
@@ -124,15 +126,17 @@ class EventDetail(Event):
 
 
 @extend_schema_field(OpenApiTypes.ANY)
-class Anything(serializers.ReadOnlyField):
+class AnyField(serializers.ReadOnlyField):
     """A value of any type."""
 
 
 class EvidenceHop(serializers.Serializer):
     """The evidence of an attempt."""
 
-    entry = serializers.DictField(help_text="What happened. `payload` is the keyed digest of what was sent.")
-    hash = serializers.CharField(help_text="The SHA-256 of the hash before it and the entry, in hex.")
+    entry = serializers.DictField(
+        help_text="The attempt's details. `payload` is the keyed digest of what was sent."
+    )
+    hash = serializers.CharField(help_text="The SHA-256 of the previous hash and the entry, in hex.")
     salt = serializers.CharField(
         allow_null=True, help_text="The key of `payload`, in hex; null once the event's data was removed."
     )
@@ -142,7 +146,7 @@ class EvidenceHop(serializers.Serializer):
 
 
 class Evidence(serializers.Serializer):
-    """What proves how an event was sent."""
+    """A hash chain that records the attempts to deliver an event."""
 
     scheme = serializers.CharField()
     event_id = serializers.CharField()
@@ -155,20 +159,22 @@ class EventType(serializers.Serializer):
     name = serializers.CharField()
     description = serializers.CharField(allow_blank=True)
     permission = serializers.CharField(
-        allow_null=True, help_text="The permission required to receive these events; null = none."
+        allow_null=True, help_text="The permission required to receive these events, if any."
     )
     title = serializers.CharField(allow_blank=True)
-    version = serializers.IntegerField(help_text="Rises with changes that receivers must adapt to.")
-    schema = Anything(help_text="The JSON Schema of `data`, if there is one.")
+    version = serializers.IntegerField(
+        help_text="The schema version. It increases with each breaking change."
+    )
+    schema = AnyField(help_text="The JSON Schema of `data`, if there is one.")
     personal = serializers.ListField(
         child=serializers.CharField(),
         help_text="The personal fields, which are sent only if you ask for them.",
     )
-    example = Anything(help_text="An example of `data`, if there is one.")
+    example = AnyField(help_text="An example of `data`, if there is one.")
 
 
 class EventTypes(serializers.Serializer):
-    """All registered event types, by name. Events of other types can be sent too."""
+    """All registered event types, sorted by name. Unregistered types can be sent too."""
 
     data = EventType(many=True)
 
@@ -196,7 +202,7 @@ class AuditTarget(serializers.Serializer):
 
 
 class AuditEntry(serializers.Serializer):
-    """A change."""
+    """An entry in the audit log."""
 
     id = serializers.CharField(source="public_id")
     action = serializers.CharField()
@@ -205,16 +211,16 @@ class AuditEntry(serializers.Serializer):
     tenant_id = serializers.CharField(allow_null=True)
     partner_id = serializers.CharField(allow_null=True)
     request_id = serializers.CharField(allow_blank=True)
-    details = Object(help_text="Ids and settings that were involved.")
+    details = Object(help_text="The IDs and settings involved in the change.")
     created_at = Moment()
 
     @extend_schema_field(AuditActor)
     def get_actor(self, entry: AuditRow) -> dict[str, Any]:
-        """Return who it was, as far as the reader may know."""
+        """Return the actor. Only operators see the IDs of actors other than API keys."""
         hidden = entry.actor_kind != "key" and not self.context["operator"]
         return {"kind": entry.actor_kind, "id": None if hidden else entry.actor_id}
 
     @extend_schema_field(AuditTarget)
     def get_target(self, entry: AuditRow) -> dict[str, str]:
-        """Return type and id."""
+        """Return the type and ID of the changed object."""
         return {"type": entry.target_type, "id": entry.target_id}

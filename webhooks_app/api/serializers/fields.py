@@ -1,7 +1,7 @@
-"""Fields and serializers that take JSON literally: "1" is no number, and an unknown field is an error.
+"""Strict fields and serializers that reject type coercion and unknown fields.
 
-DRF's own fields convert what looks alike. These refuse it, look at sizes first and collect no more faults
-than a response shows, so a wrong request costs no more than a right one.
+DRF's fields convert similar values, such as "1" to 1. These fields reject them. They also check sizes first
+and stop after `MAX_ERRORS` errors, so an invalid request costs no more than a valid one.
 """
 
 import re
@@ -22,46 +22,46 @@ from ..exceptions import MAX_ERRORS, faults_of
 from ..pagination import DEFAULT_LIMIT, MAX_CURSOR, MAX_LIMIT
 
 _DIGITS: Final = re.compile(r"-?[0-9]+")
-_FAR: Final = 10**9
+_OUT_OF_RANGE: Final = 10**9
 _TIME_SPAN: Final = ("since", "until")
 
 
-class _Literal:
-    """A value of the JSON type that `accepts` names, as it is."""
+class _ExactTypeMixin:
+    """A mixin that accepts only the types in `accepts`, without conversion."""
 
     accepts: ClassVar[tuple[type, ...]]
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the value, or refuse."""
-        # In Python a boolean is an integer too.
+        """Validate the value's type."""
+        # `bool` is a subclass of `int`.
         if not isinstance(data, self.accepts) or (isinstance(data, bool) and bool not in self.accepts):
             self.fail("invalid")  # type: ignore[attr-defined]
         return data
 
 
-class Flag(_Literal, serializers.BooleanField):
-    """JSON's true or false."""
+class Flag(_ExactTypeMixin, serializers.BooleanField):
+    """A JSON boolean."""
 
     accepts = (bool,)
     default_error_messages: ClassVar = {"invalid": "Must be true or false."}
 
 
-class Whole(_Literal, serializers.IntegerField):
-    """An integer: no boolean, no text, no 1.0."""
+class Whole(_ExactTypeMixin, serializers.IntegerField):
+    """A JSON integer. Booleans, strings and floats such as 1.0 are rejected."""
 
     accepts = (int,)
     default_error_messages: ClassVar = {"invalid": "Must be a whole number."}
 
 
-class Number(_Literal, serializers.FloatField):
-    """A JSON number, left as it is: the rules of its range are the action's."""
+class Number(_ExactTypeMixin, serializers.FloatField):
+    """A JSON number. The action that receives it validates its range."""
 
     accepts = (int, float)
     default_error_messages: ClassVar = {"invalid": "Must be a number."}
 
 
 @extend_schema_field({"type": "object", "additionalProperties": {}})
-class Object(_Literal, serializers.JSONField):
+class Object(_ExactTypeMixin, serializers.JSONField):
     """Any JSON object."""
 
     accepts = (dict,)
@@ -81,14 +81,14 @@ class Text(serializers.CharField):
         self.pattern = pattern
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the string, or refuse."""
+        """Validate and trim the string."""
         if not isinstance(data, str):
             self.fail("invalid")
         if self.trim_whitespace:
             data = trim(data)
             if not data and not self.allow_blank:
                 self.fail("blank")
-        # The validators of a long text go through it character by character.
+        # Check the length first, because DRF's validators scan every character.
         if self.max_length is not None and len(data) > self.max_length:
             self.fail("max_length", max_length=self.max_length)
         return data
@@ -102,12 +102,12 @@ class ExactText(Text):
 
 
 class Choice(serializers.ChoiceField):
-    """One of some strings."""
+    """A string from a fixed set of choices."""
 
     default_error_messages: ClassVar = {"invalid_choice": "Must be one of {known}."}
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the choice, or refuse."""
+        """Validate and trim the choice."""
         if not isinstance(data, str) or trim(data) not in self.choices:
             self.fail("invalid_choice", known=", ".join(self.choices))
         return trim(data)
@@ -123,7 +123,7 @@ class Moment(serializers.DateTimeField):
     default_error_messages: ClassVar = {"invalid": "Must be a time with zone, such as 2026-10-01T12:00:00Z."}
 
     def to_internal_value(self, value: Any) -> Any:
-        """Return the moment in UTC, or refuse."""
+        """Parse the timestamp and convert it to UTC."""
         if not isinstance(value, str):
             self.fail("invalid")
         try:
@@ -132,12 +132,12 @@ class Moment(serializers.DateTimeField):
             raise serializers.ValidationError(f"{fault.message[0].upper()}{fault.message[1:]}.") from None
 
     def to_representation(self, value: datetime) -> str:
-        """Return the moment as events carry it."""
+        """Format the timestamp as in event envelopes."""
         return timestamp(value)
 
 
 class Array(serializers.ListField):
-    """A JSON array with a largest length; `example` is one that is told to who sends something else."""
+    """A JSON array with a maximum length. `example` appears in the error for a value of another type."""
 
     default_error_messages: ClassVar = {"not_a_list": "Must be a list{example}."}
 
@@ -148,19 +148,19 @@ class Array(serializers.ListField):
         self.example = example
 
     def to_internal_value(self, data: Any) -> list[Any]:
-        """Return the validated entries, or refuse."""
+        """Validate the items, stopping after `MAX_ERRORS` errors."""
         if not isinstance(data, list):
             self.fail("not_a_list", example=self.example and f" such as {self.example}")
         if len(data) > self.max_length:
             self.fail("max_length", max_length=self.max_length)
-        values, errors, found = [], {}, 0
-        for place, entry in enumerate(data):
+        values, errors, error_count = [], {}, 0
+        for index, entry in enumerate(data):
             try:
                 values.append(self.child.run_validation(entry))
             except serializers.ValidationError as error:
-                errors[place] = error.detail
-                found += sum(1 for _ in faults_of(error.detail))
-                if found >= MAX_ERRORS:
+                errors[index] = error.detail
+                error_count += sum(1 for _ in faults_of(error.detail))
+                if error_count >= MAX_ERRORS:
                     break
         if errors:
             raise serializers.ValidationError(errors)
@@ -168,36 +168,37 @@ class Array(serializers.ListField):
 
 
 class Digits(serializers.IntegerField):
-    """A whole number as text of a query."""
+    """An integer in a query parameter."""
 
     default_error_messages: ClassVar = {"invalid": "Must be a whole number."}
 
     def to_internal_value(self, data: Any) -> int:
-        """Return the number, or refuse."""
+        """Parse the integer."""
         data = trim(data)
         if not _DIGITS.fullmatch(data):
             self.fail("invalid")
-        # What is longer is out of every range, and may be too long to convert.
-        return int(data) if len(data) < 10 else -_FAR if data.startswith("-") else _FAR
+        # A longer number is outside every allowed range and may be too long for `int()`.
+        return int(data) if len(data) < 10 else -_OUT_OF_RANGE if data.startswith("-") else _OUT_OF_RANGE
 
 
 class OrNull(serializers.CharField):
-    """A text of a response; null where the column is empty."""
+    """A read-only string that is rendered as null when it is empty."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(read_only=True, allow_null=True, **options)
 
     def to_representation(self, value: Any) -> str | None:
-        """Return the text or None."""
+        """Return the string, or None if it is empty."""
         return str(value) or None
 
 
 class Strict(serializers.Serializer):
-    """A JSON object whose every member is declared.
+    """A serializer that rejects undeclared fields.
 
-    ``required_fields``  what must be given; None = all that have no default
-    ``hints``            why a field that exists elsewhere is refused here
-    ``keywords``         of JSON Schema, with which the document describes the object as a whole
+    Attributes:
+        required_fields: The required fields. None means every field without a default.
+        hints: Error messages for fields that are valid elsewhere but not in this serializer.
+        keywords: Object-level JSON Schema keywords for the OpenAPI document.
     """
 
     default_error_messages: ClassVar = {"invalid": "Must be a JSON object."}
@@ -206,14 +207,14 @@ class Strict(serializers.Serializer):
     keywords: ClassVar[Mapping[str, Any]] = {"additionalProperties": False}
 
     def get_fields(self) -> dict[str, Any]:
-        """Return the fields as declared, those optional that `required_fields` does not name."""
+        """Return the fields, making those not in `required_fields` optional."""
         fields: dict[str, Any] = super().get_fields()
         for name, field in fields.items():
             field.required = field.required and (self.required_fields is None or name in self.required_fields)
         return fields
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the validated values, or refuse with every fault."""
+        """Validate the object, reporting invalid and unknown fields together."""
         names = islice(self._unknown(data), MAX_ERRORS) if isinstance(data, Mapping) else ()
         unknown = {name: [self._refusal(name)] for name in names}
         try:
@@ -234,7 +235,7 @@ class Strict(serializers.Serializer):
 
 
 class OrFalse(serializers.Field):
-    """An object of the given shape, or `false`, which turns the rule off."""
+    """An object that the serializer `shape` validates, or `false` to disable the feature."""
 
     default_error_messages: ClassVar = dict.fromkeys(("invalid", "null"), "Must be a JSON object or false.")
 
@@ -243,14 +244,14 @@ class OrFalse(serializers.Field):
         self.shape = shape
 
     def to_internal_value(self, data: Any) -> Any:
-        """Return the object's values or False, or refuse."""
+        """Return the validated object or False."""
         if data is False:
             return False
         if not isinstance(data, Mapping):
             self.fail("invalid")
-        given = self.shape(data=data)
-        given.is_valid(raise_exception=True)
-        return dict(given.validated_data)
+        serializer = self.shape(data=data)
+        serializer.is_valid(raise_exception=True)
+        return dict(serializer.validated_data)
 
 
 class Nothing(Strict):
@@ -258,7 +259,7 @@ class Nothing(Strict):
 
 
 class PageQuery(Strict):
-    """The query parameters of every list; validated, a filter has the name of its column."""
+    """The query parameters common to all lists. Validated filters are keyed by ORM lookup."""
 
     required_fields = ()
     limit = Digits(default=DEFAULT_LIMIT, min_value=1, max_value=MAX_LIMIT, help_text="Results per page.")
@@ -271,7 +272,7 @@ class TimeQuery(PageQuery):
     time_column: ClassVar[str] = "created_at"
 
     def get_fields(self) -> dict[str, Any]:
-        """Return the fields, and those of the time span."""
+        """Add the `since` and `until` fields."""
         column = self.time_column
         since = f"Only results whose `{column}` is this time or later."
         until = f"Only results whose `{column}` is before this time."
@@ -282,7 +283,7 @@ class TimeQuery(PageQuery):
         }
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Refuse a time span that ends before it begins."""
+        """Require `until` to be later than `since`."""
         since, until = (attrs.get(f"{self.time_column}__{each}") for each in ("gte", "lt"))
         if since is not None and until is not None and until <= since:
             raise serializers.ValidationError({"until": ["Must be later than since."]})

@@ -1,4 +1,4 @@
-"""Health and status of webhooks."""
+"""Serializers for endpoint health and status."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ class HealthFacts(serializers.Serializer):
     failing_since = Moment(
         source="endpoint.state.first_failure_at",
         allow_null=True,
-        help_text="The time of the first of these failures.",
+        help_text="The time of the first failure since the last success.",
     )
     disable_progress = serializers.FloatField(
         allow_null=True,
@@ -62,7 +62,7 @@ class HealthFacts(serializers.Serializer):
         allow_null=True,
         help_text="The moving average of response times.",
     )
-    window = serializers.IntegerField(help_text="The number of requests that may currently be open at once.")
+    window = serializers.IntegerField(help_text="The current limit on concurrent requests.")
     hold_until = Moment(allow_null=True, help_text="The receiver asked for no requests until this time.")
 
 
@@ -86,15 +86,15 @@ class Sample(serializers.Serializer):
     """The attempts that the statistics are based on."""
 
     attempts = serializers.IntegerField(help_text="The number of attempts.")
-    since = Moment(allow_null=True, help_text="The time of the oldest one.")
+    since = Moment(allow_null=True, help_text="The time of the oldest attempt.")
 
 
 class Cause(serializers.Serializer):
     """Why the latest attempts failed."""
 
     code = serializers.CharField(help_text="Groups failures of the same kind, such as `certificate_expired`.")
-    message = serializers.CharField(help_text="What happens, in a sentence.")
-    fix = serializers.CharField(help_text="What to do about it.")
+    message = serializers.CharField(help_text="A description of the failure.")
+    fix = serializers.CharField(help_text="How to resolve the failure.")
     fixed_by = serializers.ChoiceField(choices=[each.value for each in FixedBy], help_text="Who can fix it.")
 
 
@@ -105,8 +105,8 @@ class WebhookHealth(HealthFacts):
     Tests and the pings of an open circuit breaker are excluded.
     """
 
-    cause = Cause(allow_null=True, help_text="Why it is failing; null while it works.")
-    ever_matched = serializers.BooleanField(help_text="Whether there has ever been an event for it.")
+    cause = Cause(allow_null=True, help_text="Why the webhook is failing. Null if it is healthy.")
+    ever_matched = serializers.BooleanField(help_text="Whether any event has ever matched the webhook.")
     backlog_seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
     limited_by = serializers.ChoiceField(
         choices=LIMITS, allow_null=True, help_text="The rate limit that delays due deliveries; null if none."
@@ -131,9 +131,9 @@ class LastError(serializers.Serializer):
 
 
 class Lag(serializers.Serializer):
-    """The open deliveries of a webhook, including those that wait for a retry."""
+    """A webhook's pending deliveries, including those awaiting a retry."""
 
-    deliveries = serializers.IntegerField(help_text="The number of open deliveries, counted up to 1,000.")
+    deliveries = serializers.IntegerField(help_text="The number of pending deliveries, counted up to 1,000.")
     more = serializers.BooleanField(help_text="Whether there are more than 1,000.")
     seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
 

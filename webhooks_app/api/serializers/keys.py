@@ -15,7 +15,7 @@ class VerificationKey(serializers.Serializer):
 
 
 class VerificationKeys(serializers.Serializer):
-    """The keys that currently sign, newest first."""
+    """The active signing keys, newest first."""
 
     keys = VerificationKey(many=True)
 
@@ -33,6 +33,6 @@ class JsonWebKey(serializers.Serializer):
 
 
 class JsonWebKeySet(serializers.Serializer):
-    """The keys that currently sign, newest first."""
+    """The active signing keys, newest first."""
 
     keys = JsonWebKey(many=True)

@@ -1,4 +1,4 @@
-"""Links to the portal, as the API takes and shows them."""
+"""Serializers for portal links."""
 
 from typing import Any, ClassVar
 
@@ -12,33 +12,38 @@ from .fields import Array, Moment, Strict, Text, Whole
 
 
 class PortalLinkCreate(Strict):
-    """Whose webhooks the link shows, and what may be done there."""
+    """The scope, permissions and lifetime of a new portal link."""
 
     required_fields: ClassVar = ()
     tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
-    partner_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Instead of a tenant.")
+    partner_id = Text(
+        max_length=MAX_ID, trim_whitespace=False, help_text="A partner to use instead of `tenant_id`."
+    )
     permissions = Array(
         child=Text(max_length=MAX_ID),
         max_length=50,
         example=f'["{WEBHOOKS_MANAGE}"]',
-        help_text=f"Permissions that your key has: `{WEBHOOKS_READ}` shows everything, `{WEBHOOKS_MANAGE}` "
-        f"also changes it. Default: `{WEBHOOKS_READ}`.",
+        help_text=f"A subset of your API key's permissions. `{WEBHOOKS_READ}` allows viewing, and "
+        f"`{WEBHOOKS_MANAGE}` also allows changes. Default: `{WEBHOOKS_READ}`.",
     )
-    expires_in = Whole(min_value=60, max_value=LONGEST, default=LONGEST, help_text="In seconds.")
+    expires_in = Whole(
+        min_value=60, max_value=LONGEST, default=LONGEST, help_text="The link's lifetime in seconds."
+    )
 
 
 class PortalLink(serializers.Serializer):
-    """A link to the portal, good once."""
+    """A single-use link to the portal."""
 
     id = serializers.CharField(source="public_id")
     link = serializers.CharField(required=False, help_text="The link. It is returned only once.")
     secret_replayed = serializers.BooleanField(
-        required=False, help_text="`false`, instead of `link`, if the request is repeated."
+        required=False,
+        help_text="Returned as `false` in place of `link` when an idempotent request is replayed.",
     )
-    expires_at = Moment(help_text="When the link and what it opened end.")
+    expires_at = Moment(help_text="When the link and its session expire.")
 
     def to_representation(self, row: ApiKey) -> dict[str, Any]:
-        """Return it with the link, which no row has."""
+        """Include the link from the context, because it is not stored."""
         return {
             "id": row.public_id,
             **self.context,

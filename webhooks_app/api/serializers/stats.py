@@ -1,4 +1,4 @@
-"""Statistics of attempts."""
+"""Serializers for delivery statistics."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,60 +13,62 @@ from .health import Latency
 
 
 class StatsQuery(Strict):
-    """What to count, and how to divide it."""
+    """Filters and grouping for statistics."""
 
     required_fields = ()
     since = Moment(help_text="Only attempts from this time on. Default: 24 hours ago.")
     until = Moment(help_text="Only attempts before this time. Default: now.")
-    interval = Choice(choices=SPANS, help_text="Divide the time into these parts. Default: one for all.")
+    interval = Choice(choices=SPANS, help_text="The size of each time bucket. Default: a single bucket.")
     group_by = Text(
-        max_length=100, help_text=f"Divide by any of these, separated by commas: {', '.join(DIMENSIONS)}."
+        max_length=100, help_text=f"Comma-separated dimensions to group by: {', '.join(DIMENSIONS)}."
     )
-    webhook_id = Text(max_length=30, help_text="Only attempts at this webhook.")
+    webhook_id = Text(max_length=30, help_text="Only attempts for this webhook.")
     event_type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Refuse unknown groups, and a time span that ends before it begins."""
+        """Validate `group_by` and the time range."""
         groups = [each.strip() for each in attrs.get("group_by", "").split(",") if each.strip()]
         if unknown := set(groups) - DIMENSIONS.keys():
-            told = f"{sorted(unknown)[0]} is none of {', '.join(DIMENSIONS)}."
-            raise serializers.ValidationError({"group_by": [told]})
+            message = f"{sorted(unknown)[0]} is not one of {', '.join(DIMENSIONS)}."
+            raise serializers.ValidationError({"group_by": [message]})
         if "since" in attrs and "until" in attrs and attrs["until"] <= attrs["since"]:
             raise serializers.ValidationError({"until": ["Must be later than since."]})
         return {**attrs, "group_by": frozenset(groups)}
 
 
 class Figures(serializers.Serializer):
-    """The attempts of one interval and group; members that do not divide them are null."""
+    """The statistics of one interval and group. Dimensions that are not grouped by are null."""
 
     at = Moment(allow_null=True, help_text="When the interval begins.")
     webhook_id = serializers.CharField(allow_null=True)
     tenant_id = serializers.CharField(allow_null=True, help_text="The webhook's tenant.")
     event_type = serializers.CharField(allow_null=True)
-    http_status = serializers.IntegerField(allow_null=True, help_text="Null also where there was no reply.")
-    error = serializers.CharField(allow_null=True, help_text="The error code; null also for successes.")
+    http_status = serializers.IntegerField(allow_null=True, help_text="Also null if there was no response.")
+    error = serializers.CharField(
+        allow_null=True, help_text="The error code. Also null for successful attempts."
+    )
     attempts = serializers.IntegerField()
     delivered = serializers.SerializerMethodField(help_text="Attempts that succeeded.")
-    retried = serializers.SerializerMethodField(help_text="Attempts that failed and are repeated.")
+    retried = serializers.SerializerMethodField(help_text="Attempts that failed and are retried.")
     failed = serializers.SerializerMethodField(
         help_text="Deliveries that failed permanently, with or without a request. Excludes cancelled ones."
     )
     final_states = serializers.SerializerMethodField(help_text="Finished deliveries, by final state.")
-    latency = Latency(help_text="Percentiles of the response times, to within a sixth.")
+    latency = Latency(help_text="Percentiles of the response times, accurate to about 17%.")
 
-    def get_delivered(self, figures: Any) -> int:
-        """Return how many succeeded."""
-        return int(figures.outcomes[Statistic.Outcome.DELIVERED])
+    def get_delivered(self, stats: Any) -> int:
+        """Return the number of successful attempts."""
+        return int(stats.outcomes[Statistic.Outcome.DELIVERED])
 
-    def get_retried(self, figures: Any) -> int:
-        """Return how many are repeated."""
-        return int(figures.outcomes[Statistic.Outcome.RETRIED])
+    def get_retried(self, stats: Any) -> int:
+        """Return the number of failed attempts that are retried."""
+        return int(stats.outcomes[Statistic.Outcome.RETRIED])
 
-    def get_failed(self, figures: Any) -> int:
+    def get_failed(self, stats: Any) -> int:
         """Return the number of deliveries that failed permanently."""
-        return int(figures.outcomes[Statistic.Outcome.FAILED])
+        return int(stats.outcomes[Statistic.Outcome.FAILED])
 
-    def get_final_states(self, figures: Any) -> dict[str, int]:
+    def get_final_states(self, stats: Any) -> dict[str, int]:
         """Return the number of deliveries that finished in each state."""
-        unsuccessful = {state: figures.final_states[state] for state in Statistic.STATE_COLUMNS}
-        return {"delivered": self.get_delivered(figures), **unsuccessful}
+        unsuccessful = {state: stats.final_states[state] for state in Statistic.STATE_COLUMNS}
+        return {"delivered": self.get_delivered(stats), **unsuccessful}

@@ -1,4 +1,4 @@
-"""Subscriptions to topics: what a request may say of one, and how one is returned."""
+"""Serializers for topic subscriptions."""
 
 from typing import Any, ClassVar
 
@@ -14,19 +14,19 @@ from ...topics.subscriptions import MAX_ATTRIBUTE
 from .authentication import MAX_URL, Authentication, AuthenticationShown
 from .fields import Choice, ExactText, Flag, Moment, OrNull, Strict, Text
 
-_FIXED = "Cannot be changed. Create another subscription instead."
-_URL = "The URL of a stream or queue, in the form that webhooks for the same broker have."
+_IMMUTABLE_HINT = "Cannot be changed. Create another subscription instead."
+_URL_HELP = "The URL of a stream or queue, in the same format as a webhook URL for that broker."
 
 
 class SubscriptionInput(Strict):
-    """The fields that a request may set at any time."""
+    """The fields shared by create and update requests."""
 
     required_fields = ("url",)
     event_type = Text(
         max_length=MAX_PATTERN_LENGTH,
         pattern=EVENT_TYPE.pattern,
         allow_null=True,
-        help_text="The type of events from records that are not CloudEvents; null refuses such records.",
+        help_text="The event type for records that are not CloudEvents. If null, they are rejected.",
     )
     tenant_id = ExactText(
         max_length=MAX_ID, allow_null=True, help_text="The tenant that all events belong to."
@@ -35,10 +35,10 @@ class SubscriptionInput(Strict):
         max_length=MAX_ATTRIBUTE,
         pattern="[A-Za-z0-9]+",
         allow_null=True,
-        help_text="Instead of `tenant_id`: the CloudEvents attribute that has it, such as `tenantid`.",
+        help_text="The CloudEvents attribute with the tenant ID, such as `tenantid`. Replaces `tenant_id`.",
     )
     authentication = Authentication(
-        allow_null=True, help_text="The login, a client certificate or a private authority; null = none."
+        allow_null=True, help_text="A login, client certificate or private CA, or null for none."
     )
     enabled = Flag(help_text="`false` pauses reading. The topic keeps its records meanwhile.")
 
@@ -46,17 +46,19 @@ class SubscriptionInput(Strict):
 class SubscriptionCreate(SubscriptionInput):
     """A topic to read events from."""
 
-    url = Text(max_length=MAX_URL, help_text=_URL)
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the key's, or else `live`.")
+    url = Text(max_length=MAX_URL, help_text=_URL_HELP)
+    environment = Choice(
+        choices=ENVIRONMENTS, help_text="Default: the API key's environment, otherwise `live`."
+    )
 
     def get_fields(self) -> dict[str, Any]:
-        """Return the fields, and the one whose name is a word of Python's."""
+        """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""
         start = Choice(
             choices=[EARLIEST, LATEST],
             required=False,
             source="start",
-            help_text="`latest`, the default: new records only; `earliest`: all that the topic holds. Queues "
-            "only have `earliest`.",
+            help_text="`latest`, the default: new records only; `earliest`: all retained records. Queues "
+            "support only `earliest`.",
         )
         return {**super().get_fields(), "from": start}
 
@@ -64,7 +66,7 @@ class SubscriptionCreate(SubscriptionInput):
 class SubscriptionUpdate(SubscriptionInput):
     """The fields to change; all others keep their values."""
 
-    hints: ClassVar = dict.fromkeys(("url", "from", "environment"), _FIXED)
+    hints: ClassVar = dict.fromkeys(("url", "from", "environment"), _IMMUTABLE_HINT)
     keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
 
 
@@ -77,11 +79,15 @@ class Subscription(serializers.Serializer):
     tenant_id = serializers.CharField(allow_null=True)
     tenant_attribute = serializers.CharField(allow_null=True)
     environment = Choice(choices=ENVIRONMENTS)
-    authentication = serializers.SerializerMethodField(help_text="Without secrets; null if there is none.")
+    authentication = serializers.SerializerMethodField(
+        help_text="The authentication settings without secrets, or null."
+    )
     enabled = serializers.BooleanField()
-    error = OrNull(help_text="Why the topic cannot be read at present. It is tried again every few seconds.")
+    error = OrNull(help_text="Why the topic cannot be read right now. The worker retries every few seconds.")
     owner = OrNull(help_text="The worker that reads the topic, or was the last to do so.")
-    lag = serializers.IntegerField(allow_null=True, help_text="Records that wait in the topic, if known.")
+    lag = serializers.IntegerField(
+        allow_null=True, help_text="The number of unread records in the topic, if known."
+    )
     events = serializers.IntegerField(help_text="Records that became events.")
     repeats = serializers.IntegerField(
         help_text="Records that were ignored because the event exists already."
@@ -94,10 +100,10 @@ class Subscription(serializers.Serializer):
     updated_at = Moment()
 
     def get_fields(self) -> dict[str, Any]:
-        """Return the fields, and the one whose name is a word of Python's."""
+        """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""
         return {**super().get_fields(), "from": Choice(choices=[EARLIEST, LATEST], source="start")}
 
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, subscription: TopicSubscription) -> dict[str, Any] | None:
-        """Return it as far as it may be read."""
+        """Return the authentication settings without secrets."""
         return authentication.readable(subscription.authentication)

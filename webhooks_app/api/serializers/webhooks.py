@@ -1,4 +1,4 @@
-"""Webhooks (Endpoint in the code): what a request may say of one, and how one is returned."""
+"""Serializers for endpoints, which the API calls webhooks."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
@@ -29,14 +29,14 @@ from .fields import Array, Choice, Flag, Moment, Number, OrNull, PageQuery, Stri
 from .policies import PolicyOverrides
 
 EARLIEST, LATEST = "earliest", "latest"
-_FIXED = "Cannot be changed. Create another webhook instead."
+_IMMUTABLE_HINT = "Cannot be changed. Create another webhook instead."
 
 _ANY, _GROUP = "[A-Za-z0-9+/]", "(?:[A-Za-z0-9+/]{4})"
-# What core.signing.keys takes, keys in their one spelling: left-over bits are zero.
+# The keys that `core.signing.keys` accepts: canonical base64, in which the unused bits are zero.
 _SHARED = rf"whsec_(?:{_GROUP}{{8,21}}(?:{_ANY}[AQgw]==)?|{_GROUP}{{8,20}}{_ANY}{{2}}[AEIMQUYcgkosw048]=)"
 _PRIVATE = rf"whsk_(?:{_GROUP}{{10}}{_ANY}{{2}}[AEIMQUYcgkosw048]=|{_GROUP}{{21}}{_ANY}[AQgw]==)"
 _SECRET = rf"\s*(?:{_SHARED}|{_PRIVATE})\s*"
-_OWN_KEY = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a new one."
+_SECRET_HELP = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a generated secret."
 
 
 class HeaderInput(Strict):
@@ -57,11 +57,13 @@ class RateLimit(Strict):
 
     required_fields = ("per_second",)
     per_second = Number(help_text="The average number of requests per second; 0.1 is one every ten seconds.")
-    burst = Number(help_text="Requests allowed at once after a pause. Default: those of one second.")
+    burst = Number(
+        help_text="The maximum burst after an idle period. Default: one second's worth of requests."
+    )
 
 
 class WebhookInput(Strict):
-    """The fields that a request may set at any time."""
+    """The fields shared by create and update requests."""
 
     required_fields = ("url", "events")
     url = Text(max_length=MAX_URL, help_text="The https URL to send events to.")
@@ -99,35 +101,37 @@ class WebhookInput(Strict):
     )
     authentication = Authentication(
         allow_null=True,
-        help_text="A client certificate, an access token or a private authority; null = none.",
+        help_text="A client certificate, OAuth client, login or private CA, or null for none.",
     )
-    max_in_flight = Whole(min_value=1, max_value=MAX_IN_FLIGHT, help_text="Requests open at once.")
+    max_in_flight = Whole(
+        min_value=1, max_value=MAX_IN_FLIGHT, help_text="The maximum number of concurrent requests."
+    )
     ordering = Choice(
         choices=Endpoint.Ordering.values,
-        help_text="`fifo`: one delivery after another, with a `max_in_flight` of 1; `subject`: one after "
-        "another for each owner. Applies to new events.",
+        help_text="`fifo`: deliveries are sent in order, with a `max_in_flight` of 1. `subject`: in "
+        "order for each event owner. Applies to new events.",
     )
-    rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests; null = none.")
+    rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
     format = Choice(
         choices=list(FORMATS),
-        help_text="What is sent: the event in an `envelope`, as a `cloudevents` object, as its data with "
-        "`cloudevents-binary` headers, as its `raw` data, or as clients of `a2a` and `mcp` "
-        "want it. Applies to new events. Default: the policy's.",
+        help_text="The body format: the event in an `envelope`, as a `cloudevents` object, as its data with "
+        "`cloudevents-binary` headers, as its `raw` data, or as an `a2a` or `mcp` "
+        "notification. Applies to new events. Default: set by the policy.",
     )
     source = Text(
         max_length=500,
         pattern=SOURCE.pattern,
         allow_null=True,
-        help_text="The `source` of its CloudEvents, a URI or path. Default: the operator's.",
+        help_text="The `source` of its CloudEvents, a URI or path. Default: set by the operator.",
     )
     dead_letter_to = Text(
         max_length=30,
         allow_null=True,
-        help_text="Another webhook of the same owner, which gets the events that are given up here.",
+        help_text="Another webhook of the same owner that receives permanently failed events.",
     )
     expires_at = Moment(
         allow_null=True,
-        help_text="When the webhook is disabled, unless you set a later time. Null = never, the default.",
+        help_text="When the webhook expires and is disabled. You can extend it. Default: null (never).",
     )
     receipts = Flag(
         help_text="Whether an event counts as delivered only once the receiver has sent a signed receipt."
@@ -135,7 +139,7 @@ class WebhookInput(Strict):
     payload_mode = Choice(
         choices=PAYLOAD_MODES,
         help_text="The data to send: `thin`, the default, omits personal fields; `snapshot` sends `fields` "
-        "only; `fat` sends everything, and is possible after creation.",
+        "only; `fat` sends everything and can be set only in an update.",
     )
     fields = Array(
         child=Text(max_length=MAX_PATH),
@@ -154,18 +158,18 @@ class WebhookCreate(WebhookInput):
     partner_id = Text(
         max_length=MAX_ID, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_OWN_KEY)
+    secret = Text(max_length=200, pattern=_SECRET, help_text=_SECRET_HELP)
     signing = Array(
         child=Choice(choices=list(SCHEMES)),
         max_length=len(SCHEMES),
         example='["v1"]',
         help_text="The signature schemes. `v1` and `sha256` use a shared secret; receivers of the others "
-        "need only the public key. Default: the policy's.",
+        "need only the public key. Default: set by the policy.",
     )
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the key's.")
+    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
     def get_fields(self) -> dict[str, Any]:
-        """Return the fields, and the one whose name is a word of Python's."""
+        """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""
         start = Choice(
             choices=[EARLIEST, LATEST],
             required=False,
@@ -179,9 +183,9 @@ class WebhookUpdate(WebhookInput):
     """The fields to change; all others keep their values."""
 
     hints: ClassVar = {
-        "tenant_id": _FIXED,
-        "partner_id": _FIXED,
-        "environment": _FIXED,
+        "tenant_id": _IMMUTABLE_HINT,
+        "partner_id": _IMMUTABLE_HINT,
+        "environment": _IMMUTABLE_HINT,
         "from": "Use recover or replay.",
         "secret": "Use rotate-secret.",
         "signing": "Use rotate-secret.",
@@ -192,21 +196,21 @@ class WebhookUpdate(WebhookInput):
         child=Text(max_length=MAX_PATH),
         max_length=MAX_ACKNOWLEDGED,
         example='["order.paid:customer.email"]',
-        help_text="The personal fields that you want to receive, each after its event type. All that `fat` "
-        "or `fields` would send must be named.",
+        help_text="The personal fields that you want to receive, as `type:path`. List all that `fat` "
+        "or `fields` would send.",
     )
     enabled = Flag(help_text="Enabling a webhook also resets its failure count.")
-    retarget_pending = Flag(help_text="Whether to send open deliveries to the new URL.")
+    retarget_pending = Flag(help_text="Whether to send pending deliveries to the new URL.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Refuse a change of nothing."""
+        """Reject an update that contains no changes."""
         if not attrs.keys() - {"retarget_pending"}:
             raise serializers.ValidationError("Must contain at least one field to change.")
         return attrs
 
 
 class TestWebhook(Strict):
-    """What to send as a test."""
+    """Options for a test event."""
 
     required_fields = ()
     event_type = Text(
@@ -214,22 +218,22 @@ class TestWebhook(Strict):
         pattern=EVENT_TYPE.pattern,
         help_text="Sends the example of this registered event type. Default: a `webhook.test` event.",
     )
-    forged = Flag(help_text="Signs it with a wrong key. A receiver that verifies signatures refuses it.")
+    forged = Flag(help_text="Signs the test with an invalid key, to check that the receiver rejects it.")
 
 
 class RotateSecret(Strict):
-    """How to replace the secret."""
+    """Options for rotating the secret."""
 
     required_fields = ()
     overlap_hours = Whole(
         min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_OWN_KEY)
+    secret = Text(max_length=200, pattern=_SECRET, help_text=_SECRET_HELP)
     signing = Array(
         child=Choice(choices=list(SCHEMES)),
         max_length=len(SCHEMES),
         example='["v1a"]',
-        help_text="The signature schemes from now on. Default: the present ones.",
+        help_text="The new signature schemes. Default: the current schemes.",
     )
 
 
@@ -270,7 +274,9 @@ class Webhook(serializers.Serializer):
     policy = serializers.CharField()
     policy_overrides = serializers.DictField()
     headers = serializers.SerializerMethodField(help_text="Sent with every request.")
-    authentication = serializers.SerializerMethodField(help_text="Without secrets; null if there is none.")
+    authentication = serializers.SerializerMethodField(
+        help_text="The authentication settings without secrets, or null."
+    )
     max_in_flight = serializers.IntegerField()
     ordering = serializers.ChoiceField(choices=Endpoint.Ordering.values)
     rate_limit = RateLimitShown(allow_null=True)
@@ -278,13 +284,15 @@ class Webhook(serializers.Serializer):
     format = serializers.ChoiceField(choices=list(FORMATS))
     source = OrNull(help_text="The `source` of its CloudEvents; null for other formats.")
     dead_letter_to = serializers.CharField(
-        allow_null=True, help_text="The webhook that gets the events that are given up here."
+        allow_null=True, help_text="The webhook that receives permanently failed events."
     )
-    expires_at = Moment(allow_null=True, help_text="When it is disabled; null = never.")
-    receipts = serializers.SerializerMethodField(help_text="Whether the receiver must sign for each event.")
+    expires_at = Moment(allow_null=True, help_text="When the webhook expires. Null means never.")
+    receipts = serializers.SerializerMethodField(
+        help_text="Whether the receiver must send a signed receipt for each event."
+    )
     payload_mode = serializers.ChoiceField(choices=PAYLOAD_MODES, help_text="Which data is sent.")
     fields = serializers.ListField(
-        child=serializers.CharField(), help_text="The fields of a `snapshot`; else empty."
+        child=serializers.CharField(), help_text="The fields of a `snapshot`. Empty in other modes."
     )
     acknowledged_fields = serializers.ListField(
         child=serializers.CharField(), help_text="The personal fields that its owner asked for."
@@ -296,8 +304,8 @@ class Webhook(serializers.Serializer):
     breaker = serializers.ChoiceField(
         source="state.breaker",
         choices=EndpointState.Breaker.values,
-        help_text="The circuit breaker. While `open`, deliveries are held and the receiver is tested from "
-        "time to time.",
+        help_text="The circuit breaker. While `open`, deliveries are held and the receiver is probed "
+        "periodically.",
     )
     health_warning = OrNull(
         source="state.health_warning", help_text="A problem to look into, such as `redirect`; null if none."
@@ -307,36 +315,37 @@ class Webhook(serializers.Serializer):
 
     @extend_schema_field(HeaderShown(many=True))
     def get_headers(self, endpoint: Endpoint) -> list[dict[str, Any]]:
-        """Return the headers as far as they may be read."""
+        """Return the headers without secret values."""
         return readable(endpoint.headers)
 
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, endpoint: Endpoint) -> dict[str, Any] | None:
-        """Return it as far as it may be read."""
+        """Return the authentication settings without secrets."""
         return authentication.readable(endpoint.authentication)
 
     @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
     def get_signing(self, endpoint: Endpoint) -> list[str]:
-        """Return the schemes of the keys that do not end."""
+        """Return the signature schemes of the keys that have no expiry time."""
         return list(schemes_of(endpoint.secrets.all()))
 
     def get_receipts(self, endpoint: Endpoint) -> bool:
-        """Return it; rows of earlier versions have none."""
+        """Return whether receipts are required. The column is null in rows from earlier versions."""
         return bool(endpoint.receipts)
 
 
 class Secret(serializers.Serializer):
-    """A key that signs. Its secret cannot be read again."""
+    """A signing key. Its secret cannot be retrieved."""
 
-    version = serializers.IntegerField(help_text="Rises with every rotation.")
+    version = serializers.IntegerField(help_text="Increases with every rotation.")
     signing = serializers.SerializerMethodField(help_text="The signature schemes that it is used for.")
     public_key = serializers.CharField(
-        allow_null=True, help_text="What receivers verify with; null for a shared secret."
+        allow_null=True, help_text="The key that verifies signatures. Null for a shared secret."
     )
     created_at = Moment()
-    expires_at = Moment(allow_null=True, help_text="Null for the present one.")
+    expires_at = Moment(allow_null=True, help_text="Null for the current key.")
     last_used_at = Moment(
-        allow_null=True, help_text="About when a request was last accepted; null if none has been yet."
+        allow_null=True,
+        help_text="Approximately when a request was last accepted; null if none has been yet.",
     )
 
     @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
@@ -361,18 +370,18 @@ class WebhookUpdated(Webhook):
     )
 
     def to_representation(self, endpoint: Endpoint) -> dict[str, Any]:
-        """Return the webhook with what only this response has."""
-        more = {
+        """Return the endpoint with the additional response fields from the context."""
+        extra = {
             name: None if value is None else self.fields[name].to_representation(value)
             for name, value in self.context.items()
         }
-        return {**super().to_representation(endpoint), **more}
+        return {**super().to_representation(endpoint), **extra}
 
 
 class WebhookWithSecret(WebhookUpdated):
-    """A webhook and its new secret, which cannot be read again.
+    """A webhook and its new secret, which cannot be retrieved later.
 
-    What only this response has is optional: a repeated request may get the webhook as it is then.
+    The additional fields are optional, because a replayed request may return only the current webhook.
     """
 
     secret = serializers.CharField(
@@ -382,10 +391,11 @@ class WebhookWithSecret(WebhookUpdated):
     public_keys = serializers.ListField(
         child=serializers.CharField(),
         required=False,
-        help_text="What receivers verify with, for the schemes that need no secret.",
+        help_text="The keys that verify signatures of the asymmetric schemes.",
     )
     secret_replayed = serializers.BooleanField(
-        required=False, help_text="`false`, instead of `secret`, if the request is repeated."
+        required=False,
+        help_text="Returned as `false` in place of `secret` when an idempotent request is replayed.",
     )
 
 
@@ -415,10 +425,10 @@ class MatchRequest(Strict):
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
     tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
     identity_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="A user or account of the tenant.")
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the key's.")
+    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
     def validate_type(self, value: str) -> str:
-        """Refuse what no event can be."""
+        """Validate the syntax of the event type."""
         if not EVENT_TYPE.fullmatch(value):
             raise serializers.ValidationError("Must be words of A-Z a-z 0-9 _ separated by dots.")
         return value
@@ -432,11 +442,11 @@ class Match(serializers.Serializer):
     reason = serializers.ChoiceField(
         choices=["scope", "environment", "event_type", "identity", "disabled"],
         allow_null=True,
-        help_text="Why it would not; null if it would.",
+        help_text="Why the webhook does not match. Null if it matches.",
     )
 
     def get_matches(self, match: object) -> bool:
-        """Return whether there is no reason against it."""
+        """Return whether the endpoint matches the event."""
         return getattr(match, "reason", None) is None
 
 

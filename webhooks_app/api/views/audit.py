@@ -1,4 +1,4 @@
-"""/v1/audit: who changed what."""
+"""The audit log at /v1/audit."""
 
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
@@ -15,7 +15,7 @@ from .base import ApiViewSet
 
 @extend_schema(tags=["Audit"])
 class AuditViewSet(ApiViewSet):
-    """Who changed what."""
+    """List audit log entries."""
 
     @Operation("listAudit", staff=("view_auditentry",), query=shapes.AuditQuery, response=shapes.AuditEntry)
     def list(self, request: Request) -> Response:

@@ -1,6 +1,6 @@
-"""The viewset that all others are: who may call, what is read, what is returned.
+"""Base views that handle authentication, validation and responses.
 
-The host's settings of DRF play no part in it.
+They do not depend on the project's DRF settings.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -31,14 +31,15 @@ from ..serializers.fields import Nothing, Strict
 from ..throttling import CallerThrottle
 
 BODY_LIMIT = 256 * 1024
-# Parsed JSON takes up to 26 times the memory of its text, and its thread lets no other work meanwhile.
+# Only a few large bodies are handled concurrently. Parsed JSON uses up to 26 times the memory of its text,
+# and parsing blocks other threads.
 LARGE_BODY = 320 * 1024
 MAX_LARGE_BODIES = 2
 _large_bodies = Places("Too many large bodies are being read; smaller ones are accepted")
 
 
 class BaseView(APIView):
-    """A view whose every response has a Request-Id and whose every failure is a problem."""
+    """A view that adds a Request-Id to every response and returns errors as problem details."""
 
     authentication_classes: ClassVar[Any] = ()
     permission_classes: ClassVar[Any] = ()
@@ -53,9 +54,9 @@ class BaseView(APIView):
 
     @classmethod
     def as_view(cls, *args: Any, **initkwargs: Any) -> Callable[..., HttpResponseBase]:
-        """Return the view, kept out of ATOMIC_REQUESTS: actions hold their own, short transactions.
+        """Return the view, exempt from ATOMIC_REQUESTS because actions use their own short transactions.
 
-        Error reports leave out its variables, which may be secret headers.
+        Local variables are hidden from error reports, because they can contain secret headers.
         """
         view = sensitive_variables()(super().as_view(*args, **initkwargs))
         view.login_required = False  # The API authenticates its own callers.
@@ -63,7 +64,7 @@ class BaseView(APIView):
         return view  # type: ignore[no-any-return]
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
-        """Respond in English: messages are for programs' authors and must not change with the visitor."""
+        """Handle the request in English. API messages are for developers and must not vary by locale."""
         request.request_id = new_id("req")  # type: ignore[attr-defined]
         with translation.override("en"):
             response: HttpResponseBase = super().dispatch(request, *args, **kwargs)
@@ -71,17 +72,17 @@ class BaseView(APIView):
 
     @property
     def default_response_headers(self) -> dict[str, str]:
-        """Name the request in its response, and let nobody keep it."""
+        """Add the request ID and disable caching."""
         request_id = self.request._request.request_id
         return {**super().default_response_headers, "Request-Id": request_id, "Cache-Control": "no-store"}
 
     def get_exception_handler(self) -> Any:
-        """Return our own, whatever the host has set."""
+        """Return this app's handler instead of the project's EXCEPTION_HANDLER."""
         return exception_handler
 
 
 class ApiViewSet(BaseView, GenericViewSet):
-    """A viewset whose every action is described by an `Operation`, which it obeys."""
+    """A viewset that enforces the `Operation` declared on each action."""
 
     authentication_classes = (ResolverAuthentication, KeyAuthentication, StaffAuthentication)
     throttle_classes = (CallerThrottle,)
@@ -93,18 +94,19 @@ class ApiViewSet(BaseView, GenericViewSet):
     _claim: idempotency.Claim | None = None
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
-        """Respond, and let go of what was taken for it."""
-        with ExitStack() as self._held:
+        """Handle the request, then release the resources that it acquired."""
+        with ExitStack() as self._exit_stack:
             try:
                 return super().dispatch(request, *args, **kwargs)
             finally:
-                # DRF's request refers to itself: its body would stay until Python's collector comes by.
+                # DRF's request has a reference cycle, which would keep the body until garbage collection.
                 self.request._data = self.request._full_data = None
 
     def initial(self, request: Request, *args: Any, **kwargs: Any) -> None:
-        """Refuse what the caller may not do before anything is read.
+        """Authenticate, throttle and authorize the request before reading its body.
 
-        DRF's order is another: here strangers learn no methods, and requests without permission count too.
+        The order differs from DRF's, so that unauthenticated callers get a 401 instead of a 405, and
+        forbidden requests count toward the rate limit.
         """
         self.perform_authentication(request)
         if request.auth is None:
@@ -115,13 +117,13 @@ class ApiViewSet(BaseView, GenericViewSet):
         self.check_permissions(request)
         if self.operation.request:
             check_body(request, self.body_limit(), self.media_types())
-        self.query = self._validated_query()
+        self.query = self._validate_query()
         key = idempotency.key_of(request._request) if request.method == "POST" else None
         if key is not None and not self.operation.only_reads:
             self._claim = idempotency.claim(
                 key, request._request, self.actor, operation=self.operation, payload=self.payload()
             )
-            self._held.enter_context(self._claim.watching())
+            self._exit_stack.enter_context(self._claim.track_writes())
 
     def check_permissions(self, request: Request) -> None:
         """Raise PermissionDenied unless the caller has the operation's permission.
@@ -134,17 +136,17 @@ class ApiViewSet(BaseView, GenericViewSet):
             require(request.auth, self.operation.permission)
 
     def handle_exception(self, exc: Exception) -> HttpResponseBase:
-        """Return the response to a failure, or the one that the same request got before."""
+        """Return the error response, or the stored response of a request that was already processed."""
         if isinstance(exc, idempotency.Repeated):
             return exc.response
         response: HttpResponseBase = super().handle_exception(exc)
         return response
 
     def finalize_response(self, request: Request, response: Response, *args: Any, **kwargs: Any) -> Response:
-        """Keep the response for those who repeat the request."""
+        """Store the response if the request holds an idempotency key."""
         response = super().finalize_response(request, response, *args, **kwargs)
         if self._claim is not None:
-            self._claim.settle(response)
+            self._claim.finish(response)
         return response
 
     @property
@@ -155,13 +157,13 @@ class ApiViewSet(BaseView, GenericViewSet):
 
     @property
     def operation(self) -> Operation:
-        """The description of the action."""
+        """The `Operation` of the current action."""
         operation: Operation = getattr(self, self.action).operation
         return operation
 
     @property
     def filters(self) -> dict[str, Any]:
-        """The query parameters but for those of the page, by the names of their columns."""
+        """The validated query parameters, keyed by ORM lookup, without `limit` and `cursor`."""
         return {name: value for name, value in self.query.items() if name not in ("limit", "cursor")}
 
     def body_limit(self) -> int:
@@ -169,59 +171,59 @@ class ApiViewSet(BaseView, GenericViewSet):
         return BODY_LIMIT
 
     def media_types(self) -> frozenset[str]:
-        """Return what the body may be."""
+        """Return the accepted media types of the request body."""
         return frozenset({StrictJSONParser.media_type, *self.operation.media_types})
 
     def payload(self) -> Any:
-        """Return the body as parsed, unchecked."""
+        """Return the parsed body, without validating it."""
         return self.request.data
 
     def admit(self, size: int) -> None:
-        """Let a body be parsed and held. Raises TooManyRequests for one large body too many."""
+        """Reserve capacity to parse a large body. Raise TooManyRequests if none is available."""
         if size > LARGE_BODY:
-            self._held.enter_context(_large_bodies.take(self.actor, MAX_LARGE_BODIES))
+            self._exit_stack.enter_context(_large_bodies.take(self.actor, MAX_LARGE_BODIES))
 
     def validated_data(self) -> dict[str, Any]:
-        """Return the body's values. Raises ValidationError naming every wrong one."""
-        given = self.payload()
-        if not isinstance(given, dict):
+        """Return the validated body. Raise ValidationError with all invalid fields."""
+        data = self.payload()
+        if not isinstance(data, dict):
             raise drf.ValidationError("Must be a JSON object.")
-        return self._validated(self.operation.request or Nothing, given)
+        return self._validate_data(self.operation.request or Nothing, data)
 
     def respond(self, value: Any = None, **context: Any) -> Response:
-        """Return the success with `value` in the operation's form."""
+        """Return a successful response, rendering `value` with the operation's serializer."""
         if self.operation.response is None:
             return Response(status=self.operation.status)
         data = self.operation.response(value, context=context).data
         return Response(data, status=self.operation.status)
 
     def respond_with_page(self, rows: Sequence[Any], **context: Any) -> Response:
-        """Return the rows that the paginator has found, with its cursor."""
-        shown = self.operation.response(rows, many=True, context=context)  # type: ignore[misc]
-        return self.get_paginated_response(shown.data)
+        """Return a page of rows with the paginator's next cursor."""
+        serializer = self.operation.response(rows, many=True, context=context)  # type: ignore[misc]
+        return self.get_paginated_response(serializer.data)
 
-    def _validated_query(self) -> dict[str, Any]:
-        given = self.request.query_params
-        repeated = {name: ["Must be given once."] for name in given if len(given.getlist(name)) > 1}
+    def _validate_query(self) -> dict[str, Any]:
+        data = self.request.query_params
+        repeated = {name: ["Must be given once."] for name in data if len(data.getlist(name)) > 1}
         if repeated:
             raise drf.ValidationError(repeated)
-        return self._validated(self.operation.query or Nothing, given.dict())
+        return self._validate_data(self.operation.query or Nothing, data.dict())
 
-    def _validated(self, shape: type[Strict], given: Mapping[str, Any]) -> dict[str, Any]:
-        serializer = shape(data=given, partial=self.request.method == "PATCH")
+    def _validate_data(self, serializer_class: type[Strict], data: Mapping[str, Any]) -> dict[str, Any]:
+        serializer = serializer_class(data=data, partial=self.request.method == "PATCH")
         try:
             serializer.is_valid(raise_exception=True)
             values: dict[str, Any] = serializer.validated_data
             return values
         finally:
-            # It and its fields refer to each other, so this would stay like the request's body.
+            # Break the reference cycle between the serializer and its fields to free the data now.
             serializer.__dict__.clear()
 
 
 class RouteNotFound(BaseView):
-    """Everything under /v1/ that is no path."""
+    """The fallback view for unknown paths under /v1/."""
 
     def initial(self, request: Request, *args: Any, **kwargs: Any) -> None:
-        """Refuse, whatever the method and whoever calls."""
+        """Raise `route_not_found` for every method and caller."""
         super().initial(request, *args, **kwargs)
         raise ApiError("route_not_found")

@@ -1,8 +1,8 @@
-"""/v1/deliveries and /v1/attempts, of all webhooks and of one; and the /v1/jobs that send events again.
+"""Views for deliveries, attempts and background jobs.
 
-Pages of deliveries come by event, the newest first, without reading a whole table: one index has each
-webhook's deliveries by event, another one all deliveries by event. With a few webhooks the newest of each are
-looked at and put together; with very many the index of all is walked.
+Deliveries are listed by event, newest first, without a table scan. For a few endpoints, the query merges the
+newest rows of each from the per-endpoint index. For many endpoints, it scans the index of all deliveries by
+event.
 """
 
 from collections.abc import Mapping, Sequence
@@ -44,9 +44,10 @@ from ..schema import Operation
 from ..serializers import deliveries as shapes
 from .base import ApiViewSet
 
-_READ_ATTEMPTS: Final = ("view_attempt", "view_endpoint", "view_event")
-# An attempt's id begins with the time of its lease by the worker's clock; its row is made after the reply.
-_APART: Final = timedelta(hours=1)
+_ATTEMPT_PERMISSIONS: Final = ("view_attempt", "view_endpoint", "view_event")
+# The margin for converting a time filter to a range of attempt IDs. An ID starts with the lease time on the
+# worker's clock, but the row is created after the response arrives.
+_ATTEMPT_ID_MARGIN: Final = timedelta(hours=1)
 _MAX_MILLIS: Final = (1 << 48) - 1
 
 
@@ -59,17 +60,19 @@ class DeliveryViewSet(ApiViewSet):
     )
     def list(self, request: Request) -> Response:
         """List deliveries."""
-        given = self.filters
+        filters = self.filters
         columns = {"webhook_id": "public_id", "tenant_id": "tenant_id"}
-        chosen = {columns[name]: given.pop(name) for name in columns if name in given}
-        endpoints = visible_endpoints(self.actor).filter(**chosen)
-        self.paginator.part = newest_of(endpoints, is_dead=_is_dead(given), is_filtered=bool(given))
+        lookups = {columns[name]: filters.pop(name) for name in columns if name in filters}
+        endpoints = visible_endpoints(self.actor).filter(**lookups)
+        self.paginator.part = newest_of(
+            endpoints, is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
+        )
         rows = Delivery.objects.using(conf.current().DATABASE).filter(
-            condition(given), endpoint__in=endpoints
+            build_delivery_filter(filters), endpoint__in=endpoints
         )
         rows = rows.order_by("-event_id", "-pk")
-        found = self.paginate_queryset(rows.select_related("endpoint").prefetch_related("event"))
-        return self.respond_with_page(found)
+        page = self.paginate_queryset(rows.select_related("endpoint").prefetch_related("event"))
+        return self.respond_with_page(page)
 
     @Operation(
         "getDelivery", staff=("view_delivery",), response=shapes.Delivery, errors=("delivery_not_found",)
@@ -115,7 +118,7 @@ class DeliveryViewSet(ApiViewSet):
     def cancel(self, request: Request, id: str) -> Response:
         """Cancel a delivery.
 
-        Ends an open delivery. It is not attempted again.
+        Cancels a pending delivery so that it is not attempted again.
         """
         delivery = get_delivery(self.actor, id)
         self.validated_data()
@@ -145,7 +148,7 @@ class DeliveryViewSet(ApiViewSet):
 
 @extend_schema(tags=["Deliveries"])
 class WebhookDeliveryViewSet(ApiViewSet):
-    """What became of events at one webhook."""
+    """The deliveries, attempts and missed events of one endpoint."""
 
     @Operation(
         "listWebhookDeliveries",
@@ -157,17 +160,17 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @action(detail=True)
     def deliveries(self, request: Request, id: str) -> Response:
         """List a webhook's deliveries."""
-        endpoint, given = get_endpoint(self.actor, id), self.filters
+        endpoint, filters = get_endpoint(self.actor, id), self.filters
         self.paginator.part = look_at_newest(
-            [endpoint.pk], "event_id", is_dead=_is_dead(given), is_filtered=bool(given)
+            [endpoint.pk], "event_id", is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
         )
         rows = endpoint.deliveries.using(conf.current().DATABASE)
-        rows = rows.filter(condition(given)).order_by("-event_id")
+        rows = rows.filter(build_delivery_filter(filters)).order_by("-event_id")
         return self.respond_with_page(self.paginate_queryset(rows.prefetch_related("event")))
 
     @Operation(
         "listWebhookAttempts",
-        staff=_READ_ATTEMPTS,
+        staff=_ATTEMPT_PERMISSIONS,
         query=shapes.AttemptQuery,
         response=shapes.Attempt,
         errors=("webhook_not_found",),
@@ -175,18 +178,22 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @action(detail=True)
     def attempts(self, request: Request, id: str) -> Response:
         """List a webhook's attempts."""
-        endpoint, given = get_endpoint(self.actor, id), self.filters
+        endpoint, filters = get_endpoint(self.actor, id), self.filters
         self.paginator.part = look_at_each(
             Attempt,
             {"endpoint_id": [endpoint.pk]},
             "id",
-            is_filtered=bool(given),
-            since=_first_id(given["created_at__gte"], -_APART) if "created_at__gte" in given else None,
-            until=_first_id(given["created_at__lt"], _APART) if "created_at__lt" in given else None,
+            is_filtered=bool(filters),
+            since=_get_min_attempt_id(filters["created_at__gte"], -_ATTEMPT_ID_MARGIN)
+            if "created_at__gte" in filters
+            else None,
+            until=_get_min_attempt_id(filters["created_at__lt"], _ATTEMPT_ID_MARGIN)
+            if "created_at__lt" in filters
+            else None,
         )
-        made = endpoint.attempts.using(conf.current().DATABASE).filter(**given)
-        found = self.paginate_queryset(made.select_related("delivery"))
-        return self.respond_with_page(found, withheld=withheld_replies(self.actor, found))
+        rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
+        page = self.paginate_queryset(rows.select_related("delivery"))
+        return self.respond_with_page(page, withheld=withheld_replies(self.actor, page))
 
     @Operation(
         "listMissedEvents",
@@ -233,9 +240,11 @@ class WebhookDeliveryViewSet(ApiViewSet):
 
 @extend_schema(tags=["Deliveries"])
 class AttemptViewSet(ApiViewSet):
-    """The evidence of single requests."""
+    """Retrieve individual attempts."""
 
-    @Operation("getAttempt", staff=_READ_ATTEMPTS, response=shapes.Attempt, errors=("attempt_not_found",))
+    @Operation(
+        "getAttempt", staff=_ATTEMPT_PERMISSIONS, response=shapes.Attempt, errors=("attempt_not_found",)
+    )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an attempt."""
         attempt = get_attempt(self.actor, id)
@@ -244,14 +253,14 @@ class AttemptViewSet(ApiViewSet):
 
 @extend_schema(tags=["Jobs"])
 class JobViewSet(ApiViewSet):
-    """Work in the background."""
+    """List, retrieve and cancel background jobs."""
 
     @Operation("listJobs", staff=("view_job",), query=shapes.JobQuery, response=shapes.Job)
     def list(self, request: Request) -> Response:
         """List jobs."""
-        owners, given = owners_of(self.actor), self.filters
-        self.paginator.part = look_at_each(Job, owners, "id", is_filtered=bool(given)) if owners else None
-        rows = visible_jobs(self.actor).filter(**given).select_related("endpoint")
+        owners, filters = owners_of(self.actor), self.filters
+        self.paginator.part = look_at_each(Job, owners, "id", is_filtered=bool(filters)) if owners else None
+        rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")
         return self.respond_with_page(self.paginate_queryset(rows))
 
     @Operation("getJob", staff=("view_job",), response=shapes.Job, errors=("job_not_found",))
@@ -277,22 +286,22 @@ class JobViewSet(ApiViewSet):
         return self.respond(cancel_job(self.actor, job))
 
 
-def condition(given: Mapping[str, Any]) -> Q:
-    """Return the filters of a list of deliveries as one condition."""
-    columns = {name: value for name, value in given.items() if name not in ("status", "event_type")}
-    chosen = Q(**columns) & STATUSES.get(given.get("status", ""), Q())
-    if "event_type" in given:
-        # Asked of each delivery that is looked at: joined, a database may rather read all events of the
-        # page's range, among which a webhook that gets few has deliveries here and there.
+def build_delivery_filter(filters: Mapping[str, Any]) -> Q:
+    """Combine the filters of a delivery list into a Q object."""
+    columns = {name: value for name, value in filters.items() if name not in ("status", "event_type")}
+    lookups = Q(**columns) & STATUSES.get(filters.get("status", ""), Q())
+    if "event_type" in filters:
+        # Use a correlated subquery. With a join, the planner may read every event in the page's range, which
+        # is slow for an endpoint that receives few of them.
         events = Event.objects.using(conf.current().DATABASE).filter(pk=OuterRef("event_id"))
-        chosen &= Q(Exact(Subquery(events.values("type")), given["event_type"]))
-    return chosen
+        lookups &= Q(Exact(Subquery(events.values("type")), filters["event_type"]))
+    return lookups
 
 
-def _is_dead(given: Mapping[str, Any]) -> bool:
-    return given.get("status") == "dead" or given.get("state") in DEAD
+def _selects_dead_deliveries(filters: Mapping[str, Any]) -> bool:
+    return filters.get("status") == "dead" or filters.get("state") in DEAD
 
 
-def _first_id(moment: datetime, shift: timedelta) -> UUID:
-    millis = int((moment.timestamp() + shift.total_seconds()) * 1000)
+def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:
+    millis = int((time.timestamp() + shift.total_seconds()) * 1000)
     return UUID(int=min(max(millis, 0), _MAX_MILLIS) << 80)

@@ -1,4 +1,4 @@
-"""/v1/events and /v1/event-types: what happened."""
+"""Views for /v1/events and /v1/event-types."""
 
 from typing import Any, Final
 
@@ -30,12 +30,12 @@ from ..ingest import Recorded, ingest, ingest_many
 from ..parsers import media_type_of
 from ..schema import Operation
 from ..serializers import events as shapes
-from ..throttling import BODY_BYTES, EVENTS, CallerThrottle
+from ..throttling import BODY_BYTES, EVENTS_PER_REQUEST, CallerThrottle
 from .base import ApiViewSet
 
 BATCH_LIMIT: Final = 5 * 1024 * 1024
-# Columns that the outbox and the index of events have alike.
-_SAME: Final = (
+# The columns that OutboxEntry and Event have in common.
+_SHARED_COLUMNS: Final = (
     *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
     *("environment", "occurred_at", "recorded_at", "expires_at", "body"),
 )
@@ -43,7 +43,7 @@ _SAME: Final = (
 
 @extend_schema(tags=["Events"])
 class EventViewSet(ApiViewSet):
-    """Events, and the way in for new ones."""
+    """Create, list and retrieve events."""
 
     def body_limit(self) -> int:
         """Return the largest accepted body, with room for the escapes that JSON libraries write."""
@@ -55,12 +55,12 @@ class EventViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List events.
 
-        Returns the newest events first: those of a tenant or partner by the time they occurred, those of the
-        platform in the order they were created. New events appear after a moment.
+        Returns the newest events first. A tenant's or partner's events are sorted by `occurred_at`, and the
+        platform-wide list by creation order. New events appear after a short delay.
         """
-        walk, keys = event_walk(self.actor, self.filters)
-        self.paginator.part = look_at_most(walk, *keys)
-        # Copies that replays made are no events of their own.
+        scan, keys = plan_event_scan(self.actor, self.filters)
+        self.paginator.part = look_at_most(scan, *keys)
+        # Exclude the copies that replays create.
         rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
         return self.respond_with_page(self.paginate_queryset(rows.order_by(*(f"-{key}" for key in keys))))
 
@@ -73,7 +73,7 @@ class EventViewSet(ApiViewSet):
             cloudevents.BATCH: cloudevents.CloudEventList,
         },
         response=shapes.EventAccepted,
-        also=shapes.EventsAccepted,
+        alternate_response=shapes.EventsAccepted,
         status=202,
         errors=("tenant_not_found",),
     )
@@ -86,10 +86,10 @@ class EventViewSet(ApiViewSet):
         them, include them in `data`.
         """
         if cloudevents.is_batch(request.META):
-            self._count(self.payload())
+            self._throttle_batch(self.payload())
             events = cloudevents.CloudEventList().run_validation(self.payload())
             recorded = ingest_many(self.actor, events, names=cloudevents.NAMES)
-            self._tell_quota(recorded)
+            self._set_quota_headers(recorded)
             data = shapes.EventsAccepted({"data": recorded.refs}).data
             return Response(data, status=self.operation.status)
         if self._is_binary() or media_type_of(request.META) == cloudevents.STRUCTURED:
@@ -97,28 +97,30 @@ class EventViewSet(ApiViewSet):
             recorded = ingest(self.actor, event, cloudevents.NAMES)
         else:
             recorded = ingest(self.actor, self.validated_data())
-        self._tell_quota(recorded)
+        self._set_quota_headers(recorded)
         return self.respond(recorded.refs[0])
 
     def media_types(self) -> frozenset[str]:
-        """Return what the body may be; data of a binary CloudEvent is JSON unless it says else."""
+        """Return the accepted media types. A binary CloudEvent without a Content-Type is read as JSON."""
         return super().media_types() | ({""} if self._is_binary() else set())
 
     def payload(self) -> Any:
-        """Return the body; a binary CloudEvent with its headers, as the structured form has it."""
+        """Return the parsed body, converting a binary CloudEvent to structured mode."""
         data = self.request.data
         return cloudevents.from_headers(self.request.META, data) if self._is_binary() else data
 
     def _is_binary(self) -> bool:
         return self.action == "create" and cloudevents.is_binary(self.request.META)
 
-    def _count(self, events: Any) -> None:
-        """Let a batch count as several requests, before its events are checked."""
-        more = min(len(events), shapes.MAX_BATCH) // EVENTS if isinstance(events, list) else 0
-        if more:
-            CallerThrottle().count(self.request, self, more)
+    def _throttle_batch(self, events: Any) -> None:
+        """Count a batch as several requests toward the rate limit, before validating its events."""
+        extra_requests = (
+            min(len(events), shapes.MAX_BATCH) // EVENTS_PER_REQUEST if isinstance(events, list) else 0
+        )
+        if extra_requests:
+            CallerThrottle().count(self.request, self, extra_requests)
 
-    def _tell_quota(self, recorded: Recorded) -> None:
+    def _set_quota_headers(self, recorded: Recorded) -> None:
         if recorded.quota is not None:
             self.headers["Storage-Limit"] = str(recorded.quota.limit)
             self.headers["Storage-Remaining"] = str(recorded.quota.left)
@@ -137,18 +139,18 @@ class EventViewSet(ApiViewSet):
 
         Creates all events or none. At most 500 events and 5 MiB. An error names the position of its event.
         """
-        given = self.payload()
-        self._count(given.get("events") if isinstance(given, dict) else None)
+        body = self.payload()
+        self._throttle_batch(body.get("events") if isinstance(body, dict) else None)
         recorded = ingest_many(self.actor, self.validated_data()["events"], at="events/")
-        self._tell_quota(recorded)
+        self._set_quota_headers(recorded)
         return self.respond({"data": recorded.refs})
 
     @Operation("getEvent", staff=("view_event",), response=shapes.EventDetail, errors=("event_not_found",))
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an event."""
         event, body = find_event(self.actor, id)
-        if more := len(body or b"") // BODY_BYTES:
-            CallerThrottle().count(self.request, self, more)
+        if extra_requests := len(body or b"") // BODY_BYTES:
+            CallerThrottle().count(self.request, self, extra_requests)
         return self.respond(event, data=loads_exact(body)["data"] if body else None)
 
     @Operation(
@@ -158,8 +160,8 @@ class EventViewSet(ApiViewSet):
     def evidence(self, request: Request, id: str) -> Response:
         """Get the evidence of an event.
 
-        Returns a chain of hashes over all attempts to send the event to your webhooks, which
-        `webhooks_verify` checks. Empty if the operator keeps no evidence.
+        Returns a hash chain of all attempts to send the event to your webhooks. Verify it with
+        `webhooks_verify`. The chain is empty if the operator has not enabled evidence.
         """
         event, _ = find_event(self.actor, id)
         return self.respond(evidence_of(self.actor, event))
@@ -167,7 +169,7 @@ class EventViewSet(ApiViewSet):
 
 @extend_schema(tags=["Events"])
 class EventTypeViewSet(ApiViewSet):
-    """What there is to subscribe to."""
+    """List the registered event types."""
 
     @Operation("listEventTypes", response=shapes.EventTypes)
     def list(self, request: Request) -> Response:
@@ -175,54 +177,55 @@ class EventTypeViewSet(ApiViewSet):
         return self.respond({"data": event_types()})
 
 
-def event_walk(actor: Actor, given: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:
-    """Return the rows that an index gives in an order, and that order, so that a page reads few of them.
+def plan_event_scan(actor: Actor, filters: dict[str, Any]) -> tuple[QuerySet[Event], tuple[str, ...]]:
+    """Return the queryset to scan and the ordering of the index that serves it.
 
-    Indexes have the events of a tenant and those of a partner's tenants by the time they occurred; all events
-    have an order by key only.
+    A tenant's or partner's events are indexed by `occurred_at`. The list of all events can be ordered only by
+    primary key.
     """
     rows = Event.objects.using(conf.current().DATABASE)
-    tenant_id = actor.scope_id if actor.scope == "tenant" else given.get("tenant_id")
-    # Where a page stops is told in its cursor: nobody walks along rows that are not the caller's to see.
+    tenant_id = actor.scope_id if actor.scope == "tenant" else filters.get("tenant_id")
+    # The cursor reveals the last row scanned, so scan only rows in the caller's scope.
     if actor.scope == "partner":
-        walk = rows.filter(partner_id=actor.scope_id)
+        scan = rows.filter(partner_id=actor.scope_id)
     elif tenant_id is not None:
-        walk = rows.filter(tenant_id=tenant_id)
+        scan = rows.filter(tenant_id=tenant_id)
     else:
-        # A key, which is all that a cursor holds then, is a number and tells no time.
+        # This cursor contains only a primary key, which reveals no timestamp.
         return rows.all(), ("pk",)
     if actor.environment is not None:
-        # Test events have indexes of their own; among the live ones they are few.
-        walk = walk.filter(environment=actor.environment)
-    span = {name: value for name, value in given.items() if name.startswith("occurred_at")}
-    return walk.filter(**span), ("occurred_at", "pk")
+        # Test events have their own indexes. They are rare enough to skip when scanning live events.
+        scan = scan.filter(environment=actor.environment)
+    span = {name: value for name, value in filters.items() if name.startswith("occurred_at")}
+    return scan.filter(**span), ("occurred_at", "pk")
 
 
 def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
-    """Return the event and its body, also in the moments between its commit and its fan-out.
+    """Return an event and its body, even if the event is still in the outbox.
 
     Raises:
-        NotFound: `event_not_found`.
-        PermissionDenied: without what a sensitive event type takes.
+        NotFound: The event does not exist or is outside the caller's scope (`event_not_found`).
+        PermissionDenied: The caller lacks the permission that the event type requires.
     """
     try:
         event = get_event(actor, public_id)
     except NotFound:
-        waiting = _waiting(public_id)
-        if waiting is None or not _is_visible(actor, waiting):
+        pending = _find_outbox_event(public_id)
+        if pending is None or not _is_visible(actor, pending):
             raise
         if not Event.objects.using(conf.current().DATABASE).filter(public_id=public_id).exists():
-            require_for_events(actor, [waiting.type])
-            return waiting, bytes(waiting.body or b"")
-        # The index has it by now, or has long had it for somebody else: its tenant may have moved.
+            require_for_events(actor, [pending.type])
+            return pending, bytes(pending.body or b"")
+        # Either fan-out has just created the event, or it belongs to another scope because its tenant has
+        # moved. Check visibility again.
         event = get_event(actor, public_id)
     require_for_events(actor, [event.type])
     content = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
     return event, content.body if content else None
 
 
-def _waiting(public_id: str) -> Event | None:
-    """Return what the index will say of an event that only the outbox has."""
+def _find_outbox_event(public_id: str) -> Event | None:
+    """Return an unsaved Event built from its outbox entry, or None if there is no entry."""
     if not EVENT_ID.fullmatch(public_id):
         return None
     for alias in conf.current().OUTBOX_DATABASES:
@@ -230,13 +233,13 @@ def _waiting(public_id: str) -> Event | None:
         if entry is not None:
             tenant_id, alias = entry.tenant_id, conf.current().DATABASE
             partner_id = None if tenant_id is None else partner_of(alias, tenant_id)
-            same = {name: getattr(entry, name) for name in _SAME}
-            return Event(public_id=entry.event_id, partner_id=partner_id, **same)
+            values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
+            return Event(public_id=entry.event_id, partner_id=partner_id, **values)
     return None
 
 
 def _is_visible(actor: Actor, event: Event) -> bool:
-    """Apply the rule of `visible_events` to an event that no query can find yet; fails closed."""
+    """Apply the rules of `visible_events()` to an unsaved event. Unknown scopes are denied."""
     if actor.environment not in (None, event.environment):
         return False
     if actor.scope == "platform":

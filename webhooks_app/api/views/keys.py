@@ -1,4 +1,4 @@
-"""A webhook's public keys, for receivers: open to everybody who knows the webhook's id."""
+"""Serve an endpoint's public keys to receivers. These views require no authentication."""
 
 from json import dumps
 from typing import Any
@@ -19,31 +19,31 @@ from .docs import PublicView
 
 
 class KeysView(PublicView):
-    """A view of the public keys that sign now, the newest first."""
+    """Base view that lists the active public keys, newest first."""
 
     media_type = "application/json"
     schema = Schema()
 
     def get(self, request: Request, id: str) -> HttpResponse:
-        """Return them; none for a webhook that signs with a shared secret."""
+        """Return the keys. The list is empty if the endpoint signs with a shared secret."""
         rows = Endpoint.objects.using(conf.current().DATABASE).filter(deleted_at=None)
         endpoint = rows.filter(public_id=id).only("pk").first() if parse_id("whk", id) else None
         if endpoint is None:
             raise ApiError("webhook_not_found")
         keys = [
-            self.shown(row.public_key, f"{id}.{row.version}", row)
+            self.serialize_key(row.public_key, f"{id}.{row.version}", row)
             for row in live_secrets(endpoint)
             if row.public_key
         ]
         return self.respond(dumps({"keys": keys}).encode(), self.media_type)
 
-    def shown(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
-        """Return a key in this view's form."""
+    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+        """Serialize one key in this view's format."""
         raise NotImplementedError
 
 
 class PublicKeys(KeysView):
-    """As text."""
+    """Serve the public keys as strings."""
 
     @receiver_operation("getPublicKeys", response=VerificationKeys, errors=("webhook_not_found",))
     def get(self, request: Request, id: str) -> HttpResponse:
@@ -53,14 +53,14 @@ class PublicKeys(KeysView):
         """
         return super().get(request, id)
 
-    def shown(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
-        """Return a key with the schemes that it signs by."""
+    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+        """Return the key with its signature schemes."""
         expires_at = None if row.expires_at is None else timestamp(row.expires_at)
         return {"id": key_id, "signing": row.scheme.split(), "public_key": public, "expires_at": expires_at}
 
 
 class Jwks(KeysView):
-    """As JSON Web Keys (RFC 7517), which many libraries fetch by themselves."""
+    """Serve a JSON Web Key Set (RFC 7517), which many libraries can fetch automatically."""
 
     media_type = "application/jwk-set+json"
 
@@ -74,6 +74,6 @@ class Jwks(KeysView):
         """
         return super().get(request, id)
 
-    def shown(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return a key whose `kid` is the `keyid` of its signatures."""
         return {**jwk(public), "kid": key_id}

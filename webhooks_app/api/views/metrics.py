@@ -1,4 +1,4 @@
-"""/v1/metrics: figures of the whole installation for Prometheus, which is no part of the OpenAPI document."""
+"""Prometheus metrics for the whole installation at /v1/metrics. The OpenAPI document omits this route."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from .base import ApiViewSet
 
 
 class Metrics(ApiViewSet):
-    """Metrics, for the operator alone."""
+    """Serve metrics to callers with platform scope."""
 
     schema: Any = None
 
@@ -22,7 +22,8 @@ class Metrics(ApiViewSet):
         """Get metrics."""
         if self.actor.scope != "platform" or self.actor.environment == "test":
             raise PermissionDenied(
-                "metrics are about everybody", fix="Use a live key whose scope is the platform."
+                "Metrics cover all tenants and require platform access",
+                fix="Use a live key whose scope is the platform.",
             )
         try:
             from ...ops.metrics import exposition

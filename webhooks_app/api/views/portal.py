@@ -1,4 +1,4 @@
-"""/v1/portal-links: let your customers into the portal from pages that have a login of their own."""
+"""Views for /v1/portal-links, which give portal access to users of a separate application."""
 
 from urllib.parse import urlsplit
 
@@ -34,22 +34,22 @@ class PortalLinkViewSet(ApiViewSet):
     def create(self, request: Request) -> Response:
         """Create a link to the portal.
 
-        Whoever opens the link first sees the webhooks of this tenant or partner, until it expires. Show it in
-        your own page with `<webhook-portal src="…">`.
+        The link can be opened once. It gives access to the webhooks of the tenant or partner until it
+        expires. Embed it in your page with `<webhook-portal src="…">`.
         """
         try:
-            place = reverse_url("webhooks_portal:enter", ["TOKEN"], request=request)
+            path = reverse_url("webhooks_portal:enter", ["TOKEN"], request=request)
         except NoReverseMatch:
             raise ApiError(
                 "misconfigured",
-                "The portal is not in the URLs of this site.",
+                "The portal is not included in this site's URLconf.",
                 fix='Add path("webhooks/portal/", include("webhooks_app.portal.urls")).',
             ) from None
-        made = create_link(self.actor, **self.validated_data())
+        link = create_link(self.actor, **self.validated_data())
         site = conf.current().SITE_URL or request.build_absolute_uri("/")
         parts = urlsplit(site)
-        url = f"{parts.scheme}://{parts.netloc}{place.replace('TOKEN', made.token)}"
-        return self.respond(made.row, link=url)
+        url = f"{parts.scheme}://{parts.netloc}{path.replace('TOKEN', link.token)}"
+        return self.respond(link.row, link=url)
 
     @Operation("deletePortalLink", staff=("change_endpoint",), status=204, errors=("portal_link_not_found",))
     def destroy(self, request: Request, id: str) -> Response:

@@ -1,4 +1,4 @@
-"""/v1/receipts: receivers sign for what they got; open to everybody, for the signature says who it is."""
+"""Accept delivery receipts at /v1/receipts. The signature authenticates the receiver."""
 
 from re import fullmatch
 from typing import ClassVar
@@ -24,7 +24,7 @@ class ReceiptInput(Strict):
     required_fields: ClassVar = (
         *("scheme", "webhook_id", "delivery_id", "endpoint_id", "body_sha256", "timestamp", "signature"),
     )
-    scheme = Choice(choices=[SCHEME], help_text="How it is signed.")
+    scheme = Choice(choices=[SCHEME], help_text="The signature scheme.")
     webhook_id = Text(max_length=256, help_text="The header `webhook-id`.")
     delivery_id = Text(max_length=64, help_text="The header `webhook-delivery-id`.")
     endpoint_id = Text(max_length=64, help_text="The header `webhook-endpoint-id`.")
@@ -37,7 +37,7 @@ class ReceiptInput(Strict):
     signature = Text(max_length=64, help_text="The base64-encoded HMAC-SHA256 of the other fields.")
 
     def validate_body_sha256(self, value: str) -> str:
-        """Refuse what is no digest."""
+        """Require a hex-encoded SHA-256 digest."""
         if not fullmatch("[0-9a-f]{64}", value):
             raise ValidationError("Must be 64 hexadecimal digits in lower case.")
         return value
@@ -59,7 +59,7 @@ class Receipts(BaseView):
         return BODY_LIMIT
 
     def admit(self, size: int) -> None:
-        """Let a body be parsed; there are no large ones."""
+        """Do nothing, because receipts are too small to need a concurrency limit."""
 
     @receiver_operation(
         "createReceipt",
@@ -83,7 +83,7 @@ class Receipts(BaseView):
             raise ValidationError("Must be a JSON object.")
         serializer = ReceiptInput(data=request.data)
         serializer.is_valid(raise_exception=True)
-        given = dict(serializer.validated_data)
-        del given["scheme"]
-        signature = given.pop("signature")
-        return Response({"id": accept_receipt(Receipt(**given), signature)})
+        values = dict(serializer.validated_data)
+        del values["scheme"]
+        signature = values.pop("signature")
+        return Response({"id": accept_receipt(Receipt(**values), signature)})

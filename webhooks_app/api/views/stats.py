@@ -1,4 +1,4 @@
-"""/v1/stats: what became of attempts, over time and by whatever divides them."""
+"""Delivery statistics at /v1/stats, grouped by time and other dimensions."""
 
 from datetime import timedelta
 from typing import Any
@@ -28,27 +28,28 @@ class StatsViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """Get statistics.
 
-        Counts the attempts at your webhooks, their response times, and finished deliveries by final state.
-        Counts are kept by the minute, later by the hour, for as long as events are. Tests and pings are
-        excluded.
+        Returns attempt counts, response times and finished deliveries by final state. Statistics are stored
+        per minute, later aggregated per hour, and retained as long as events. Tests and pings are excluded.
         """
         with searching(self.actor, "since"):
             try:
                 span, by = self.query.get("interval"), self.query["group_by"]
-                return self.respond_with_page(statistics(self._rows(), span=span, by=by, bounded=True))
+                return self.respond_with_page(
+                    statistics(self._filter_statistics(), span=span, by=by, bounded=True)
+                )
             except TooMuch:
-                told = "selects too many figures; choose less time, longer intervals or fewer groups"
-                raise InvalidRequest([("since", told)]) from None
+                message = "selects too much data; choose a shorter range, longer intervals or fewer groups"
+                raise InvalidRequest([("since", message)]) from None
 
-    def _rows(self) -> QuerySet[Statistic]:
-        alias, asked = conf.current().DATABASE, self.query
+    def _filter_statistics(self) -> QuerySet[Statistic]:
+        alias, query = conf.current().DATABASE, self.query
         now = transactions.db_now(alias)
-        rows = Statistic.objects.using(alias).filter(at__gte=asked.get("since", now - timedelta(days=1)))
-        if "until" in asked:
-            rows = rows.filter(at__lt=asked["until"])
-        if "event_type" in asked:
-            rows = rows.filter(event_type=asked["event_type"])
-        whose: dict[str, Any] = {"endpoint_id__in": visible_endpoints(self.actor).values("pk")}
-        if "webhook_id" in asked:
-            whose = {"endpoint_id": get_endpoint(self.actor, asked["webhook_id"]).pk}
-        return rows.filter(**whose)
+        rows = Statistic.objects.using(alias).filter(at__gte=query.get("since", now - timedelta(days=1)))
+        if "until" in query:
+            rows = rows.filter(at__lt=query["until"])
+        if "event_type" in query:
+            rows = rows.filter(event_type=query["event_type"])
+        scope: dict[str, Any] = {"endpoint_id__in": visible_endpoints(self.actor).values("pk")}
+        if "webhook_id" in query:
+            scope = {"endpoint_id": get_endpoint(self.actor, query["webhook_id"]).pk}
+        return rows.filter(**scope)

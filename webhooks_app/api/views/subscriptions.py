@@ -1,4 +1,4 @@
-"""/v1/subscriptions: topics of brokers that events are read from."""
+"""Views for /v1/subscriptions, which read events from message broker topics."""
 
 from drf_spectacular.utils import extend_schema
 from rest_framework.request import Request
@@ -14,7 +14,7 @@ from .base import ApiViewSet
 
 @extend_schema(tags=["Subscriptions"])
 class SubscriptionViewSet(ApiViewSet):
-    """Topics that events are read from; for keys of the platform."""
+    """Manage topic subscriptions. This requires platform scope."""
 
     @Operation("listSubscriptions", query=PageQuery, response=shapes.Subscription)
     def list(self, request: Request) -> Response:
@@ -32,14 +32,14 @@ class SubscriptionViewSet(ApiViewSet):
     def create(self, request: Request) -> Response:
         """Create a subscription.
 
-        Workers read the topic from now on, and its records become events, which webhooks receive like any
-        other. Only for keys of the platform.
+        Workers start reading the topic and convert its records to events, which are delivered like any other
+        event. Requires an API key with platform scope.
         """
-        made = subscriptions.create_subscription(self.actor, **self.validated_data())
+        subscription = subscriptions.create_subscription(self.actor, **self.validated_data())
         self.headers["Location"] = reverse_url(
-            "webhooks_app:subscription-detail", [made.public_id], request=request
+            "webhooks_app:subscription-detail", [subscription.public_id], request=request
         )
-        return self.respond(made)
+        return self.respond(subscription)
 
     @Operation(
         "getSubscription",
@@ -59,16 +59,18 @@ class SubscriptionViewSet(ApiViewSet):
     def partial_update(self, request: Request, id: str) -> Response:
         """Update a subscription.
 
-        Also pauses and resumes it, with `enabled`. Reading continues where it was.
+        Set `enabled` to pause or resume it. Reading resumes from the last position.
         """
-        known = subscriptions.get_subscription(self.actor, id)
-        return self.respond(subscriptions.update_subscription(self.actor, known, self.validated_data()))
+        subscription = subscriptions.get_subscription(self.actor, id)
+        return self.respond(
+            subscriptions.update_subscription(self.actor, subscription, self.validated_data())
+        )
 
     @Operation("deleteSubscription", status=204, errors=("subscription_not_found",))
     def destroy(self, request: Request, id: str) -> Response:
         """Delete a subscription.
 
-        The topic and the events that were read from it stay.
+        The topic and the events already read from it are not deleted.
         """
         subscriptions.delete_subscription(self.actor, subscriptions.get_subscription(self.actor, id))
         return self.respond()

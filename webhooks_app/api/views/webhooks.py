@@ -1,4 +1,4 @@
-"""/v1/webhooks: webhooks, what is done to them, and how they are."""
+"""Views for /v1/webhooks, which manage endpoints and report their health."""
 
 from typing import Any
 
@@ -47,7 +47,7 @@ class WebhookViewSet(ApiViewSet):
         """List webhooks."""
         rows = visible_endpoints(self.actor).filter(**self.filters).select_related("state")
         rows = rows.prefetch_related(Prefetch("secrets", EndpointSecret.objects.defer("sealed")))
-        self.paginator.weight = _size
+        self.paginator.weight = _estimate_size
         return self.respond_with_page(self.paginate_queryset(rows))
 
     @Operation(
@@ -67,15 +67,18 @@ class WebhookViewSet(ApiViewSet):
         The secret is returned only in this response. The webhook receives events that are created from now
         on; with `from: earliest` it also receives past ones.
         """
-        given = self.validated_data()
-        earliest = given.pop("from", None) == shapes.EARLIEST
-        made = register_endpoint(self.actor, **given, earliest=earliest)
-        self.headers["ETag"] = etag_of(made.endpoint)
+        values = self.validated_data()
+        earliest = values.pop("from", None) == shapes.EARLIEST
+        result = register_endpoint(self.actor, **values, earliest=earliest)
+        self.headers["ETag"] = etag_of(result.endpoint)
         self.headers["Location"] = reverse_url(
-            "webhooks_app:webhook-detail", [made.endpoint.public_id], request=request
+            "webhooks_app:webhook-detail", [result.endpoint.public_id], request=request
         )
         return self.respond(
-            made.endpoint, same_url=made.same_url, warnings=made.warnings, **_shown_once(made.keys)
+            result.endpoint,
+            same_url=result.same_url,
+            warnings=result.warnings,
+            **_serialize_new_keys(result.keys),
         )
 
     @Operation("getWebhook", response=shapes.Webhook, errors=("webhook_not_found",), etag=True)
@@ -122,7 +125,7 @@ class WebhookViewSet(ApiViewSet):
     def destroy(self, request: Request, id: str) -> Response:
         """Delete a webhook.
 
-        Ends its open deliveries and destroys its secrets.
+        Stops its pending deliveries and destroys its secrets.
         """
         delete_endpoint(self.actor, get_endpoint(self.actor, id), check=if_match(request._request))
         return self.respond()
@@ -144,13 +147,13 @@ class WebhookViewSet(ApiViewSet):
         The new secret is returned only in this response. Until the overlap ends, requests are also signed
         with the old one. With `signing`, also changes the signature schemes.
         """
-        made = rotate_secret(self.actor, get_endpoint(self.actor, id), **self.validated_data())
+        result = rotate_secret(self.actor, get_endpoint(self.actor, id), **self.validated_data())
         endpoint = get_endpoint(self.actor, id)
         return self.respond(
             endpoint,
-            previous_expires_at=made.previous_expires_at,
-            warnings=made.warnings,
-            **_shown_once(made.keys),
+            previous_expires_at=result.previous_expires_at,
+            warnings=result.warnings,
+            **_serialize_new_keys(result.keys),
         )
 
     @Operation("listWebhookSecrets", response=shapes.Secrets, errors=("webhook_not_found",))
@@ -158,7 +161,8 @@ class WebhookViewSet(ApiViewSet):
     def secrets(self, request: Request, id: str) -> Response:
         """List a webhook's secrets.
 
-        Returns when each secret and key was made, when it ends and when it was last used, but not the secret.
+        Returns when each key was created, when it expires and when it was last used. Secret values are never
+        included.
         """
         return self.respond({"data": live_secrets(get_endpoint(self.actor, id))})
 
@@ -222,9 +226,9 @@ class WebhookViewSet(ApiViewSet):
         Queues events again, by their ids or by time, including events that the webhook never received.
         """
         endpoint = get_endpoint(self.actor, id)
-        asked = self.validated_data()
-        to = get_endpoint(self.actor, asked.pop("to")) if "to" in asked else None
-        return self.respond(replay(self.actor, endpoint, to=to, **asked))
+        values = self.validated_data()
+        to = get_endpoint(self.actor, values.pop("to")) if "to" in values else None
+        return self.respond(replay(self.actor, endpoint, to=to, **values))
 
     @Operation("getWebhookStatus", response=WebhookStatus, errors=("webhook_not_found",))
     @action(detail=True)
@@ -248,12 +252,12 @@ class WebhookViewSet(ApiViewSet):
     def list_health(self, request: Request) -> Response:
         """List the health of all webhooks.
 
-        Without the statistics that a single webhook's health has.
+        Statistics are omitted. To see them, get the health of a single webhook.
         """
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
         rows = visible_endpoints(self.actor).filter(**self.filters).select_related("state")
-        # Long lists that nobody sees here.
+        # These columns can be large and are not part of the response.
         rows = rows.defer("identity_ids", "events", "headers")
         return self.respond_with_page([Health(alias, row, now) for row in self.paginate_queryset(rows)])
 
@@ -272,44 +276,44 @@ class WebhookViewSet(ApiViewSet):
         Shows which webhooks would receive an event, and why others would not. Nothing is stored or sent.
         Returns at most 1,000 webhooks.
         """
-        given = self.validated_data()
-        tenant_id = tenant_for(self.actor, given.get("tenant_id"))
+        values = self.validated_data()
+        tenant_id = tenant_for(self.actor, values.get("tenant_id"))
         event = EventFacts(
-            type=given["type"],
+            type=values["type"],
             tenant_id=tenant_id,
             partner_id=None if tenant_id is None else partner_of(conf.current().DATABASE, tenant_id),
-            identity_id=given.get("identity_id"),
-            environment=environment_for(self.actor, given.get("environment")),
+            identity_id=values.get("identity_id"),
+            environment=environment_for(self.actor, values.get("environment")),
         )
         return self.respond({"data": match_event(self.actor, event)})
 
 
-def _shown_once(keys: NewKeys) -> dict[str, Any]:
-    """Return the members of a response that tell the receiver's side of new keys."""
+def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:
+    """Return the response fields for a new secret and new public keys."""
     secret = {"secret": keys.secret} if keys.secret else {}
     return {**secret, **({"public_keys": keys.public_keys} if keys.public_keys else {})}
 
 
-def _size(endpoint: Endpoint) -> int:
-    """Return about how many bytes of a page the webhook takes: its lists may be long."""
+def _estimate_size(endpoint: Endpoint) -> int:
+    """Estimate the endpoint's size in a response from its lists, which can be long."""
     return len(str((endpoint.identity_ids, endpoint.events, endpoint.headers)))
 
 
 def etag_of(endpoint: Endpoint) -> str:
-    """Return the strong tag of a webhook with its state: another one whenever what is shown changes."""
+    """Return a strong ETag that changes whenever the endpoint's representation does."""
     content: bytes = ApiRenderer().render(shapes.Webhook(endpoint).data)
     return f'"{endpoint.revision}-{digest(content)}"'
 
 
 def if_match(request: HttpRequest) -> Check | None:
-    """Return the check that `If-Match` asks for, to be made under the locks of the change; None without it.
+    """Return a check for `If-Match` to run while the endpoint is locked, or None if none is needed.
 
-    Only strong tags can match (RFC 9110, section 13.1.1); `*` does whenever there is a webhook. What is no
-    list of tags matches nothing.
+    Only strong ETags can match (RFC 9110, section 13.1.1). `*` matches any existing endpoint, and a malformed
+    header matches nothing.
     """
-    given = request.META.get("HTTP_IF_MATCH")
-    tags = [] if given is None else tags_of(given)
-    if given is None or tags == ["*"]:
+    header = request.META.get("HTTP_IF_MATCH")
+    tags = [] if header is None else tags_of(header)
+    if header is None or tags == ["*"]:
         return None
 
     def check(endpoint: Endpoint, state: EndpointState) -> None:

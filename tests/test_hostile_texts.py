@@ -13,7 +13,7 @@ from webhooks_app.admin.forms import JsonField
 from webhooks_app.api import idempotency, parsers, renderers
 from webhooks_app.api.authentication import KeyAuthentication
 from webhooks_app.api.cloudevents import CloudEvent, from_headers
-from webhooks_app.api.serializers.fields import Moment
+from webhooks_app.api.serializers.fields import Timestamp
 from webhooks_app.core import headers, ids, matching, retry, sealing, ssrf
 from webhooks_app.core.untrusted import shown
 from webhooks_app.net.connections import _STATUS_LINE
@@ -58,7 +58,7 @@ READERS: dict[str, Callable[[str], Any]] = {
     "JSON of staff": JsonField().clean,
     "JSON of a request": lambda text: parsers.loads(text.encode()),
     "the name of a member": shown,
-    "a time": Moment().run_validation,
+    "a time": Timestamp().run_validation,
     "an attribute of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "subject": text}),
     "the source of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "source": text}),
     "the data's type of a CloudEvent": lambda text: CloudEvent().run_validation(
@@ -66,7 +66,7 @@ READERS: dict[str, Callable[[str], Any]] = {
     ),
     "a CloudEvent's header": lambda text: from_headers({"HTTP_CE_ID": text}, None),
     "Authorization": lambda text: KeyAuthentication().identify(request("AUTHORIZATION")(f"Bearer {text}")),
-    "Idempotency-Key": lambda text: idempotency.key_of(request("IDEMPOTENCY_KEY")(text)),
+    "Idempotency-Key": lambda text: idempotency.get_idempotency_key(request("IDEMPOTENCY_KEY")(text)),
     "If-None-Match": lambda text: renderers.is_unchanged(request("IF_NONE_MATCH")(text), '"1"'),
     "a URL": lambda text: ssrf.parse_url(f"https://{text}", ssrf.Rules()),
     "an event type": lambda text: matching.check_patterns([text]),

@@ -233,7 +233,7 @@ def test_what_a_resolver_says_wrong_is_logged_and_a_problem_of_its_own(
     response = Api().post("/webhooks", body, HTTP_X_FAULT=fault)
     assert (response.status_code, response.json()["code"]) == (500, "misconfigured")
     [told] = [record.getMessage() for record in caplog.records if record.name == "webhooks_app.api"]
-    assert told.startswith(f"request {response['Request-Id']} failed: ")
+    assert told.startswith(f"Request {response['Request-Id']} failed: ")
     assert f"{__name__}.resolve_badly" in told
     assert WRONG.get(fault, "must") in told
     assert "resolve" not in response.content.decode()

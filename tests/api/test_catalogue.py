@@ -45,7 +45,7 @@ def test_the_page_has_everything_a_receiver_needs() -> None:
     assert re.findall("<h2>(.*?)</h2>", page.partition("<main")[2]) == [
         "Order",
         "User account",
-        "About webhooks",
+        "Operational events",
     ]
     for text in (
         "Order paid",

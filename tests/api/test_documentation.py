@@ -27,14 +27,14 @@ from tests.api.client import ROOT
 from tests.api.every import operations as described
 from webhooks_app import event_type, event_types
 from webhooks_app.api import schema
-from webhooks_app.api.errors import CATALOGUE
-from webhooks_app.api.event_hooks import event_hooks
+from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
 from webhooks_app.core import envelope
 from webhooks_app.core.matching import OPERATIONAL
 from webhooks_app.core.signing.keys import Ed25519, Secret, SecretError, parse_key
+from webhooks_app.pages.event_schemas import build_webhooks_section
 
-OWN = [
+OPERATIONAL_TYPES = [
     f"webhook.{name}"
     for name in ("test", "verify", "ping", "disabled", "warning", "recovered", "attempt_exhausted")
 ]
@@ -141,7 +141,7 @@ def test_its_pattern_of_an_idempotency_key(key: str, taken: bool, document: Any)
 
 
 def test_events_of_the_sender_tell_their_data() -> None:
-    hooks = event_hooks(())
+    hooks = build_webhooks_section(())
     assert (
         {f"webhook.{name}" for name in ("disabled", "warning", "recovered", "attempt_exhausted")}
         == set(OPERATIONAL)
@@ -155,12 +155,12 @@ def test_events_of_the_sender_tell_their_data() -> None:
 
 def test_events_of_the_host_are_webhooks_of_the_document(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_types, "_types", {})
-    assert list(Client().get(f"{ROOT}/openapi.json").json()["webhooks"]) == OWN
+    assert list(Client().get(f"{ROOT}/openapi.json").json()["webhooks"]) == OPERATIONAL_TYPES
     event_type("order.paid", description="The customer has paid.", example={"order_id": 7})
     event_type("order.sent")
     document = Client().get(f"{ROOT}/openapi.json").json()
     validate(document)
-    assert list(document["webhooks"]) == ["order.paid", "order.sent", *OWN]
+    assert list(document["webhooks"]) == ["order.paid", "order.sent", *OPERATIONAL_TYPES]
     told = document["webhooks"]["order.paid"]["post"]
     assert told["summary"] == "The customer has paid."
     media = told["requestBody"]["content"]["application/json"]
@@ -169,7 +169,7 @@ def test_events_of_the_host_are_webhooks_of_the_document(monkeypatch: pytest.Mon
 
 
 def test_a_hook_is_the_envelope_that_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    media = event_hooks(())["webhook.test"]["post"]["requestBody"]["content"]["application/json"]
+    media = build_webhooks_section(())["webhook.test"]["post"]["requestBody"]["content"]["application/json"]
     example = media["example"]
     given = {**example, "occurred_at": rows.NOW, "data": {"message": "hello"}}
     del given["sequence"]
@@ -178,7 +178,7 @@ def test_a_hook_is_the_envelope_that_is_sent(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_it_is_made_without_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schema, "_made", [])
+    monkeypatch.setattr(schema, "_document_cache", [])
     schema.document()
     assert not GENERATOR_STATS
 
@@ -299,7 +299,7 @@ def test_the_page_has_its_style_sheet_which_loads_nothing_either() -> None:
 def test_the_page_tells_every_operation_and_error(page: str, document: Any) -> None:
     seen = Page(page)
     named = {operation["operationId"] for operation in operations(document)}
-    assert named | set(CATALOGUE) <= set(seen.ids)
+    assert named | set(ERROR_CATALOG) <= set(seen.ids)
     assert len(set(seen.ids)) == len(seen.ids)
     assert {f"#{each}" for each in named} <= set(seen.targets)
     assert {target[1:] for target in seen.targets if target.startswith("#")} <= set(seen.ids)

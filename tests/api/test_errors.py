@@ -11,8 +11,8 @@ from rest_framework import exceptions as drf
 
 import webhooks_app
 from webhooks_app import exceptions
-from webhooks_app.api.errors import CATALOGUE
-from webhooks_app.api.exceptions import ApiError, problem_of
+from webhooks_app.api.errors import ERROR_CATALOG
+from webhooks_app.api.exceptions import ApiError, convert_to_problem
 from webhooks_app.api.schema import document
 from webhooks_app.core.untrusted import shown
 
@@ -23,7 +23,7 @@ PAGE = PACKAGE.parent / "docs" / "reference" / "errors.md"
 def test_the_page_has_every_code_as_the_catalogue_has_it() -> None:
     rows = [
         f"| {kind.status} | `{code}` | {'yes' if kind.retryable else 'no'} | {kind.title} | {kind.fix} |"
-        for code, kind in CATALOGUE.items()
+        for code, kind in ERROR_CATALOG.items()
     ]
     assert PAGE.read_text().partition("|---|---|---|---|---|\n")[2].splitlines() == rows, "\n".join(rows)
 
@@ -43,7 +43,7 @@ def codes_in(folder: Path) -> set[str]:
 def test_every_code_of_an_action_is_in_the_catalogue() -> None:
     found = codes_in(PACKAGE / "actions") | codes_in(PACKAGE / "api")
     assert len(found) > 5
-    assert found <= set(CATALOGUE)
+    assert found <= set(ERROR_CATALOG)
 
 
 def test_every_code_of_the_catalogue_is_used() -> None:
@@ -54,18 +54,18 @@ def test_every_code_of_the_catalogue_is_used() -> None:
         for node in ast.walk(ast.parse(module.read_text()))
         if isinstance(node, ast.Constant) and isinstance(node.value, str)
     }
-    assert set(CATALOGUE) <= words
+    assert set(ERROR_CATALOG) <= words
 
 
 def test_every_code_of_an_operation_is_in_the_catalogue() -> None:
     operations = [each for methods in document()["paths"].values() for each in methods.values()]
     for status, answer in (pair for each in operations for pair in each["responses"].items()):
         for code in re.findall(r"`(\w+)`", answer["description"]):
-            assert CATALOGUE[code].status == int(status)
+            assert ERROR_CATALOG[code].status == int(status)
 
 
 def test_the_catalogue_is_consistent() -> None:
-    for code, kind in CATALOGUE.items():
+    for code, kind in ERROR_CATALOG.items():
         assert code.isidentifier()
         assert 400 <= kind.status <= 599
         assert kind.title
@@ -98,7 +98,7 @@ def test_the_catalogue_is_consistent() -> None:
     ],
 )
 def test_every_exception_has_a_code(error: Exception, code: str) -> None:
-    problem = problem_of(error)
+    problem = convert_to_problem(error)
     assert problem.code == code
     assert "S3CRET" not in str(problem)
 
@@ -118,4 +118,7 @@ def test_names_are_shown_short_and_printable(name: str, expected: str) -> None:
 
 
 def test_a_fix_of_the_actions_own_comes_first() -> None:
-    assert problem_of(exceptions.Conflict("x", code="deliveries_pending", fix="Do this.")).fix == "Do this."
+    assert (
+        convert_to_problem(exceptions.Conflict("x", code="deliveries_pending", fix="Do this.")).fix
+        == "Do this."
+    )

@@ -10,7 +10,7 @@ from tests.api import rows
 from tests.api.client import ROOT, Api, errors
 from tests.api.every import ALL, HOSTS, PLATFORM, Call, call_nobody, ids_of
 from tests.api.test_walk import LISTS
-from webhooks_app.api.stored_answers import SECRET_REPLAYED
+from webhooks_app.api.stored_responses import SECRET_REPLAYED
 from webhooks_app.api.urls import urlpatterns
 from webhooks_app.models import IdempotencyRecord
 

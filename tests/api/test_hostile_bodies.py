@@ -15,16 +15,16 @@ from tests.api.every import operations
 from webhooks_app.api import parsers
 from webhooks_app.api.exceptions import MAX_ERRORS
 from webhooks_app.api.serializers.fields import Array
-from webhooks_app.api.views.base import BODY_LIMIT, LARGE_BODY
-from webhooks_app.api.views.events import BATCH_LIMIT
+from webhooks_app.api.views.base import LARGE_BODY_BYTES, MAX_REQUEST_BYTES
+from webhooks_app.api.views.events import MAX_BATCH_BYTES
 
 EVENT = {"type": "order.paid", "data": {}}
 WEBHOOK = {"url": "https://x.hooks.test/", "events": ["*"]}
 ROOM = 1_000
-MANY = [0] * ((BODY_LIMIT - ROOM) // 3)
-LISTS: list[Any] = [[]] * ((BODY_LIMIT - ROOM) // 4)
-STRANGE = {f"member {place}": 0 for place in range((BODY_LIMIT - ROOM) // 20)}
-CROWD = [{f"x{place}": 0 for place in range((BATCH_LIMIT - ROOM) // 500 // 12)}] * 500
+MANY = [0] * ((MAX_REQUEST_BYTES - ROOM) // 3)
+LISTS: list[Any] = [[]] * ((MAX_REQUEST_BYTES - ROOM) // 4)
+STRANGE = {f"member {place}": 0 for place in range((MAX_REQUEST_BYTES - ROOM) // 20)}
+CROWD = [{f"x{place}": 0 for place in range((MAX_BATCH_BYTES - ROOM) // 500 // 12)}] * 500
 HOSTILE = {
     "events that are none": ("/events/batch", {"events": MANY}),
     "strange members of many events": ("/events/batch", {"events": CROWD}),
@@ -127,7 +127,7 @@ def test_every_field_of_a_request_looks_at_sizes_first(operation: Any) -> None:
 def test_few_large_bodies_are_parsed_at_once_and_one_of_a_tenant(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    large = b"{}" + b" " * LARGE_BODY
+    large = b"{}" + b" " * LARGE_BODY_BYTES
     first, second, third = (api(f"tenant:{name}") for name in "abc")
     meanwhile = iter([(first, large), (second, large), (third, large), (third, b"{}")])
     answers: list[tuple[int, Any]] = []

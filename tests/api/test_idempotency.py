@@ -401,9 +401,9 @@ def test_an_answer_that_cannot_be_kept_is_given_all_the_same(
     def fail(*_: object) -> None:
         raise DatabaseError("gone")
 
-    monkeypatch.setattr(idempotency, "stored", fail)
+    monkeypatch.setattr(idempotency, "serialize_response", fail)
     assert mine.post("/events", EVENT, **KEY).status_code == 202
-    assert "could not be kept" in caplog.text
+    assert "Could not store the response" in caplog.text
     assert IdempotencyRecord.objects.get().state == "in_progress"
 
 

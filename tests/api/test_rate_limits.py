@@ -104,7 +104,7 @@ def test_costly_operations_have_a_bucket_each(mine: Api, limits: Limits) -> None
 
 def test_a_large_body_counts_as_many_requests(mine: Api, limits: Limits, moment: list[float]) -> None:
     limits(key=100)
-    unit, most = throttling.BODY_BYTES, 5 * 1024 * 1024
+    unit, most = throttling.BYTES_PER_REQUEST, 5 * 1024 * 1024
     # What is above the limit of its path is not read.
     for size, weight in {1: 1, unit: 1, unit + 1: 2, most: 80, most + 1: 1}.items():
         assert mine.post("/events/batch", b"[" * size)["RateLimit-Remaining"] == str(100 - weight)

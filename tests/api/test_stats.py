@@ -85,7 +85,7 @@ def test_an_answer_fits_into_the_buffers_of_a_connection(mine: Api, monkeypatch:
 def test_what_cannot_be_asked(mine: Api) -> None:
     now = timestamp(timezone.now())
     assert errors(mine.get("/stats", {"group_by": "url"})) == {
-        "group_by": "url is none of webhook, tenant, event_type, http_status, error."
+        "group_by": "url is not one of webhook, tenant, event_type, http_status, error."
     }
     assert "until" in errors(mine.get("/stats", {"since": now, "until": now}))
     assert "interval" in errors(mine.get("/stats", {"interval": "second"}))

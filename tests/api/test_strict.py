@@ -7,15 +7,15 @@ import pytest
 from rest_framework import serializers
 
 from webhooks_app.api.serializers.fields import (
+    Boolean,
     Choice,
     ExactText,
-    Flag,
-    Moment,
+    Integer,
     Number,
     Object,
-    Strict,
+    StrictSerializer,
     Text,
-    Whole,
+    Timestamp,
 )
 
 
@@ -27,9 +27,9 @@ from webhooks_app.api.serializers.fields import (
         (ExactText(), " "),
         (Text(allow_blank=True), ""),
         (Choice(choices=["a", "b"]), "b"),
-        (Flag(), False),
-        (Whole(), 10**30),
-        (Whole(), -1),
+        (Boolean(), False),
+        (Integer(), 10**30),
+        (Integer(), -1),
         (Number(), 1),
         (Number(), 0.5),
         (Object(), {"a": [1, {"b": None}]}),
@@ -45,12 +45,12 @@ def test_right_values_stay_as_they_are(field: serializers.Field, value: Any) -> 
     [
         (Text(), [1, True, None, [], {}, "", "a\0", "\ud800", b"x"]),
         (Choice(choices=["a", "b"]), ["c", "A", "", None, 1, [], ["a"], {}]),
-        (Flag(), ["true", "false", "on", 0, 1, 1.0, None, [], {}]),
-        (Whole(), ["1", 1.0, True, False, None, [], {}]),
+        (Boolean(), ["true", "false", "on", 0, 1, 1.0, None, [], {}]),
+        (Integer(), ["1", 1.0, True, False, None, [], {}]),
         (Number(), ["1", "NaN", True, None, [], {}]),
         (Object(), ["{}", [], None, 1, True]),
         (
-            Moment(),
+            Timestamp(),
             [
                 1,
                 None,
@@ -84,19 +84,19 @@ def test_everything_else_is_refused(field: serializers.Field, values: list[Any])
     ],
 )
 def test_moments(text: str, moment: datetime) -> None:
-    assert Moment().run_validation(text) == moment
+    assert Timestamp().run_validation(text) == moment
 
 
 def test_moments_are_shown_in_utc_with_milliseconds() -> None:
-    assert Moment().to_representation(datetime(2026, 1, 2, 3, 4, 5, 678_999, tzinfo=UTC)) == (
+    assert Timestamp().to_representation(datetime(2026, 1, 2, 3, 4, 5, 678_999, tzinfo=UTC)) == (
         "2026-01-02T03:04:05.678Z"
     )
 
 
-class Pair(Strict):
+class Pair(StrictSerializer):
     """An object of two members."""
 
-    left = Whole()
+    left = Integer()
     right = Text(required=False)
 
 

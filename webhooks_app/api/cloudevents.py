@@ -11,9 +11,9 @@ from rest_framework import serializers
 from ..actions.endpoints.fields import ENVIRONMENTS
 from ..core.matching import EVENT_TYPE
 from .ingest import Names
-from .parsers import media_type_of
-from .serializers.events import MAX_BATCH
-from .serializers.fields import Array, Choice, Moment, Object, Strict, Text
+from .parsers import get_media_type
+from .serializers.events import MAX_BATCH_EVENTS
+from .serializers.fields import Array, Choice, Object, StrictSerializer, Text, Timestamp
 
 STRUCTURED: Final = "application/cloudevents+json"
 BATCH: Final = "application/cloudevents-batch+json"
@@ -55,7 +55,7 @@ class Attribute(Text):
         return text if not text or re.fullmatch(self.pattern, text) else self.fail("pattern")
 
 
-class CloudEvent(Strict):
+class CloudEvent(StrictSerializer):
     """An event in the CloudEvents format.
 
     `source`, `dataschema` and extensions that are not listed here are not stored or sent to webhooks. If
@@ -81,7 +81,7 @@ class CloudEvent(Strict):
     )
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
     subject = Attribute(max_length=256, allow_null=True, help_text="What the event is about.")
-    time = Moment(
+    time = Timestamp(
         source="occurred_at",
         allow_null=True,
         help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now.",
@@ -116,7 +116,7 @@ class CloudEvent(Strict):
     environment = Choice(
         choices=ENVIRONMENTS, allow_null=True, help_text="Default: the API key's environment."
     )
-    expirytime = Moment(
+    expirytime = Timestamp(
         source="expires_at", allow_null=True, help_text="The event is not sent after this time."
     )
 
@@ -141,11 +141,11 @@ class CloudEvent(Strict):
         identity = "".join(f"{len(part)}:{part}," for part in (attrs["source"], attrs["id"]))
         return {"data": {}, **attrs, "event_id": hashlib.sha256(identity.encode()).hexdigest()}
 
-    def _unknown(self, names: Iterable[str]) -> Iterator[str]:
+    def _find_unknown_fields(self, names: Iterable[str]) -> Iterator[str]:
         """Yield the undeclared names that are not valid extension names. Extensions can have any value."""
         return (name for name in names if name not in self.fields and not _ATTRIBUTE_NAME.fullmatch(name))
 
-    def _refusal(self, name: str) -> str:
+    def _describe_unknown_field(self, name: str) -> str:
         return self.hints.get(name, "Invalid attribute name. CloudEvents allows a-z and 0-9.")
 
 
@@ -156,18 +156,18 @@ class CloudEventList(serializers.ListSerializer):
 
     def to_internal_value(self, data: Any) -> list[Any]:
         """Validate every event in the batch."""
-        events: list[Any] = Array(child=CloudEvent(), max_length=MAX_BATCH).run_validation(data)
+        events: list[Any] = Array(child=CloudEvent(), max_length=MAX_BATCH_EVENTS).run_validation(data)
         return events
 
 
 def is_batch(headers: Mapping[str, Any]) -> bool:
     """Whether the request is a batch of CloudEvents."""
-    return media_type_of(headers) == BATCH
+    return get_media_type(headers) == BATCH
 
 
 def is_binary(headers: Mapping[str, Any]) -> bool:
     """Whether the request is a CloudEvent whose attributes are headers (section 3.1)."""
-    return media_type_of(headers) not in (STRUCTURED, BATCH) and not _REQUIRED_HEADERS.isdisjoint(headers)
+    return get_media_type(headers) not in (STRUCTURED, BATCH) and not _REQUIRED_HEADERS.isdisjoint(headers)
 
 
 def from_headers(headers: Mapping[str, Any], data: Any) -> dict[str, Any]:

@@ -22,7 +22,7 @@ _CHECK_ID: Final = "Check the ID, and that the key's scope and environment cover
 _WAIT: Final = "Retry the request after the number of seconds in Retry-After"
 _SUPPORT: Final = "If the error persists, contact the operator with the request_id."
 
-CATALOGUE: Final[Mapping[str, ErrorKind]] = {
+ERROR_CATALOG: Final[Mapping[str, ErrorKind]] = {
     "invalid_request": ErrorKind(
         400, "The request is invalid", "Correct the fields listed in `errors` and send the request again."
     ),
@@ -99,8 +99,8 @@ CATALOGUE: Final[Mapping[str, ErrorKind]] = {
     "event_unavailable": ErrorKind(
         409,
         "The event can no longer be sent",
-        "The event has expired, is past its retention period or was erased. Create a new event if the receiver "
-        "still needs it.",
+        "The event has expired, is past its retention period or was erased. Create a new event if the "
+        "receiver still needs it.",
     ),
     "not_subscribed": ErrorKind(
         409, "The webhook does not subscribe to the event", "Add the event's type to the webhook's `events`."

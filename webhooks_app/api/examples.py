@@ -115,7 +115,7 @@ _TYPE_EXAMPLES: Final = {
 }
 
 
-def with_examples(result: Any, **_: Any) -> Any:
+def add_examples(result: Any, **_: Any) -> Any:
     """Add an example to every request body and successful response (a postprocessing hook)."""
     components = result["components"]["schemas"]
     for operation in (each for methods in result["paths"].values() for each in methods.values()):

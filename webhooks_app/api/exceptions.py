@@ -22,7 +22,7 @@ from .. import conf, exceptions
 from ..core.untrusted import printable, shown
 from ..db.transactions import close_if_broken, is_transient_error
 from ..routing import reverse_url
-from .errors import CATALOGUE
+from .errors import ERROR_CATALOG
 
 logger = logging.getLogger("webhooks_app.api")
 
@@ -55,8 +55,8 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
     set_rollback()
     request: HttpRequest = context["request"]._request
     request_id = getattr(request, "request_id", "")
-    problem = problem_of(error)
-    kind = CATALOGUE[problem.code]
+    problem = convert_to_problem(error)
+    kind = ERROR_CATALOG[problem.code]
     if kind.status >= 500:
         reason = f": {printable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
         logger.error(
@@ -83,22 +83,22 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
 
 
 @singledispatch
-def problem_of(error: Exception) -> Problem:
+def convert_to_problem(error: Exception) -> Problem:
     """Convert an exception to a Problem. Unknown exceptions become a 500 that reveals no details."""
     return Problem("internal_error")
 
 
-@problem_of.register
+@convert_to_problem.register
 def _convert_api_error(error: ApiError) -> Problem:
     return error.problem
 
 
-@problem_of.register
+@convert_to_problem.register
 def _convert_action_error(error: exceptions.ActionError) -> Problem:
     code = error.code
     details: dict[str, Any] = {}
     headers: dict[str, str] = {}
-    if code not in CATALOGUE:
+    if code not in ERROR_CATALOG:
         code = next((code for kind, code in _FALLBACK_CODES if isinstance(error, kind)), "invalid_request")
     if isinstance(error, exceptions.PermissionDenied):
         details = {"required": error.required}
@@ -109,27 +109,27 @@ def _convert_action_error(error: exceptions.ActionError) -> Problem:
     return Problem(code, error.message, error.fix, details=details, headers=headers)
 
 
-@problem_of.register(exceptions.InvalidRequest)
-@problem_of.register(exceptions.InvalidEvent)
+@convert_to_problem.register(exceptions.InvalidRequest)
+@convert_to_problem.register(exceptions.InvalidEvent)
 def _convert_invalid_values(error: Any) -> Problem:
     errors = error.errors if hasattr(error, "errors") else [(error.path, error.message)]
     return _build_validation_problem(errors, code=error.code, fix=getattr(error, "fix", ""))
 
 
-@problem_of.register(drf.ValidationError)
-@problem_of.register(drf.ParseError)
+@convert_to_problem.register(drf.ValidationError)
+@convert_to_problem.register(drf.ParseError)
 def _convert_validation_error(error: Any) -> Problem:
-    return _build_validation_problem(list(faults_of(error.detail)))
+    return _build_validation_problem(list(flatten_errors(error.detail)))
 
 
-@problem_of.register(drf.NotAuthenticated)
-@problem_of.register(drf.AuthenticationFailed)
+@convert_to_problem.register(drf.NotAuthenticated)
+@convert_to_problem.register(drf.AuthenticationFailed)
 def _convert_authentication_error(error: Any) -> Problem:
     headers = {"WWW-Authenticate": getattr(error, "auth_header", "Bearer")}
     return Problem("unauthenticated", f"{error.detail}", headers=headers)
 
 
-@problem_of.register
+@convert_to_problem.register
 def _convert_database_error(error: InternalError) -> Problem:
     """Return a 503 and close the connection if a failover left it read-only. Otherwise, return a 500."""
     alias = conf.current().DATABASE
@@ -143,7 +143,7 @@ def _build_validation_problem(
 ) -> Problem:
     errors = [(path.lstrip("/"), message) for path, message in errors]
     path, message = errors[0]
-    code = code if code in CATALOGUE else "invalid_request"
+    code = code if code in ERROR_CATALOG else "invalid_request"
     return Problem(code, f"{path}: {message}" if path else message, fix, errors)
 
 
@@ -172,18 +172,18 @@ _PROBLEMS_BY_EXCEPTION: Final[Mapping[type[Exception], Problem]] = {
     MultiPartParserError: Problem("invalid_request", "The request cannot be read."),
 }
 for _kind, _problem in _PROBLEMS_BY_EXCEPTION.items():
-    problem_of.register(_kind, lambda _, problem=_problem: problem)
+    convert_to_problem.register(_kind, lambda _, problem=_problem: problem)
 
 
-def faults_of(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
+def flatten_errors(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
     """Yield a path and message for each error in a serializer's nested errors."""
     if isinstance(detail, Mapping):
         for name, nested in detail.items():
             step = () if name == api_settings.NON_FIELD_ERRORS_KEY else (shown(name),)
-            yield from faults_of(nested, path + step)
+            yield from flatten_errors(nested, path + step)
     elif isinstance(detail, list):
         for index, nested in enumerate(detail):
             step = () if isinstance(nested, str) else (str(index),)
-            yield from faults_of(nested, path + step)
+            yield from flatten_errors(nested, path + step)
     else:
         yield "/".join(path), str(detail)

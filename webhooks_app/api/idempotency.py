@@ -36,12 +36,12 @@ from ..pipeline.manual import LONGEST_WAIT
 from ..pipeline.quotas import ROW
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY, KEY_PATTERN, MAX_KEY, Operation
-from .stored_answers import replay_response, serialize_response
+from .stored_responses import replay_response, serialize_response
 
 logger = logging.getLogger("webhooks_app.api")
 
 # The longest that a request can take to acquire locks, wait for a receiver and record the result.
-TAKEN_FOR_DEAD: Final = timedelta(seconds=LONGEST_WAIT + 30)
+CLAIM_TIMEOUT: Final = timedelta(seconds=LONGEST_WAIT + 30)
 _KEY: Final = re.compile(KEY_PATTERN)
 _MAX_PATH_LENGTH: Final = 512
 _PURPOSE: Final = "idempotent requests"
@@ -54,7 +54,7 @@ _RATE_LIMIT_TABLE: Final = RateBucket._meta.db_table
 State = IdempotencyRecord.State
 
 
-class Repeated(Exception):
+class AlreadyProcessed(Exception):
     """Raised when the request has already been processed. `response` is the stored response."""
 
     def __init__(self, response: HttpResponseBase) -> None:
@@ -127,7 +127,7 @@ class Claim:
         self.committed = True
 
 
-def key_of(request: HttpRequest) -> str | None:
+def get_idempotency_key(request: HttpRequest) -> str | None:
     """Return the Idempotency-Key header, or None. Raise InvalidRequest if it is malformed."""
     key: str | None = request.META.get("HTTP_IDEMPOTENCY_KEY")
     if key is not None and not _KEY.fullmatch(key):
@@ -175,8 +175,8 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
         if not same:
             raise Conflict("The key was used for a different request", code="idempotency_conflict")
         if existing.state == State.COMPLETED:
-            raise Repeated(replay_response(existing, request, operation))
-        if now - existing.started_at < TAKEN_FOR_DEAD:
+            raise AlreadyProcessed(replay_response(existing, request, operation))
+        if now - existing.started_at < CLAIM_TIMEOUT:
             raise _build_in_progress_error()
     return Claim(_take_over_record(existing, values), operation, actor)
 

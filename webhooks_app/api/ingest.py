@@ -76,7 +76,7 @@ def ingest_many(
     return _ingest(actor, events, lambda index, path: f"{at}{index}/{_rename_path(path, names)}".rstrip("/"))
 
 
-def tenant_for(actor: Actor, requested: str | None, partner: PartnerLookup | None = None) -> str | None:
+def resolve_tenant(actor: Actor, requested: str | None, partner: PartnerLookup | None = None) -> str | None:
     """Return the tenant ID for an event that the caller submits.
 
     Args:
@@ -100,7 +100,7 @@ def tenant_for(actor: Actor, requested: str | None, partner: PartnerLookup | Non
     return requested or actor.scope_id
 
 
-def environment_for(actor: Actor, requested: str | None) -> str:
+def resolve_environment(actor: Actor, requested: str | None) -> str:
     """Return the event's environment. Raise InvalidRequest if it differs from the caller's."""
     if requested is not None and actor.environment not in (None, requested):
         raise InvalidRequest([("environment", f"must be {actor.environment} to match the API key")])
@@ -124,7 +124,7 @@ def rename_error_paths(name: Callable[[str], str]) -> Iterator[None]:
 
 
 def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper) -> Recorded:
-    tenant = partial(tenant_for, actor, partner=_load_partners(actor, events).get)
+    tenant = partial(resolve_tenant, actor, partner=_load_partners(actor, events).get)
     items = []
     for index, values in enumerate(events):
         with rename_error_paths(partial(name, str(index))):
@@ -210,7 +210,7 @@ def _build_emit_arguments(
 ) -> dict[str, Any]:
     """Return the keyword arguments for `emit()`."""
     tenant_id, owner = tenant(values.get("tenant_id")), values.get("owner")
-    environment = environment_for(actor, values.get("environment"))
+    environment = resolve_environment(actor, values.get("environment"))
     return {
         "type": values["type"],
         "data": values["data"],

@@ -29,7 +29,7 @@ from .exceptions import ApiError
 DEFAULT_LIMIT: Final = 25
 MAX_LIMIT: Final = 100
 CURSOR_LIFETIME: Final = timedelta(hours=24)
-MAX_CURSOR: Final = 500
+MAX_CURSOR_LENGTH: Final = 500
 MAX_PAGE_BYTES: Final = 262_144
 
 

@@ -42,11 +42,11 @@ def check_body(request: Request, limit: int, media_types: Collection[str]) -> No
     headers = request.META
     if headers.get("HTTP_TRANSFER_ENCODING"):
         raise ApiError("length_required")
-    length = length_of(headers)
+    length = get_content_length(headers)
     if length > limit:
         raise build_too_large_error(limit)
     coding = headers.get("HTTP_CONTENT_ENCODING", "").strip().lower()
-    if length and (media_type_of(headers) not in media_types or coding not in ("", "identity")):
+    if length and (get_media_type(headers) not in media_types or coding not in ("", "identity")):
         raise UnsupportedMediaType(headers.get("CONTENT_TYPE", ""))
 
 
@@ -55,12 +55,12 @@ def build_too_large_error(limit: int) -> ApiError:
     return ApiError("payload_too_large", f"The body has more than {limit} bytes.")
 
 
-def media_type_of(headers: Mapping[str, str]) -> str:
+def get_media_type(headers: Mapping[str, str]) -> str:
     """Return the media type of a body, in lower case, without parameters."""
     return headers.get("CONTENT_TYPE", "").partition(";")[0].strip().lower()
 
 
-def length_of(headers: Mapping[str, str]) -> int:
+def get_content_length(headers: Mapping[str, str]) -> int:
     """Return the Content-Length, whose syntax the server has already validated.
 
     Only 18 digits are converted. A truncated value still exceeds every limit.

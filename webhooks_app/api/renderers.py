@@ -47,12 +47,12 @@ def digest(content: bytes) -> str:
 
 
 # The API's ETags have about 30 characters. Django's parser is slow on a long header full of commas.
-MAX_TAGS = 1_024
+MAX_ETAG_HEADER_LENGTH = 1_024
 
 
-def tags_of(header: str) -> list[str]:
+def parse_etag_header(header: str) -> list[str]:
     """Return the ETags in a conditional header, or an empty list if the header is too long."""
-    return parse_etags(header) if len(header) <= MAX_TAGS else []
+    return parse_etags(header) if len(header) <= MAX_ETAG_HEADER_LENGTH else []
 
 
 def is_unchanged(request: HttpRequest, etag: str) -> bool:
@@ -60,5 +60,5 @@ def is_unchanged(request: HttpRequest, etag: str) -> bool:
 
     Django's conditional responses also evaluate `If-Match`, which this API applies only to writes.
     """
-    tags = tags_of(request.META.get("HTTP_IF_NONE_MATCH", ""))
+    tags = parse_etag_header(request.META.get("HTTP_IF_NONE_MATCH", ""))
     return tags == ["*"] or etag in (tag.removeprefix("W/") for tag in tags)

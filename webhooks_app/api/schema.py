@@ -24,10 +24,10 @@ from ..actions.access.actor import (
     WEBHOOKS_SECRETS,
 )
 from ..event_types.spectacular import isolated_settings
-from .errors import CATALOGUE
+from .errors import ERROR_CATALOG
 from .exceptions import MEDIA_TYPE
 from .parsers import MEDIA_TYPE as JSON
-from .serializers.fields import Nothing, OrFalse, Strict
+from .serializers.fields import Nothing, ObjectOrFalse, StrictSerializer
 
 Action = TypeVar("Action", bound=Callable[..., Any])
 
@@ -85,9 +85,9 @@ class Operation:
     id: str
     _: KW_ONLY
     permission: str = ""
-    request: type[Strict] | None = None
+    request: type[StrictSerializer] | None = None
     media_types: Mapping[str, type[serializers.BaseSerializer]] = field(default_factory=dict)
-    query: type[Strict] | None = None
+    query: type[StrictSerializer] | None = None
     response: type[serializers.Serializer] | None = None
     alternate_response: type[serializers.Serializer] | None = None
     status: int = 200
@@ -111,7 +111,7 @@ class Operation:
         return extend(action)
 
     @property
-    def only_reads(self) -> bool:
+    def is_read_only(self) -> bool:
         """Whether the action changes nothing, even as a POST, and so needs no idempotency record."""
         return self.permission == WEBHOOKS_READ
 
@@ -163,14 +163,14 @@ class Operation:
             *(("cursor_expired",) if self.query else ()),
             *(_BODY_ERRORS if self.request else ()),
             *(_IDEMPOTENCY_ERRORS if verb == "post" else ()),
-            *(() if self.only_reads else ("storage_quota_exceeded",)),
+            *(() if self.is_read_only else ("storage_quota_exceeded",)),
         )
 
 
 def _error_responses(*codes: str) -> dict[Any, OpenApiResponse]:
     by_status: dict[int, list[str]] = {}
     for code in codes:
-        by_status.setdefault(CATALOGUE[code].status, []).append(f"`{code}`")
+        by_status.setdefault(ERROR_CATALOG[code].status, []).append(f"`{code}`")
     return {
         (status, MEDIA_TYPE): OpenApiResponse(Problem, description=", ".join(names))
         for status, names in by_status.items()
@@ -182,7 +182,7 @@ def receiver_operation(
     *,
     response: type[serializers.Serializer],
     errors: tuple[str, ...],
-    request: type[Strict] | None = None,
+    request: type[StrictSerializer] | None = None,
     media_type: str = JSON,
 ) -> Callable[[Action], Action]:
     """Document a view method that receivers call without an API key. Its view must set `schema`."""
@@ -322,7 +322,7 @@ class Schema(AutoSchema):
 
     def _map_serializer_field(self, field: Any, direction: Any, bypass_extensions: bool = False) -> Any:
         """Add patterns, and wrap enums in `allOf` to avoid name clash warnings in a project's schema."""
-        if isinstance(field, OrFalse):
+        if isinstance(field, ObjectOrFalse):
             shape = self._map_serializer(field.shape, direction)  # type: ignore[no-untyped-call]
             meta = self._get_serializer_field_meta(field, direction)  # type: ignore[no-untyped-call]
             return {"oneOf": [shape, {"type": "boolean", "enum": [False]}], **meta}
@@ -337,7 +337,7 @@ class Schema(AutoSchema):
     def _map_basic_serializer(self, serializer: Any, direction: Any) -> Any:
         """Add object-level keywords, such as `additionalProperties: false`."""
         schema = super()._map_basic_serializer(serializer, direction)  # type: ignore[no-untyped-call]
-        if isinstance(serializer, Strict) and direction == "request":
+        if isinstance(serializer, StrictSerializer) and direction == "request":
             # A project's schema may use OpenAPI 3.0, which does not support `patternProperties`.
             is_openapi_3_0 = str(spectacular_settings.OAS_VERSION).startswith("3.0")
             if not (is_openapi_3_0 and "patternProperties" in serializer.keywords):
@@ -365,8 +365,8 @@ _SETTINGS: Final = {
     "TAGS": [{"name": name, "description": text} for name, text in _TAGS.items()],
     "SCHEMA_PATH_PREFIX": "/v1",
     "POSTPROCESSING_HOOKS": [
-        "webhooks_app.api.schema.with_plain_enums",
-        "webhooks_app.api.examples.with_examples",
+        "webhooks_app.api.schema.unwrap_enums",
+        "webhooks_app.api.examples.add_examples",
     ],
     "ENUM_GENERATE_CHOICE_DESCRIPTION": False,
     "ENFORCE_NON_BLANK_FIELDS": True,
@@ -401,13 +401,13 @@ def document() -> Mapping[str, Any]:
     return _document_cache[0]
 
 
-def with_plain_enums(result: Any, **_: Any) -> Any:
+def unwrap_enums(result: Any, **_: Any) -> Any:
     """Remove the `allOf` wrappers that `Schema` puts around enums (a postprocessing hook)."""
     if isinstance(result, dict):
-        plain = {name: with_plain_enums(each) for name, each in result.items()}
+        plain = {name: unwrap_enums(each) for name, each in result.items()}
         inner = plain.get("allOf", [{}])[0]
         if "enum" in inner:
             del plain["allOf"]
             return {**inner, **plain}
         return plain
-    return [with_plain_enums(each) for each in result] if isinstance(result, list) else result
+    return [unwrap_enums(each) for each in result] if isinstance(result, list) else result

@@ -9,10 +9,10 @@ from rest_framework.throttling import BaseThrottle
 from ..actions.access.actor import Actor
 from ..actions.access.callers import Limit, count_requests
 from .exceptions import ApiError
-from .parsers import length_of
+from .parsers import get_content_length
 
 # Parsing and validating this many bytes takes about as long as handling one small request.
-BODY_BYTES: Final = 64 * 1024
+BYTES_PER_REQUEST: Final = 64 * 1024
 # This many events in a batch count as one request, regardless of their size.
 EVENTS_PER_REQUEST: Final = 50
 
@@ -26,9 +26,9 @@ class CallerThrottle(BaseThrottle):
 
     def allow_request(self, request: Request, view: Any) -> bool:
         """Count the request and return True. Raise ApiError if a limit has already been reached."""
-        length = length_of(request.META) if view.operation.request else 0
+        length = get_content_length(request.META) if view.operation.request else 0
         # An oversized body is never read, so it counts as one request.
-        weight = max(1, math.ceil(length / BODY_BYTES)) if length <= view.body_limit() else 1
+        weight = max(1, math.ceil(length / BYTES_PER_REQUEST)) if length <= view.body_limit() else 1
         self.count(request, view, weight)
         return True
 

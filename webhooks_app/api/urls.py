@@ -11,7 +11,7 @@ from ..routing import reverse_url
 from .url_aliases import ROUTES_BY_ALIAS
 from .views.audit import AuditViewSet
 from .views.base import RouteNotFound
-from .views.catalogue import AsyncApi, Catalogue, SchemaOfData
+from .views.catalog import AsyncApi, EventCatalog, EventDataSchema
 from .views.deliveries import AttemptViewSet, DeliveryViewSet, JobViewSet, WebhookDeliveryViewSet
 from .views.docs import Docs, OpenApi
 from .views.events import EventTypeViewSet, EventViewSet
@@ -40,7 +40,7 @@ router.register("v1/portal-links", PortalLinkViewSet, "portal-link")
 @login_not_required
 @csrf_exempt  # The CSRF check would read a POST body, and write its files to disk, before rejecting it.
 @require_safe
-def to_docs(request: HttpRequest) -> HttpResponseRedirect:
+def redirect_to_docs(request: HttpRequest) -> HttpResponseRedirect:
     """Redirect to the documentation URL, which ends with a slash."""
     return HttpResponseRedirect(reverse_url("webhooks_app:docs", request=request))
 
@@ -56,10 +56,10 @@ urlpatterns = [
     path("v1/webhooks/<str:id>/jwks.json", Jwks.as_view(), name="jwks"),
     path("v1/receipts", Receipts.as_view(), name="receipts"),
     path("v1/openapi.json", OpenApi.as_view(), name="openapi"),
-    path("v1/schemas/<path:name>.json", SchemaOfData.as_view(), name="schema"),
+    path("v1/schemas/<path:name>.json", EventDataSchema.as_view(), name="schema"),
     path("v1/asyncapi.json", AsyncApi.as_view(), name="asyncapi"),
-    path("v1/docs/events/", Catalogue.as_view(), name="catalogue"),
-    path("v1/docs", to_docs, name="docs-redirect"),
+    path("v1/docs/events/", EventCatalog.as_view(), name="catalogue"),
+    path("v1/docs", redirect_to_docs, name="docs-redirect"),
     path("v1/docs/", Docs.as_view(), name="docs"),
     # Only reverse() uses the aliases. Requests for these paths match the patterns above.
     *(path(route, route_not_found, name=name) for name, route in ROUTES_BY_ALIAS.items()),

@@ -13,7 +13,7 @@ from typing import Any
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
 from ..exceptions import ConfigurationError
 from .examples import as_sent
-from .schemas import Fault, Schema, Validator, compiled, first_fault, has_path, promised, schema_of
+from .schemas import Fault, Schema, Validator, build_schema, compiled, find_first_error, has_path, promised
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -42,7 +42,7 @@ class EventType:
 
     def fault_in(self, data: Any) -> Fault | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
-        return None if self.validator is None else first_fault(self.validator, data)
+        return None if self.validator is None else find_first_error(self.validator, data)
 
 
 _types: dict[str, EventType] = {}
@@ -82,7 +82,7 @@ def event_type(
         raise ConfigurationError(f"the version of {name} must be a whole number from 1 to {MAX_VERSION}")
     if isinstance(personal, str):
         raise ConfigurationError(f'the personal fields of {name} must be a list such as ["customer.email"]')
-    json_schema = schema_of(name, schema)
+    json_schema = build_schema(name, schema)
     validator = None if json_schema is None else compiled(name, json_schema)
     definition = EventType(
         name=name,
@@ -110,7 +110,7 @@ def _validate_example(name: str, example: Any, validator: Validator | None) -> A
             raise ConfigurationError(f"the example of {name} cannot be written as JSON: {error}") from None
         logger.warning("The example of %s is ignored because it cannot be written as JSON: %s", name, error)
         return None
-    if validator is None or (fault := first_fault(validator, sent)) is None:
+    if validator is None or (fault := find_first_error(validator, sent)) is None:
         return sent
     # Version 0.2.0 validated the Python value, so it accepted a Decimal as a number.
     with suppress(ValueError):

@@ -30,7 +30,7 @@ class Validator(Protocol):
         """Yield the validation errors in the data."""
 
 
-def schema_of(name: str, source: Any) -> Schema | None:
+def build_schema(name: str, source: Any) -> Schema | None:
     """Return the JSON Schema for a schema, dataclass, DRF serializer or pydantic model.
 
     Raise ConfigurationError for any other source, and for a reference to another document.
@@ -122,7 +122,7 @@ class Fault(NamedTuple):
         return f"{self.path or 'the data'} breaks the rule {self.detail}"
 
 
-def first_fault(validator: Validator, data: Any) -> Fault | None:
+def find_first_error(validator: Validator, data: Any) -> Fault | None:
     """Return the first validation error in the data, or None if the data is valid."""
     if validator.is_valid(data):
         return None

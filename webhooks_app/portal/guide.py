@@ -11,10 +11,10 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints, withheld
 from ..actions.deliveries.attempt import send_test
-from ..api.views.catalogue import groups_of
 from ..core.trimming import trim
 from ..event_types import event_types, subscribed
 from ..pages import texts
+from ..pages.event_catalog import group_event_types
 from ..routing import reverse_url
 from .forms import MANY
 from .page import page, portal_view, render
@@ -37,7 +37,7 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
         (row.public_id, texts.names(row)[1], {each.name for each in subscribed(row.events)})
         for row in visible_endpoints(actor).order_by("-pk")[:MOST_WEBHOOKS]
     ]
-    groups: list[Mapping[str, Any]] = list(groups_of(found))
+    groups: list[Mapping[str, Any]] = list(group_event_types(found))
     for each in (each for group in groups for each in group["types"]):
         each["webhooks"] = [name for _, name, wanted in webhooks if each["type"].name in wanted]
     return render(

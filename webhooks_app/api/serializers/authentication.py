@@ -3,12 +3,12 @@
 from rest_framework import serializers
 
 from ...actions.endpoints.authentication import MAX_KEY, MAX_PEM, MAX_TEXT
-from .fields import Moment, Strict, Text
+from .fields import StrictSerializer, Text, Timestamp
 
-MAX_URL = 2048
+MAX_URL_LENGTH = 2048
 
 
-class ClientCertificate(Strict):
+class ClientCertificate(StrictSerializer):
     """A certificate that the webhook presents in the TLS handshake."""
 
     required_fields = ("certificate",)
@@ -21,14 +21,14 @@ class ClientCertificate(Strict):
         write_only=True,
         help_text="The PEM-encoded private key. It is never returned. Omit to keep the stored one.",
     )
-    expires_at = Moment(help_text="Ignored. Accepted so that you can resubmit an object from a response.")
+    expires_at = Timestamp(help_text="Ignored. Accepted so that you can resubmit an object from a response.")
 
 
-class OAuth(Strict):
+class OAuth(StrictSerializer):
     """An OAuth 2.0 client that obtains access tokens with the `client_credentials` grant."""
 
     required_fields = ("token_url", "client_id")
-    token_url = Text(max_length=MAX_URL, help_text="The https URL that issues access tokens.")
+    token_url = Text(max_length=MAX_URL_LENGTH, help_text="The https URL that issues access tokens.")
     client_id = Text(max_length=MAX_TEXT, help_text="The client ID.")
     client_secret = Text(
         max_length=MAX_TEXT,
@@ -39,7 +39,7 @@ class OAuth(Strict):
     audience = Text(max_length=MAX_TEXT, help_text="The `audience` to request, if the server needs one.")
 
 
-class Login(Strict):
+class Login(StrictSerializer):
     """Credentials for a broker, queue or bucket."""
 
     required_fields = ()
@@ -52,7 +52,7 @@ class Login(Strict):
     )
 
 
-class Authentication(Strict):
+class Authentication(StrictSerializer):
     """Credentials and TLS settings, used in addition to signatures."""
 
     required_fields = ()

@@ -13,7 +13,18 @@ from ...core.matching import MAX_PATTERN_LENGTH
 from ...core.states import DEAD, ERRORS, State
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
-from .fields import Array, Choice, Digits, ExactText, Moment, OrNull, PageQuery, Strict, Text, TimeQuery
+from .fields import (
+    Array,
+    Choice,
+    ExactText,
+    PageQuery,
+    QueryInteger,
+    StrictSerializer,
+    Text,
+    TextOrNull,
+    TimeQuery,
+    Timestamp,
+)
 from .filters import EventTypeFilter, WebhookIdFilter
 
 STATES = [state.value for state in State]
@@ -24,7 +35,7 @@ _STATUS_HELP = (
 
 
 class DeliveryQuery(TimeQuery):
-    """Filters of the list of a webhook's deliveries."""
+    """Filters for the list of a webhook's deliveries."""
 
     state = Choice(choices=STATES, help_text="Only deliveries in this state.")
     status = Choice(
@@ -35,7 +46,7 @@ class DeliveryQuery(TimeQuery):
 
 
 class AllDeliveriesQuery(DeliveryQuery):
-    """Filters of the list of all deliveries."""
+    """Filters for the list of all deliveries."""
 
     webhook_id = WebhookIdFilter(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
     tenant_id = ExactText(max_length=MAX_ID, help_text="Only deliveries to this tenant's webhooks.")
@@ -50,19 +61,21 @@ class Delivery(serializers.Serializer):
     event_type = serializers.CharField(source="event.type")
     state = serializers.ChoiceField(choices=STATES)
     attempts = serializers.IntegerField(help_text="The number of attempts made.")
-    due_at = Moment(allow_null=True, help_text="When the next attempt is due; null if there is none.")
-    last_error = OrNull(help_text="Why the last attempt failed, or why the delivery ended; null if neither.")
-    first_delivered_at = Moment(allow_null=True)
-    created_at = Moment()
-    finished_at = Moment(allow_null=True)
+    due_at = Timestamp(allow_null=True, help_text="When the next attempt is due. Null if there is none.")
+    last_error = TextOrNull(
+        help_text="Why the last attempt failed, or why the delivery ended. Null if neither."
+    )
+    first_delivered_at = Timestamp(allow_null=True)
+    created_at = Timestamp()
+    finished_at = Timestamp(allow_null=True)
 
 
 class AttemptQuery(TimeQuery):
-    """Filters of the list of a webhook's attempts."""
+    """Filters for the list of a webhook's attempts."""
 
     status = Choice(choices=AttemptRow.Status.values, help_text="Only attempts with this status.")
     error = Choice(choices=sorted(ERRORS), help_text="Only attempts with this error.")
-    http_status = Digits(min_value=100, max_value=999, help_text="Only attempts with this HTTP status.")
+    http_status = QueryInteger(min_value=100, max_value=999, help_text="Only attempts with this HTTP status.")
     trigger = Choice(choices=AttemptRow.Trigger.values, help_text="Only attempts with this trigger.")
     event_type = EventTypeFilter(max_length=128, help_text="Only attempts with events of this type.")
 
@@ -108,22 +121,22 @@ class Attempt(serializers.Serializer):
     number = serializers.IntegerField(help_text="The attempt's number within its delivery.")
     trigger = serializers.ChoiceField(choices=AttemptRow.Trigger.values)
     status = serializers.ChoiceField(choices=AttemptRow.Status.values)
-    error = OrNull(help_text="Why the attempt failed; null if it succeeded.")
-    detail = OrNull(help_text="A short code with details of the error, such as `refused` or `NOAUTH`.")
+    error = TextOrNull(help_text="Why the attempt failed. Null if it succeeded.")
+    detail = TextOrNull(help_text="A short code with details of the error, such as `refused` or `NOAUTH`.")
     http_status = serializers.IntegerField(allow_null=True)
     duration_ms = serializers.IntegerField()
     url = serializers.CharField(
         allow_blank=True, help_text="The first 100 characters of the URL. HTTPS URLs omit the query string."
     )
     reply = serializers.SerializerMethodField(
-        help_text="The receiver's response; null if you may not read the event. Empty for failures between "
+        help_text="The receiver's response. Null if you may not read the event. Empty for failures between "
         "the third and the last attempt of a delivery."
     )
     request = serializers.SerializerMethodField(
-        help_text="Details of the request; null if you may not read the event."
+        help_text="Details of the request. Null if you may not read the event."
     )
-    next_attempt_at = Moment(allow_null=True)
-    created_at = Moment()
+    next_attempt_at = Timestamp(allow_null=True)
+    created_at = Timestamp()
 
     @extend_schema_field(Sent(allow_null=True))
     def get_request(self, attempt: AttemptRow) -> dict[str, Any] | None:
@@ -148,7 +161,7 @@ class Attempt(serializers.Serializer):
 
 
 class MissedQuery(TimeQuery):
-    """Filters of the list of missed events."""
+    """Filters for the list of missed events."""
 
     time_column = "occurred_at"
 
@@ -158,7 +171,7 @@ class MissedEvent(serializers.Serializer):
 
     event_id = serializers.CharField(source="event.public_id")
     event_type = serializers.CharField(source="event.type")
-    occurred_at = Moment(source="event.occurred_at")
+    occurred_at = Timestamp(source="event.occurred_at")
     delivery_id = serializers.CharField(
         source="delivery.public_id", read_only=True, allow_null=True, help_text="Null if it was never queued."
     )
@@ -169,18 +182,20 @@ class MissedEvent(serializers.Serializer):
         allow_null=True,
         help_text="The delivery's final state. Null if there is no delivery.",
     )
-    last_error = OrNull(source="delivery.last_error", help_text="Why the delivery ended; null if unknown.")
+    last_error = TextOrNull(
+        source="delivery.last_error", help_text="Why the delivery ended. Null if unknown."
+    )
 
 
-class Recover(Strict):
+class Recover(StrictSerializer):
     """The time span to recover."""
 
     required_fields = ("since",)
-    since = Moment(help_text="Recover events that occurred at this time or later.")
-    until = Moment(help_text="Recover events that occurred before this time. Default: now.")
+    since = Timestamp(help_text="Recover events that occurred at this time or later.")
+    until = Timestamp(help_text="Recover events that occurred before this time. Default: now.")
 
 
-class BulkRetry(Strict):
+class BulkRetry(StrictSerializer):
     """Filters that select the deliveries to retry. All are optional."""
 
     required_fields = ()
@@ -191,11 +206,11 @@ class BulkRetry(Strict):
     )
     error = Choice(choices=sorted(ERRORS), help_text="Only deliveries with this error.")
     event_type = Text(max_length=MAX_PATTERN_LENGTH, help_text="Only deliveries of events of this type.")
-    since = Moment(help_text="Only events that occurred at this time or later.")
-    until = Moment(help_text="Only events that occurred before this time.")
+    since = Timestamp(help_text="Only events that occurred at this time or later.")
+    until = Timestamp(help_text="Only events that occurred before this time.")
 
 
-class Replay(Strict):
+class Replay(StrictSerializer):
     """The events to replay: either `event_ids`, or `since` with an optional `until` and `status`."""
 
     required_fields = ()
@@ -206,8 +221,8 @@ class Replay(Strict):
         example='["evt_…"]',
         help_text="The IDs of up to 100 events.",
     )
-    since = Moment(help_text="Replay events that occurred at this time or later.")
-    until = Moment(help_text="Replay events that occurred before this time. Default: now.")
+    since = Timestamp(help_text="Replay events that occurred at this time or later.")
+    until = Timestamp(help_text="Replay events that occurred before this time. Default: now.")
     status = Choice(
         choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
     )
@@ -218,7 +233,7 @@ class Replay(Strict):
     )
     webhook_id = Choice(
         choices=[SAME, NEW],
-        help_text="The `webhook-id` to send. `same`: the original id; `new`: a copy with a new id and a "
+        help_text="The `webhook-id` to send. `same`: the original ID; `new`: a copy with a new ID and a "
         "`replay` field. Default: set by the webhook's policy.",
     )
 
@@ -229,7 +244,7 @@ class Skipped(serializers.Serializer):
     event_id = serializers.CharField()
     reason = serializers.ChoiceField(
         choices=REASONS,
-        help_text="`event_not_found`: you have no event with this id; `not_subscribed`: the webhook does not "
+        help_text="`event_not_found`: you have no event with this ID; `not_subscribed`: the webhook does not "
         "subscribe to it; `event_unavailable`: expired, erased or past its retention; `is_copy`: made by an "
         "earlier replay, so replay the original; `delivery_in_flight`: it is being sent right now.",
     )
@@ -243,7 +258,7 @@ class Queued(serializers.Serializer):
 
 
 class JobQuery(PageQuery):
-    """Filters of the list of jobs."""
+    """Filters for the list of jobs."""
 
     kind = Choice(choices=JobRow.Kind.values, help_text="Only jobs of this kind.")
     state = Choice(choices=JobRow.State.values, help_text="Only jobs in this state.")
@@ -264,10 +279,10 @@ class Job(serializers.Serializer):
         allow_null=True,
         help_text="Null if the job is not for a single webhook.",
     )
-    total = serializers.IntegerField(allow_null=True, help_text="Items to process; null while unknown.")
+    total = serializers.IntegerField(allow_null=True, help_text="Items to process. Null while unknown.")
     done = serializers.IntegerField(help_text="Items processed.")
     skipped = serializers.IntegerField(help_text="Items that no longer needed processing.")
-    created_at = Moment()
-    started_at = Moment(allow_null=True)
-    finished_at = Moment(allow_null=True)
-    error = OrNull(help_text="Why the job failed; null if it did not.")
+    created_at = Timestamp()
+    started_at = Timestamp(allow_null=True)
+    finished_at = Timestamp(allow_null=True)
+    error = TextOrNull(help_text="Why the job failed. Null if it did not.")

@@ -11,20 +11,20 @@ from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID
 from ...core.matching import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
-from .fields import Array, Choice, ExactText, Moment, Object, Strict, Text, TimeQuery
+from .fields import Array, Choice, ExactText, Object, StrictSerializer, Text, TimeQuery, Timestamp
 from .filters import ActionFilter, EventTypeFilter
 
-MAX_BATCH = 500
+MAX_BATCH_EVENTS = 500
 
 
-class OwnerInput(Strict):
+class OwnerInput(StrictSerializer):
     """The object that the event belongs to."""
 
     kind = ExactText(max_length=64, help_text="For example `order`.")
     id = ExactText(max_length=128, help_text="For example `42`.")
 
 
-class EventCreate(Strict):
+class EventCreate(StrictSerializer):
     """A new event."""
 
     required_fields = ("type", "data")
@@ -39,10 +39,10 @@ class EventCreate(Strict):
     event_id = Text(
         max_length=64, help_text="Your ID for deduplication. Reusing it returns the existing event."
     )
-    occurred_at = Moment(
+    occurred_at = Timestamp(
         help_text="When it occurred: within the retention period, at most 1 hour ahead. Default: now."
     )
-    expires_at = Moment(help_text="The event is not sent after this time.")
+    expires_at = Timestamp(help_text="The event is not sent after this time.")
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
 
@@ -51,15 +51,17 @@ class EventAccepted(serializers.Serializer):
 
     id = serializers.CharField(help_text="Sent to webhooks as the header `webhook-id`.")
     sequence = serializers.IntegerField(
-        allow_null=True, help_text="The sequence number among the owner's events; null without an owner."
+        allow_null=True, help_text="The sequence number among the owner's events. Null without an owner."
     )
     created = serializers.BooleanField(help_text="False if the `event_id` already existed.")
 
 
-class EventBatch(Strict):
+class EventBatch(StrictSerializer):
     """Several new events."""
 
-    events = Array(child=EventCreate(), min_length=1, max_length=MAX_BATCH, help_text="Up to 500 events.")
+    events = Array(
+        child=EventCreate(), min_length=1, max_length=MAX_BATCH_EVENTS, help_text="Up to 500 events."
+    )
 
 
 class EventsAccepted(serializers.Serializer):
@@ -69,7 +71,7 @@ class EventsAccepted(serializers.Serializer):
 
 
 class EventQuery(TimeQuery):
-    """Filters of the list of events."""
+    """Filters for the list of events."""
 
     time_column = "occurred_at"
     type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
@@ -104,9 +106,9 @@ class Event(serializers.Serializer):
     sequence = serializers.IntegerField(allow_null=True)
     subject = serializers.CharField(allow_null=True)
     environment = serializers.ChoiceField(choices=ENVIRONMENTS)
-    occurred_at = Moment()
-    recorded_at = Moment()
-    expires_at = Moment(allow_null=True)
+    occurred_at = Timestamp()
+    recorded_at = Timestamp()
+    expires_at = Timestamp(allow_null=True)
 
     @extend_schema_field(Owner(allow_null=True))
     def get_owner(self, event: EventRow) -> dict[str, str | None] | None:
@@ -117,7 +119,7 @@ class Event(serializers.Serializer):
 class EventDetail(Event):
     """An event with its data."""
 
-    data = serializers.SerializerMethodField(help_text="The payload; null once it has been removed.")
+    data = serializers.SerializerMethodField(help_text="The payload. Null once it has been removed.")
 
     @extend_schema_field(OpenApiTypes.ANY)
     def get_data(self, event: EventRow) -> Any:
@@ -138,10 +140,10 @@ class EvidenceHop(serializers.Serializer):
     )
     hash = serializers.CharField(help_text="The SHA-256 of the previous hash and the entry, in hex.")
     salt = serializers.CharField(
-        allow_null=True, help_text="The key of `payload`, in hex; null once the event's data was removed."
+        allow_null=True, help_text="The key of `payload`, in hex. Null once the event's data was removed."
     )
     body_sha256 = serializers.CharField(
-        allow_null=True, help_text="The SHA-256 of the body, in hex; null once it was removed."
+        allow_null=True, help_text="The SHA-256 of the body, in hex. Null once it was removed."
     )
 
 
@@ -180,7 +182,7 @@ class EventTypes(serializers.Serializer):
 
 
 class AuditQuery(TimeQuery):
-    """Filters of the audit log."""
+    """Filters for the audit log."""
 
     action = ActionFilter(max_length=64, help_text="Only this action, such as `webhook.updated`.")
     target_id = ExactText(max_length=MAX_ID, help_text="Only changes to this object.")
@@ -191,7 +193,7 @@ class AuditActor(serializers.Serializer):
     """Who made the change."""
 
     kind = serializers.CharField(help_text="`key`, `staff`, `command`, `system`, or a kind of your own.")
-    id = serializers.CharField(allow_null=True, help_text="The API key's id. Only operators see other ids.")
+    id = serializers.CharField(allow_null=True, help_text="The API key's ID. Only operators see other IDs.")
 
 
 class AuditTarget(serializers.Serializer):
@@ -212,7 +214,7 @@ class AuditEntry(serializers.Serializer):
     partner_id = serializers.CharField(allow_null=True)
     request_id = serializers.CharField(allow_blank=True)
     details = Object(help_text="The IDs and settings involved in the change.")
-    created_at = Moment()
+    created_at = Timestamp()
 
     @extend_schema_field(AuditActor)
     def get_actor(self, entry: AuditRow) -> dict[str, Any]:

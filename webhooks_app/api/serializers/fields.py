@@ -1,4 +1,4 @@
-"""Strict fields and serializers that reject type coercion and unknown fields.
+"""StrictSerializer fields and serializers that reject type coercion and unknown fields.
 
 DRF's fields convert similar values, such as "1" to 1. These fields reject them. They also check sizes first
 and stop after `MAX_ERRORS` errors, so an invalid request costs no more than a valid one.
@@ -18,8 +18,8 @@ from ...core.envelope import timestamp
 from ...core.faults import Fault
 from ...core.times import parse_time
 from ...core.trimming import trim
-from ..exceptions import MAX_ERRORS, faults_of
-from ..pagination import DEFAULT_LIMIT, MAX_CURSOR, MAX_LIMIT
+from ..exceptions import MAX_ERRORS, flatten_errors
+from ..pagination import DEFAULT_LIMIT, MAX_CURSOR_LENGTH, MAX_LIMIT
 
 _DIGITS: Final = re.compile(r"-?[0-9]+")
 _OUT_OF_RANGE: Final = 10**9
@@ -39,14 +39,14 @@ class _ExactTypeMixin:
         return data
 
 
-class Flag(_ExactTypeMixin, serializers.BooleanField):
+class Boolean(_ExactTypeMixin, serializers.BooleanField):
     """A JSON boolean."""
 
     accepts = (bool,)
     default_error_messages: ClassVar = {"invalid": "Must be true or false."}
 
 
-class Whole(_ExactTypeMixin, serializers.IntegerField):
+class Integer(_ExactTypeMixin, serializers.IntegerField):
     """A JSON integer. Booleans, strings and floats such as 1.0 are rejected."""
 
     accepts = (int,)
@@ -113,7 +113,7 @@ class Choice(serializers.ChoiceField):
         return trim(data)
 
 
-class Moment(serializers.DateTimeField):
+class Timestamp(serializers.DateTimeField):
     """A time with a zone, returned in UTC with milliseconds.
 
     Fields named `since` or `until` also accept an age such as `7d`. Elsewhere, as in `expires_at`,
@@ -159,7 +159,7 @@ class Array(serializers.ListField):
                 values.append(self.child.run_validation(entry))
             except serializers.ValidationError as error:
                 errors[index] = error.detail
-                error_count += sum(1 for _ in faults_of(error.detail))
+                error_count += sum(1 for _ in flatten_errors(error.detail))
                 if error_count >= MAX_ERRORS:
                     break
         if errors:
@@ -167,7 +167,7 @@ class Array(serializers.ListField):
         return values
 
 
-class Digits(serializers.IntegerField):
+class QueryInteger(serializers.IntegerField):
     """An integer in a query parameter."""
 
     default_error_messages: ClassVar = {"invalid": "Must be a whole number."}
@@ -181,7 +181,7 @@ class Digits(serializers.IntegerField):
         return int(data) if len(data) < 10 else -_OUT_OF_RANGE if data.startswith("-") else _OUT_OF_RANGE
 
 
-class OrNull(serializers.CharField):
+class TextOrNull(serializers.CharField):
     """A read-only string that is rendered as null when it is empty."""
 
     def __init__(self, **options: Any) -> None:
@@ -192,7 +192,7 @@ class OrNull(serializers.CharField):
         return str(value) or None
 
 
-class Strict(serializers.Serializer):
+class StrictSerializer(serializers.Serializer):
     """A serializer that rejects undeclared fields.
 
     Attributes:
@@ -215,8 +215,8 @@ class Strict(serializers.Serializer):
 
     def to_internal_value(self, data: Any) -> Any:
         """Validate the object, reporting invalid and unknown fields together."""
-        names = islice(self._unknown(data), MAX_ERRORS) if isinstance(data, Mapping) else ()
-        unknown = {name: [self._refusal(name)] for name in names}
+        names = islice(self._find_unknown_fields(data), MAX_ERRORS) if isinstance(data, Mapping) else ()
+        unknown = {name: [self._describe_unknown_field(name)] for name in names}
         try:
             values: dict[str, Any] = super().to_internal_value(data)
         except serializers.ValidationError as error:
@@ -225,21 +225,21 @@ class Strict(serializers.Serializer):
             raise serializers.ValidationError(unknown)
         return values
 
-    def _unknown(self, names: Iterable[str]) -> Iterator[str]:
+    def _find_unknown_fields(self, names: Iterable[str]) -> Iterator[str]:
         known = {name for name, field in self.fields.items() if not field.read_only}
         return (name for name in names if name not in known)
 
-    def _refusal(self, name: str) -> str:
+    def _describe_unknown_field(self, name: str) -> str:
         known = ", ".join(self.fields) or "none"
         return self.hints.get(name) or f"Unknown field. Known fields: {known}."
 
 
-class OrFalse(serializers.Field):
+class ObjectOrFalse(serializers.Field):
     """An object that the serializer `shape` validates, or `false` to disable the feature."""
 
     default_error_messages: ClassVar = dict.fromkeys(("invalid", "null"), "Must be a JSON object or false.")
 
-    def __init__(self, shape: type[Strict], **options: Any) -> None:
+    def __init__(self, shape: type[StrictSerializer], **options: Any) -> None:
         super().__init__(**options)
         self.shape = shape
 
@@ -254,16 +254,18 @@ class OrFalse(serializers.Field):
         return dict(serializer.validated_data)
 
 
-class Nothing(Strict):
+class Nothing(StrictSerializer):
     """An empty object, or no body at all."""
 
 
-class PageQuery(Strict):
+class PageQuery(StrictSerializer):
     """The query parameters common to all lists. Validated filters are keyed by ORM lookup."""
 
     required_fields = ()
-    limit = Digits(default=DEFAULT_LIMIT, min_value=1, max_value=MAX_LIMIT, help_text="Results per page.")
-    cursor = Text(max_length=MAX_CURSOR, help_text="The `next_cursor` of the previous page.")
+    limit = QueryInteger(
+        default=DEFAULT_LIMIT, min_value=1, max_value=MAX_LIMIT, help_text="Results per page."
+    )
+    cursor = Text(max_length=MAX_CURSOR_LENGTH, help_text="The `next_cursor` of the previous page.")
 
 
 class TimeQuery(PageQuery):
@@ -278,8 +280,8 @@ class TimeQuery(PageQuery):
         until = f"Only results whose `{column}` is before this time."
         return {
             **super().get_fields(),
-            "since": Moment(source=f"{column}__gte", required=False, help_text=since),
-            "until": Moment(source=f"{column}__lt", required=False, help_text=until),
+            "since": Timestamp(source=f"{column}__gte", required=False, help_text=since),
+            "until": Timestamp(source=f"{column}__lt", required=False, help_text=until),
         }
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:

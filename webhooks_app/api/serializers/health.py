@@ -7,21 +7,21 @@ from rest_framework import serializers
 from ...core.causes import FixedBy
 from ...models import Endpoint, EndpointState
 from ...ops.backlog import LIMITS
-from .fields import Moment, OrNull
+from .fields import TextOrNull, Timestamp
 
 
 class Breaker(serializers.Serializer):
     """The circuit breaker: while `open` it holds deliveries; while `half_open` it lets some through."""
 
     state = serializers.ChoiceField(source="breaker", choices=EndpointState.Breaker.values)
-    since = Moment(
-        source="breaker_at", allow_null=True, help_text="When the state last changed; null if it never has."
+    since = Timestamp(
+        source="breaker_at", allow_null=True, help_text="When the state last changed. Null if it never has."
     )
-    reason = OrNull(source="breaker_error", help_text="The error code that opened the breaker.")
-    next_probe_at = Moment(
+    reason = TextOrNull(source="breaker_error", help_text="The error code that opened the breaker.")
+    next_probe_at = Timestamp(
         source="probe_at",
         allow_null=True,
-        help_text="The earliest time of the next request; null while closed.",
+        help_text="The earliest time of the next request. Null while closed.",
     )
     successes = serializers.IntegerField(
         source="breaker_successes", help_text="Consecutive successful requests since the last change."
@@ -35,35 +35,37 @@ class HealthFacts(serializers.Serializer):
     name = serializers.CharField(source="endpoint.description", allow_blank=True)
     enabled = serializers.BooleanField(source="endpoint.state.enabled")
     disabled_reason = serializers.CharField(source="endpoint.state.disabled_reason", allow_null=True)
-    disabled_at = Moment(source="endpoint.state.disabled_at", allow_null=True)
+    disabled_at = Timestamp(source="endpoint.state.disabled_at", allow_null=True)
     paused = serializers.BooleanField(source="endpoint.state.paused")
     breaker = Breaker(source="endpoint.state")
     consecutive_failures = serializers.IntegerField(
         source="endpoint.state.consecutive_failures", help_text="Failures since the last success."
     )
-    failing_since = Moment(
+    failing_since = Timestamp(
         source="endpoint.state.first_failure_at",
         allow_null=True,
         help_text="The time of the first failure since the last success.",
     )
     disable_progress = serializers.FloatField(
         allow_null=True,
-        help_text="How close the webhook is to being disabled, from 0 to 1; null if its policy never "
+        help_text="How close the webhook is to being disabled, from 0 to 1. Null if its policy never "
         "disables it.",
     )
     warnings = serializers.IntegerField(
         source="endpoint.state.warnings", help_text="The number of warnings sent about these failures."
     )
-    health_warning = OrNull(source="endpoint.state.health_warning", help_text="A problem such as `redirect`.")
-    last_success_at = Moment(source="endpoint.state.last_success_at", allow_null=True)
-    last_failure_at = Moment(source="endpoint.state.last_failure_at", allow_null=True)
+    health_warning = TextOrNull(
+        source="endpoint.state.health_warning", help_text="A problem such as `redirect`."
+    )
+    last_success_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
+    last_failure_at = Timestamp(source="endpoint.state.last_failure_at", allow_null=True)
     latency_ms = serializers.IntegerField(
         source="endpoint.state.latency_ms",
         allow_null=True,
         help_text="The moving average of response times.",
     )
     window = serializers.IntegerField(help_text="The current limit on concurrent requests.")
-    hold_until = Moment(allow_null=True, help_text="The receiver asked for no requests until this time.")
+    hold_until = Timestamp(allow_null=True, help_text="The receiver asked for no requests until this time.")
 
 
 class ErrorCount(serializers.Serializer):
@@ -71,7 +73,7 @@ class ErrorCount(serializers.Serializer):
 
     code = serializers.CharField()
     count = serializers.IntegerField()
-    last_at = Moment()
+    last_at = Timestamp()
 
 
 class Latency(serializers.Serializer):
@@ -86,7 +88,7 @@ class Sample(serializers.Serializer):
     """The attempts that the statistics are based on."""
 
     attempts = serializers.IntegerField(help_text="The number of attempts.")
-    since = Moment(allow_null=True, help_text="The time of the oldest attempt.")
+    since = Timestamp(allow_null=True, help_text="The time of the oldest attempt.")
 
 
 class Cause(serializers.Serializer):
@@ -109,10 +111,10 @@ class WebhookHealth(HealthFacts):
     ever_matched = serializers.BooleanField(help_text="Whether any event has ever matched the webhook.")
     backlog_seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
     limited_by = serializers.ChoiceField(
-        choices=LIMITS, allow_null=True, help_text="The rate limit that delays due deliveries; null if none."
+        choices=LIMITS, allow_null=True, help_text="The rate limit that delays due deliveries. Null if none."
     )
     success_rate = serializers.FloatField(
-        source="sample.success_rate", allow_null=True, help_text="From 0 to 1; null without attempts."
+        source="sample.success_rate", allow_null=True, help_text="From 0 to 1. Null without attempts."
     )
     latency = Latency(source="sample.latency")
     recent_errors = ErrorCount(source="sample.errors", many=True, help_text="The ten most frequent errors.")
@@ -122,7 +124,7 @@ class WebhookHealth(HealthFacts):
 class LastError(serializers.Serializer):
     """The last failed attempt."""
 
-    at = Moment(source="last_failure_at", allow_null=True)
+    at = Timestamp(source="last_failure_at", allow_null=True)
     code = serializers.CharField(source="last_error")
 
     def to_representation(self, instance: EndpointState) -> Any:
@@ -158,6 +160,6 @@ class WebhookStatus(serializers.Serializer):
     dead_lettered = serializers.IntegerField(
         source="endpoint.state.dead_lettered", help_text="Deliveries that ended without success."
     )
-    last_delivery_at = Moment(source="endpoint.state.last_success_at", allow_null=True)
+    last_delivery_at = Timestamp(source="endpoint.state.last_success_at", allow_null=True)
     last_error = LastError(source="endpoint.state", allow_null=True)
     lag = Lag()

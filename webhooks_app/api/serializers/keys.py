@@ -2,16 +2,16 @@
 
 from rest_framework import serializers
 
-from .fields import Moment
+from .fields import Timestamp
 
 
 class VerificationKey(serializers.Serializer):
     """A public key that verifies a webhook's signatures."""
 
-    id = serializers.CharField(help_text="The webhook's id and the version of the key.")
+    id = serializers.CharField(help_text="The webhook's ID and the version of the key.")
     signing = serializers.ListField(child=serializers.CharField(), help_text="The schemes that use the key.")
     public_key = serializers.CharField()
-    expires_at = Moment(allow_null=True, help_text="When a rotated key stops signing; otherwise null.")
+    expires_at = Timestamp(allow_null=True, help_text="When a rotated key stops signing; otherwise null.")
 
 
 class VerificationKeys(serializers.Serializer):

@@ -1,18 +1,18 @@
 """Serializers for per-endpoint overrides of the retry policy."""
 
 from ...core.overrides import BOUND_LIMITS, MAX_WARNINGS, STATUSES
-from .fields import Array, Choice, Flag, Number, OrFalse, Strict, Whole
+from .fields import Array, Boolean, Choice, Integer, Number, ObjectOrFalse, StrictSerializer
 
 # The absolute maximum. The action enforces the project's configured bounds, which may be lower.
 MAX_WAITS = int(BOUND_LIMITS["max_attempts"][1]) - 1
 MAX_STATUSES = 1 + STATUSES[1] - STATUSES[0]
 
 
-class AutoDisableOverrides(Strict):
+class AutoDisableOverrides(StrictSerializer):
     """When a failing webhook is disabled. Fields that are omitted keep the policy's values."""
 
     required_fields = ()
-    failures = Whole(help_text="The minimum number of consecutive failures.")
+    failures = Integer(help_text="The minimum number of consecutive failures.")
     span = Number(help_text="The minimum duration of the failures, in seconds.")
     start_within = Number(
         allow_null=True,
@@ -27,21 +27,21 @@ class AutoDisableOverrides(Strict):
     )
 
 
-class BreakerOverrides(Strict):
+class BreakerOverrides(StrictSerializer):
     """When the circuit breaker holds deliveries. Fields that are omitted keep the policy's values."""
 
     required_fields = ()
-    failures = Whole(help_text="Consecutive failures that open the breaker.")
+    failures = Integer(help_text="Consecutive failures that open the breaker.")
     open_seconds = Number(help_text="Seconds without any request after the breaker opens.")
     probe_seconds = Number(help_text="The minimum time between two rounds of probes.")
-    probes = Whole(help_text="The maximum number of requests in a round of probes.")
-    probes_to_half_open = Whole(
+    probes = Integer(help_text="The maximum number of requests in a round of probes.")
+    probes_to_half_open = Integer(
         help_text="Consecutive successful probes that half-open the breaker. If 0, a timer does."
     )
-    successes_to_close = Whole(help_text="Consecutive successful requests that close the breaker.")
+    successes_to_close = Integer(help_text="Consecutive successful requests that close the breaker.")
 
 
-class PolicyOverrides(Strict):
+class PolicyOverrides(StrictSerializer):
     """Values that replace those of the webhook's policy. Times are in seconds, sizes in bytes."""
 
     required_fields = ()
@@ -60,26 +60,28 @@ class PolicyOverrides(Strict):
     time_to_live = Number(allow_null=True, help_text="How long an event is valid. Null means no limit.")
     connect_timeout = Number(help_text="The maximum time to connect.")
     total_timeout = Number(help_text="The maximum duration of a request, including the time to connect.")
-    reply_bytes = Whole(help_text="How much of a response is stored.")
+    reply_bytes = Integer(help_text="How much of a response is stored.")
     retried = Array(
-        child=Whole(),
+        child=Integer(),
         max_length=MAX_STATUSES,
         help_text="HTTP statuses that are retried. Every other error status fails the delivery permanently.",
     )
     retry_after_on = Array(
-        child=Whole(),
+        child=Integer(),
         max_length=MAX_STATUSES,
         help_text="HTTP statuses whose Retry-After can extend the retry delay.",
     )
-    retry_refused = Flag(help_text="Whether to retry when the URL's address is not allowed.")
-    free_deferrals = Whole(help_text="How many deferrals requested by Retry-After do not count as attempts.")
-    honours_control = Flag(help_text="Whether receivers control deliveries by `webhook-delivery` headers.")
-    gone_disables = Flag(help_text="Whether a 410 response disables the webhook.")
-    warns_redirect = Flag(help_text="Whether a redirect is reported as a health warning.")
-    auto_disable = OrFalse(
+    retry_refused = Boolean(help_text="Whether to retry when the URL's address is not allowed.")
+    free_deferrals = Integer(
+        help_text="How many deferrals requested by Retry-After do not count as attempts."
+    )
+    honours_control = Boolean(help_text="Whether receivers control deliveries by `webhook-delivery` headers.")
+    gone_disables = Boolean(help_text="Whether a 410 response disables the webhook.")
+    warns_redirect = Boolean(help_text="Whether a redirect is reported as a health warning.")
+    auto_disable = ObjectOrFalse(
         AutoDisableOverrides, help_text="When to disable a failing webhook. `false` turns this off."
     )
-    breaker = OrFalse(BreakerOverrides, help_text="The circuit breaker settings. `false` turns it off.")
-    notify_tenant = Flag(help_text="Whether the tenant's other webhooks are notified of problems.")
+    breaker = ObjectOrFalse(BreakerOverrides, help_text="The circuit breaker settings. `false` turns it off.")
+    notify_tenant = Boolean(help_text="Whether the tenant's other webhooks are notified of problems.")
     replay_id = Choice(choices=["same", "new"], help_text="Whether a replay keeps the `webhook-id`.")
-    replay_while_open = Flag(help_text="Whether replays are allowed while the breaker is open.")
+    replay_while_open = Boolean(help_text="Whether replays are allowed while the breaker is open.")

@@ -8,10 +8,10 @@ from ...actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ
 from ...actions.access.portal_links import LONGEST
 from ...actions.endpoints.fields import MAX_ID
 from ...models import ApiKey
-from .fields import Array, Moment, Strict, Text, Whole
+from .fields import Array, Integer, StrictSerializer, Text, Timestamp
 
 
-class PortalLinkCreate(Strict):
+class PortalLinkCreate(StrictSerializer):
     """The scope, permissions and lifetime of a new portal link."""
 
     required_fields: ClassVar = ()
@@ -26,7 +26,7 @@ class PortalLinkCreate(Strict):
         help_text=f"A subset of your API key's permissions. `{WEBHOOKS_READ}` allows viewing, and "
         f"`{WEBHOOKS_MANAGE}` also allows changes. Default: `{WEBHOOKS_READ}`.",
     )
-    expires_in = Whole(
+    expires_in = Integer(
         min_value=60, max_value=LONGEST, default=LONGEST, help_text="The link's lifetime in seconds."
     )
 
@@ -40,7 +40,7 @@ class PortalLink(serializers.Serializer):
         required=False,
         help_text="Returned as `false` in place of `link` when an idempotent request is replayed.",
     )
-    expires_at = Moment(help_text="When the link and its session expire.")
+    expires_at = Timestamp(help_text="When the link and its session expire.")
 
     def to_representation(self, row: ApiKey) -> dict[str, Any]:
         """Include the link from the context, because it is not stored."""

@@ -7,17 +7,17 @@ from rest_framework import serializers
 
 from ...models import Statistic
 from ...ops.statistics import DIMENSIONS, SPANS
-from .fields import Choice, Moment, Strict, Text
+from .fields import Choice, StrictSerializer, Text, Timestamp
 from .filters import EventTypeFilter
 from .health import Latency
 
 
-class StatsQuery(Strict):
+class StatsQuery(StrictSerializer):
     """Filters and grouping for statistics."""
 
     required_fields = ()
-    since = Moment(help_text="Only attempts from this time on. Default: 24 hours ago.")
-    until = Moment(help_text="Only attempts before this time. Default: now.")
+    since = Timestamp(help_text="Only attempts from this time on. Default: 24 hours ago.")
+    until = Timestamp(help_text="Only attempts before this time. Default: now.")
     interval = Choice(choices=SPANS, help_text="The size of each time bucket. Default: a single bucket.")
     group_by = Text(
         max_length=100, help_text=f"Comma-separated dimensions to group by: {', '.join(DIMENSIONS)}."
@@ -39,7 +39,7 @@ class StatsQuery(Strict):
 class Figures(serializers.Serializer):
     """The statistics of one interval and group. Dimensions that are not grouped by are null."""
 
-    at = Moment(allow_null=True, help_text="When the interval begins.")
+    at = Timestamp(allow_null=True, help_text="When the interval begins.")
     webhook_id = serializers.CharField(allow_null=True)
     tenant_id = serializers.CharField(allow_null=True, help_text="The webhook's tenant.")
     event_type = serializers.CharField(allow_null=True)

@@ -11,14 +11,14 @@ from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...models import TopicSubscription
 from ...topics.base import EARLIEST, LATEST
 from ...topics.subscriptions import MAX_ATTRIBUTE
-from .authentication import MAX_URL, Authentication, AuthenticationShown
-from .fields import Choice, ExactText, Flag, Moment, OrNull, Strict, Text
+from .authentication import MAX_URL_LENGTH, Authentication, AuthenticationShown
+from .fields import Boolean, Choice, ExactText, StrictSerializer, Text, TextOrNull, Timestamp
 
 _IMMUTABLE_HINT = "Cannot be changed. Create another subscription instead."
 _URL_HELP = "The URL of a stream or queue, in the same format as a webhook URL for that broker."
 
 
-class SubscriptionInput(Strict):
+class SubscriptionInput(StrictSerializer):
     """The fields shared by create and update requests."""
 
     required_fields = ("url",)
@@ -40,13 +40,13 @@ class SubscriptionInput(Strict):
     authentication = Authentication(
         allow_null=True, help_text="A login, client certificate or private CA, or null for none."
     )
-    enabled = Flag(help_text="`false` pauses reading. The topic keeps its records meanwhile.")
+    enabled = Boolean(help_text="`false` pauses reading. The topic keeps its records meanwhile.")
 
 
 class SubscriptionCreate(SubscriptionInput):
     """A topic to read events from."""
 
-    url = Text(max_length=MAX_URL, help_text=_URL_HELP)
+    url = Text(max_length=MAX_URL_LENGTH, help_text=_URL_HELP)
     environment = Choice(
         choices=ENVIRONMENTS, help_text="Default: the API key's environment, otherwise `live`."
     )
@@ -83,8 +83,10 @@ class Subscription(serializers.Serializer):
         help_text="The authentication settings without secrets, or null."
     )
     enabled = serializers.BooleanField()
-    error = OrNull(help_text="Why the topic cannot be read right now. The worker retries every few seconds.")
-    owner = OrNull(help_text="The worker that reads the topic, or was the last to do so.")
+    error = TextOrNull(
+        help_text="Why the topic cannot be read right now. The worker retries every few seconds."
+    )
+    owner = TextOrNull(help_text="The worker that reads the topic, or was the last to do so.")
     lag = serializers.IntegerField(
         allow_null=True, help_text="The number of unread records in the topic, if known."
     )
@@ -95,9 +97,9 @@ class Subscription(serializers.Serializer):
     refused = serializers.IntegerField(
         help_text="Records that could not become events; the admin lists them."
     )
-    last_event_at = Moment(allow_null=True)
-    created_at = Moment()
-    updated_at = Moment()
+    last_event_at = Timestamp(allow_null=True)
+    created_at = Timestamp()
+    updated_at = Timestamp()
 
     def get_fields(self) -> dict[str, Any]:
         """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""

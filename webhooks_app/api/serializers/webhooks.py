@@ -24,8 +24,19 @@ from ...core.matching import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_
 from ...core.overrides import MAX_IN_FLIGHT
 from ...core.signing import SCHEMES
 from ...models import Endpoint, EndpointSecret, EndpointState
-from .authentication import MAX_URL, Authentication, AuthenticationShown
-from .fields import Array, Choice, Flag, Moment, Number, OrNull, PageQuery, Strict, Text, Whole
+from .authentication import MAX_URL_LENGTH, Authentication, AuthenticationShown
+from .fields import (
+    Array,
+    Boolean,
+    Choice,
+    Integer,
+    Number,
+    PageQuery,
+    StrictSerializer,
+    Text,
+    TextOrNull,
+    Timestamp,
+)
 from .policies import PolicyOverrides
 
 EARLIEST, LATEST = "earliest", "latest"
@@ -36,10 +47,10 @@ _ANY, _GROUP = "[A-Za-z0-9+/]", "(?:[A-Za-z0-9+/]{4})"
 _SHARED = rf"whsec_(?:{_GROUP}{{8,21}}(?:{_ANY}[AQgw]==)?|{_GROUP}{{8,20}}{_ANY}{{2}}[AEIMQUYcgkosw048]=)"
 _PRIVATE = rf"whsk_(?:{_GROUP}{{10}}{_ANY}{{2}}[AEIMQUYcgkosw048]=|{_GROUP}{{21}}{_ANY}[AQgw]==)"
 _SECRET = rf"\s*(?:{_SHARED}|{_PRIVATE})\s*"
-_SECRET_HELP = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a generated secret."
+_SIGNING_KEY_HELP = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a generated secret."
 
 
-class HeaderInput(Strict):
+class HeaderInput(StrictSerializer):
     """A custom header that is sent with every request."""
 
     required_fields = ("name",)
@@ -49,10 +60,12 @@ class HeaderInput(Strict):
         help_text="Must not be a header that the sender sets itself.",
     )
     value = Text(max_length=MAX_VALUE, pattern=VALUE.pattern, help_text="Omit to keep a stored secret value.")
-    secret = Flag(help_text="Whether to encrypt the value and never return it. Default: depends on the name.")
+    secret = Boolean(
+        help_text="Whether to encrypt the value and never return it. Default: depends on the name."
+    )
 
 
-class RateLimit(Strict):
+class RateLimit(StrictSerializer):
     """The maximum rate of requests."""
 
     required_fields = ("per_second",)
@@ -62,11 +75,11 @@ class RateLimit(Strict):
     )
 
 
-class WebhookInput(Strict):
+class WebhookInput(StrictSerializer):
     """The fields shared by create and update requests."""
 
     required_fields = ("url", "events")
-    url = Text(max_length=MAX_URL, help_text="The https URL to send events to.")
+    url = Text(max_length=MAX_URL_LENGTH, help_text="The https URL to send events to.")
     events = Array(
         child=Text(max_length=MAX_PATTERN_LENGTH, pattern=EVENT_PATTERN.pattern),
         max_length=MAX_PATTERNS,
@@ -78,7 +91,7 @@ class WebhookInput(Strict):
         max_length=MAX_IDENTITIES,
         example='["42"]',
         allow_null=True,
-        help_text="Only send events of these identities; null sends all, `[]` none.",
+        help_text="Only send events of these identities. Null sends all, `[]` none.",
     )
     description = Text(
         max_length=MAX_DESCRIPTION,
@@ -103,7 +116,7 @@ class WebhookInput(Strict):
         allow_null=True,
         help_text="A client certificate, OAuth client, login or private CA, or null for none.",
     )
-    max_in_flight = Whole(
+    max_in_flight = Integer(
         min_value=1, max_value=MAX_IN_FLIGHT, help_text="The maximum number of concurrent requests."
     )
     ordering = Choice(
@@ -129,11 +142,11 @@ class WebhookInput(Strict):
         allow_null=True,
         help_text="Another webhook of the same owner that receives permanently failed events.",
     )
-    expires_at = Moment(
+    expires_at = Timestamp(
         allow_null=True,
         help_text="When the webhook expires and is disabled. You can extend it. Default: null (never).",
     )
-    receipts = Flag(
+    receipts = Boolean(
         help_text="Whether an event counts as delivered only once the receiver has sent a signed receipt."
     )
     payload_mode = Choice(
@@ -158,7 +171,7 @@ class WebhookCreate(WebhookInput):
     partner_id = Text(
         max_length=MAX_ID, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_SECRET_HELP)
+    secret = Text(max_length=200, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=Choice(choices=list(SCHEMES)),
         max_length=len(SCHEMES),
@@ -199,8 +212,8 @@ class WebhookUpdate(WebhookInput):
         help_text="The personal fields that you want to receive, as `type:path`. List all that `fat` "
         "or `fields` would send.",
     )
-    enabled = Flag(help_text="Enabling a webhook also resets its failure count.")
-    retarget_pending = Flag(help_text="Whether to send pending deliveries to the new URL.")
+    enabled = Boolean(help_text="Enabling a webhook also resets its failure count.")
+    retarget_pending = Boolean(help_text="Whether to send pending deliveries to the new URL.")
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Reject an update that contains no changes."""
@@ -209,7 +222,7 @@ class WebhookUpdate(WebhookInput):
         return attrs
 
 
-class TestWebhook(Strict):
+class TestWebhook(StrictSerializer):
     """Options for a test event."""
 
     required_fields = ()
@@ -218,17 +231,17 @@ class TestWebhook(Strict):
         pattern=EVENT_TYPE.pattern,
         help_text="Sends the example of this registered event type. Default: a `webhook.test` event.",
     )
-    forged = Flag(help_text="Signs the test with an invalid key, to check that the receiver rejects it.")
+    forged = Boolean(help_text="Signs the test with an invalid key, to check that the receiver rejects it.")
 
 
-class RotateSecret(Strict):
+class RotateSecret(StrictSerializer):
     """Options for rotating the secret."""
 
     required_fields = ()
-    overlap_hours = Whole(
+    overlap_hours = Integer(
         min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_SECRET_HELP)
+    secret = Text(max_length=200, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=Choice(choices=list(SCHEMES)),
         max_length=len(SCHEMES),
@@ -238,7 +251,7 @@ class RotateSecret(Strict):
 
 
 class WebhookQuery(PageQuery):
-    """Filters of the list of webhooks."""
+    """Filters for the list of webhooks."""
 
     tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Only webhooks of this tenant.")
 
@@ -282,11 +295,11 @@ class Webhook(serializers.Serializer):
     rate_limit = RateLimitShown(allow_null=True)
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
     format = serializers.ChoiceField(choices=list(FORMATS))
-    source = OrNull(help_text="The `source` of its CloudEvents; null for other formats.")
+    source = TextOrNull(help_text="The `source` of its CloudEvents. Null for other formats.")
     dead_letter_to = serializers.CharField(
         allow_null=True, help_text="The webhook that receives permanently failed events."
     )
-    expires_at = Moment(allow_null=True, help_text="When the webhook expires. Null means never.")
+    expires_at = Timestamp(allow_null=True, help_text="When the webhook expires. Null means never.")
     receipts = serializers.SerializerMethodField(
         help_text="Whether the receiver must send a signed receipt for each event."
     )
@@ -307,11 +320,11 @@ class Webhook(serializers.Serializer):
         help_text="The circuit breaker. While `open`, deliveries are held and the receiver is probed "
         "periodically.",
     )
-    health_warning = OrNull(
-        source="state.health_warning", help_text="A problem to look into, such as `redirect`; null if none."
+    health_warning = TextOrNull(
+        source="state.health_warning", help_text="A problem to look into, such as `redirect`. Null if none."
     )
-    created_at = Moment()
-    updated_at = Moment()
+    created_at = Timestamp()
+    updated_at = Timestamp()
 
     @extend_schema_field(HeaderShown(many=True))
     def get_headers(self, endpoint: Endpoint) -> list[dict[str, Any]]:
@@ -341,11 +354,11 @@ class Secret(serializers.Serializer):
     public_key = serializers.CharField(
         allow_null=True, help_text="The key that verifies signatures. Null for a shared secret."
     )
-    created_at = Moment()
-    expires_at = Moment(allow_null=True, help_text="Null for the current key.")
-    last_used_at = Moment(
+    created_at = Timestamp()
+    expires_at = Timestamp(allow_null=True, help_text="Null for the current key.")
+    last_used_at = Timestamp(
         allow_null=True,
-        help_text="Approximately when a request was last accepted; null if none has been yet.",
+        help_text="Approximately when a request was last accepted. Null if none has been yet.",
     )
 
     @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
@@ -413,12 +426,12 @@ class WebhookCreated(WebhookWithSecret):
 class WebhookRotated(WebhookWithSecret):
     """A webhook with its new secret."""
 
-    previous_expires_at = Moment(
-        required=False, allow_null=True, help_text="When the old secret expires; null if it has expired."
+    previous_expires_at = Timestamp(
+        required=False, allow_null=True, help_text="When the old secret expires. Null if it has expired."
     )
 
 
-class MatchRequest(Strict):
+class MatchRequest(StrictSerializer):
     """An event to test; it is neither stored nor sent."""
 
     required_fields = ("type",)

@@ -9,7 +9,7 @@ from ...actions.access.visible import owners_of, visible_audit
 from ...db.keyset import look_at_each, look_at_most
 from ...models import AuditEntry
 from ..schema import Operation
-from ..serializers import events as shapes
+from ..serializers import events as serializers
 from .base import ApiViewSet
 
 
@@ -17,7 +17,9 @@ from .base import ApiViewSet
 class AuditViewSet(ApiViewSet):
     """List audit log entries."""
 
-    @Operation("listAudit", staff=("view_auditentry",), query=shapes.AuditQuery, response=shapes.AuditEntry)
+    @Operation(
+        "listAudit", staff=("view_auditentry",), query=serializers.AuditQuery, response=serializers.AuditEntry
+    )
     def list(self, request: Request) -> Response:
         """List the audit log."""
         actor, rows = self.actor, AuditEntry.objects.using(conf.current().DATABASE)

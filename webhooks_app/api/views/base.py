@@ -27,13 +27,13 @@ from ..pagination import KeysetPagination
 from ..parsers import StrictJSONParser, check_body
 from ..renderers import AlwaysJson, ApiRenderer
 from ..schema import Operation, Schema
-from ..serializers.fields import Nothing, Strict
+from ..serializers.fields import Nothing, StrictSerializer
 from ..throttling import CallerThrottle
 
-BODY_LIMIT = 256 * 1024
+MAX_REQUEST_BYTES = 256 * 1024
 # Only a few large bodies are handled concurrently. Parsed JSON uses up to 26 times the memory of its text,
 # and parsing blocks other threads.
-LARGE_BODY = 320 * 1024
+LARGE_BODY_BYTES = 320 * 1024
 MAX_LARGE_BODIES = 2
 _large_bodies = Places("Too many large bodies are being read; smaller ones are accepted")
 
@@ -118,8 +118,8 @@ class ApiViewSet(BaseView, GenericViewSet):
         if self.operation.request:
             check_body(request, self.body_limit(), self.media_types())
         self.query = self._validate_query()
-        key = idempotency.key_of(request._request) if request.method == "POST" else None
-        if key is not None and not self.operation.only_reads:
+        key = idempotency.get_idempotency_key(request._request) if request.method == "POST" else None
+        if key is not None and not self.operation.is_read_only:
             self._claim = idempotency.claim(
                 key, request._request, self.actor, operation=self.operation, payload=self.payload()
             )
@@ -137,7 +137,7 @@ class ApiViewSet(BaseView, GenericViewSet):
 
     def handle_exception(self, exc: Exception) -> HttpResponseBase:
         """Return the error response, or the stored response of a request that was already processed."""
-        if isinstance(exc, idempotency.Repeated):
+        if isinstance(exc, idempotency.AlreadyProcessed):
             return exc.response
         response: HttpResponseBase = super().handle_exception(exc)
         return response
@@ -168,7 +168,7 @@ class ApiViewSet(BaseView, GenericViewSet):
 
     def body_limit(self) -> int:
         """Return the largest body accepted, in bytes."""
-        return BODY_LIMIT
+        return MAX_REQUEST_BYTES
 
     def media_types(self) -> frozenset[str]:
         """Return the accepted media types of the request body."""
@@ -180,7 +180,7 @@ class ApiViewSet(BaseView, GenericViewSet):
 
     def admit(self, size: int) -> None:
         """Reserve capacity to parse a large body. Raise TooManyRequests if none is available."""
-        if size > LARGE_BODY:
+        if size > LARGE_BODY_BYTES:
             self._exit_stack.enter_context(_large_bodies.take(self.actor, MAX_LARGE_BODIES))
 
     def validated_data(self) -> dict[str, Any]:
@@ -209,7 +209,9 @@ class ApiViewSet(BaseView, GenericViewSet):
             raise drf.ValidationError(repeated)
         return self._validate_data(self.operation.query or Nothing, data.dict())
 
-    def _validate_data(self, serializer_class: type[Strict], data: Mapping[str, Any]) -> dict[str, Any]:
+    def _validate_data(
+        self, serializer_class: type[StrictSerializer], data: Mapping[str, Any]
+    ) -> dict[str, Any]:
         serializer = serializer_class(data=data, partial=self.request.method == "PATCH")
         try:
             serializer.is_valid(raise_exception=True)

@@ -41,7 +41,7 @@ from ...core.states import DEAD
 from ...db.keyset import Key, look_at_each
 from ...models import Attempt, Delivery, Event, Job
 from ..schema import Operation
-from ..serializers import deliveries as shapes
+from ..serializers import deliveries as serializers
 from .base import ApiViewSet
 
 _ATTEMPT_PERMISSIONS: Final = ("view_attempt", "view_endpoint", "view_event")
@@ -56,7 +56,10 @@ class DeliveryViewSet(ApiViewSet):
     """The deliveries of all webhooks."""
 
     @Operation(
-        "listDeliveries", staff=("view_delivery",), query=shapes.AllDeliveriesQuery, response=shapes.Delivery
+        "listDeliveries",
+        staff=("view_delivery",),
+        query=serializers.AllDeliveriesQuery,
+        response=serializers.Delivery,
     )
     def list(self, request: Request) -> Response:
         """List deliveries."""
@@ -75,7 +78,7 @@ class DeliveryViewSet(ApiViewSet):
         return self.respond_with_page(page)
 
     @Operation(
-        "getDelivery", staff=("view_delivery",), response=shapes.Delivery, errors=("delivery_not_found",)
+        "getDelivery", staff=("view_delivery",), response=serializers.Delivery, errors=("delivery_not_found",)
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a delivery."""
@@ -85,7 +88,7 @@ class DeliveryViewSet(ApiViewSet):
         "resendDelivery",
         permission=WEBHOOKS_REPLAY,
         staff=("change_endpoint", "view_attempt", "view_delivery", "view_event"),
-        response=shapes.Attempt,
+        response=serializers.Attempt,
         errors=(
             "delivery_not_found",
             "delivery_in_flight",
@@ -111,7 +114,7 @@ class DeliveryViewSet(ApiViewSet):
     @Operation(
         "cancelDelivery",
         staff=("change_endpoint", "view_delivery"),
-        response=shapes.Delivery,
+        response=serializers.Delivery,
         errors=("delivery_not_found", "delivery_in_flight", "delivery_ended"),
     )
     @action(detail=True, methods=["post"])
@@ -127,8 +130,8 @@ class DeliveryViewSet(ApiViewSet):
     @Operation(
         "retryDeliveries",
         permission=WEBHOOKS_REPLAY,
-        request=shapes.BulkRetry,
-        response=shapes.Job,
+        request=serializers.BulkRetry,
+        response=serializers.Job,
         status=202,
         errors=("webhook_not_found", "webhook_disabled"),
         costly=True,
@@ -153,8 +156,8 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @Operation(
         "listWebhookDeliveries",
         staff=("view_delivery",),
-        query=shapes.DeliveryQuery,
-        response=shapes.Delivery,
+        query=serializers.DeliveryQuery,
+        response=serializers.Delivery,
         errors=("webhook_not_found",),
     )
     @action(detail=True)
@@ -171,8 +174,8 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @Operation(
         "listWebhookAttempts",
         staff=_ATTEMPT_PERMISSIONS,
-        query=shapes.AttemptQuery,
-        response=shapes.Attempt,
+        query=serializers.AttemptQuery,
+        response=serializers.Attempt,
         errors=("webhook_not_found",),
     )
     @action(detail=True)
@@ -197,8 +200,8 @@ class WebhookDeliveryViewSet(ApiViewSet):
 
     @Operation(
         "listMissedEvents",
-        query=shapes.MissedQuery,
-        response=shapes.MissedEvent,
+        query=serializers.MissedQuery,
+        response=serializers.MissedEvent,
         errors=("webhook_not_found",),
         costly=True,
     )
@@ -221,8 +224,8 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @Operation(
         "recoverWebhook",
         permission=WEBHOOKS_REPLAY,
-        request=shapes.Recover,
-        response=shapes.Job,
+        request=serializers.Recover,
+        response=serializers.Job,
         status=202,
         errors=("webhook_not_found", "webhook_disabled"),
         costly=True,
@@ -243,7 +246,7 @@ class AttemptViewSet(ApiViewSet):
     """Retrieve individual attempts."""
 
     @Operation(
-        "getAttempt", staff=_ATTEMPT_PERMISSIONS, response=shapes.Attempt, errors=("attempt_not_found",)
+        "getAttempt", staff=_ATTEMPT_PERMISSIONS, response=serializers.Attempt, errors=("attempt_not_found",)
     )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an attempt."""
@@ -255,7 +258,7 @@ class AttemptViewSet(ApiViewSet):
 class JobViewSet(ApiViewSet):
     """List, retrieve and cancel background jobs."""
 
-    @Operation("listJobs", staff=("view_job",), query=shapes.JobQuery, response=shapes.Job)
+    @Operation("listJobs", staff=("view_job",), query=serializers.JobQuery, response=serializers.Job)
     def list(self, request: Request) -> Response:
         """List jobs."""
         owners, filters = owners_of(self.actor), self.filters
@@ -263,7 +266,7 @@ class JobViewSet(ApiViewSet):
         rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")
         return self.respond_with_page(self.paginate_queryset(rows))
 
-    @Operation("getJob", staff=("view_job",), response=shapes.Job, errors=("job_not_found",))
+    @Operation("getJob", staff=("view_job",), response=serializers.Job, errors=("job_not_found",))
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a job."""
         return self.respond(get_job(self.actor, id))
@@ -272,7 +275,7 @@ class JobViewSet(ApiViewSet):
         "cancelJob",
         permission=WEBHOOKS_REPLAY,
         staff=("change_endpoint", "view_job"),
-        response=shapes.Job,
+        response=serializers.Job,
         errors=("job_not_found", "job_ended"),
     )
     @action(detail=True, methods=["post"])

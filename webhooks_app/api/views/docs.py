@@ -18,20 +18,20 @@ from django.utils.html import escape
 from rest_framework.request import Request
 
 from ...event_types import EventType, event_types
-from ..errors import CATALOGUE
-from ..event_hooks import event_hooks
+from ...pages.event_schemas import build_webhooks_section
+from ...pages.schema_tables import field_row, field_rows, prose
+from ..errors import ERROR_CATALOG
 from ..exceptions import MEDIA_TYPE
 from ..parsers import MEDIA_TYPE as JSON
 from ..renderers import ApiRenderer, digest, is_unchanged
 from ..schema import document
-from ..schema_tables import field_row, field_rows, prose
 from .base import BaseView
 
-# Stands for that place until then.
-_PLACE: Final = "/PLACE-OF-THE-API"
-_OPENAPI: Final = "/v1/openapi.json"
-_DOCS: Final = "/v1/docs/"
-CATALOGUE_PAGE: Final = "/v1/docs/events/"
+# Replaced with the API's mount path after rendering.
+_PREFIX_PLACEHOLDER: Final = "/PLACE-OF-THE-API"
+_OPENAPI_PATH: Final = "/v1/openapi.json"
+_DOCS_PATH: Final = "/v1/docs/"
+_CATALOG_PATH: Final = "/v1/docs/events/"
 
 Types = tuple[EventType, ...]
 
@@ -41,10 +41,10 @@ _cached_digest = lru_cache(maxsize=8)(digest)
 
 
 class PublicView(BaseView):
-    """A view whose response may be kept a while."""
+    """A view that needs no authentication and whose response can be cached for five minutes."""
 
     def respond(self, content: bytes, content_type: str) -> HttpResponse:
-        """Return the content, unless the caller has it already."""
+        """Return the content, or a 304 if `If-None-Match` matches its ETag."""
         self.headers["Cache-Control"] = "public, max-age=300"
         self.headers["ETag"] = f'"{_cached_digest(content)}"'
         if is_unchanged(self.request._request, self.headers["ETag"]):
@@ -56,66 +56,72 @@ class OpenApi(PublicView):
     """The OpenAPI document."""
 
     def get(self, request: Request) -> HttpResponse:
-        """Return it, with the place where this host mounts the API."""
-        return self.respond(_mounted_openapi(event_types(), _place(request, _OPENAPI)), "application/json")
+        """Return the document with the API's mount path as its server URL."""
+        return self.respond(
+            _mounted_openapi(event_types(), _get_mount_path(request, _OPENAPI_PATH)), "application/json"
+        )
 
 
 class Docs(PublicView):
-    """The page for people: plain HTML with a style sheet of ours, so it works without the internet."""
+    """The HTML API reference. It loads no external resources, so it works offline."""
 
     def get(self, request: Request) -> HttpResponse:
         """Return the page."""
-        page = _page(static("webhooks_app/docs.css"))
-        content = page.replace(_PLACE.encode(), escape(_place(request, _DOCS)).encode())
+        page = _render_page(static("webhooks_app/docs.css"))
+        content = page.replace(
+            _PREFIX_PLACEHOLDER.encode(), escape(_get_mount_path(request, _DOCS_PATH)).encode()
+        )
         return self.respond(content, "text/html; charset=utf-8")
 
 
-def _place(request: Request, path: str) -> str:
+def _get_mount_path(request: Request, path: str) -> str:
     return escape_uri_path(request.path).removesuffix(path)
 
 
 @lru_cache(maxsize=2)
-def _mounted_openapi(types: Types, place: str) -> bytes:
-    return _openapi(types, has_place=bool(place)).replace(_PLACE.encode(), place.encode())
+def _mounted_openapi(types: Types, mount_path: str) -> bytes:
+    return _render_openapi(types, has_prefix=bool(mount_path)).replace(
+        _PREFIX_PLACEHOLDER.encode(), mount_path.encode()
+    )
 
 
 @lru_cache(maxsize=2)
-def _openapi(types: Types, *, has_place: bool) -> bytes:
-    rendered: bytes = ApiRenderer().render(_document(types, has_place=has_place))
+def _render_openapi(types: Types, *, has_prefix: bool) -> bytes:
+    rendered: bytes = ApiRenderer().render(_document(types, has_prefix=has_prefix))
     return rendered
 
 
 @lru_cache(maxsize=2)
-def _page(style_sheet: str) -> bytes:
-    document = _document((), has_place=True)
+def _render_page(style_sheet: str) -> bytes:
+    document = _document((), has_prefix=True)
     context = {
         "info": document["info"],
         "sections": Reference(document).sections(),
-        "errors": CATALOGUE,
-        "openapi": _PLACE + _OPENAPI,
-        "catalogue": _PLACE + CATALOGUE_PAGE,
+        "errors": ERROR_CATALOG,
+        "openapi": _PREFIX_PLACEHOLDER + _OPENAPI_PATH,
+        "catalogue": _PREFIX_PLACEHOLDER + _CATALOG_PATH,
         "style_sheet": style_sheet,
     }
-    return templates().get_template("webhooks_app/docs.html").render(context).encode()
+    return get_template_engine().get_template("webhooks_app/docs.html").render(context).encode()
 
 
-def _document(types: Types, *, has_place: bool) -> dict[str, Any]:
-    servers = {"servers": [{"url": _PLACE}]} if has_place else {}
+def _document(types: Types, *, has_prefix: bool) -> dict[str, Any]:
+    servers = {"servers": [{"url": _PREFIX_PLACEHOLDER}]} if has_prefix else {}
     base = document()
     schemas = dict(base["components"]["schemas"])
-    hooks = event_hooks(types, schemas)
+    hooks = build_webhooks_section(types, schemas)
     return {**base, **servers, "components": {**base["components"], "schemas": schemas}, "webhooks": hooks}
 
 
 @cache
-def templates() -> DjangoTemplates:
-    """Return an engine of our own: a host that only serves an API has none, or one for Jinja2."""
+def get_template_engine() -> DjangoTemplates:
+    """Return a separate template engine, because the project may have none or use only Jinja2."""
     folder = Path(__file__).parents[2] / "templates"
     return DjangoTemplates({"NAME": "webhooks_app", "DIRS": [folder], "APP_DIRS": False, "OPTIONS": {}})
 
 
 class Reference:
-    """The document as what the page shows: references followed, nested objects told in dotted names."""
+    """Convert the OpenAPI document to template context, resolving references and flattening objects."""
 
     def __init__(self, document: Mapping[str, Any]) -> None:
         self._document = document

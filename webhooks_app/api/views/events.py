@@ -27,13 +27,13 @@ from ...pipeline.send import read_payloads
 from ...tenancy import partner_of
 from .. import cloudevents
 from ..ingest import Recorded, ingest, ingest_many
-from ..parsers import media_type_of
+from ..parsers import get_media_type
 from ..schema import Operation
-from ..serializers import events as shapes
-from ..throttling import BODY_BYTES, EVENTS_PER_REQUEST, CallerThrottle
+from ..serializers import events as serializers
+from ..throttling import BYTES_PER_REQUEST, EVENTS_PER_REQUEST, CallerThrottle
 from .base import ApiViewSet
 
-BATCH_LIMIT: Final = 5 * 1024 * 1024
+MAX_BATCH_BYTES: Final = 5 * 1024 * 1024
 # The columns that OutboxEntry and Event have in common.
 _SHARED_COLUMNS: Final = (
     *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
@@ -49,9 +49,9 @@ class EventViewSet(ApiViewSet):
         """Return the largest accepted body, with room for the escapes that JSON libraries write."""
         single = max_input_bytes(conf.current().MAX_BODY_BYTES)
         is_batch = self.action == "batch" or cloudevents.is_batch(self.request.META)
-        return max(BATCH_LIMIT, single) if is_batch else single
+        return max(MAX_BATCH_BYTES, single) if is_batch else single
 
-    @Operation("listEvents", staff=("view_event",), query=shapes.EventQuery, response=shapes.Event)
+    @Operation("listEvents", staff=("view_event",), query=serializers.EventQuery, response=serializers.Event)
     def list(self, request: Request) -> Response:
         """List events.
 
@@ -67,13 +67,13 @@ class EventViewSet(ApiViewSet):
     @Operation(
         "createEvent",
         permission=EVENTS_WRITE,
-        request=shapes.EventCreate,
+        request=serializers.EventCreate,
         media_types={
             cloudevents.STRUCTURED: cloudevents.CloudEvent,
             cloudevents.BATCH: cloudevents.CloudEventList,
         },
-        response=shapes.EventAccepted,
-        alternate_response=shapes.EventsAccepted,
+        response=serializers.EventAccepted,
+        alternate_response=serializers.EventsAccepted,
         status=202,
         errors=("tenant_not_found",),
     )
@@ -90,9 +90,9 @@ class EventViewSet(ApiViewSet):
             events = cloudevents.CloudEventList().run_validation(self.payload())
             recorded = ingest_many(self.actor, events, names=cloudevents.NAMES)
             self._set_quota_headers(recorded)
-            data = shapes.EventsAccepted({"data": recorded.refs}).data
+            data = serializers.EventsAccepted({"data": recorded.refs}).data
             return Response(data, status=self.operation.status)
-        if self._is_binary() or media_type_of(request.META) == cloudevents.STRUCTURED:
+        if self._is_binary() or get_media_type(request.META) == cloudevents.STRUCTURED:
             event = cloudevents.CloudEvent().run_validation(self.payload())
             recorded = ingest(self.actor, event, cloudevents.NAMES)
         else:
@@ -115,7 +115,9 @@ class EventViewSet(ApiViewSet):
     def _throttle_batch(self, events: Any) -> None:
         """Count a batch as several requests toward the rate limit, before validating its events."""
         extra_requests = (
-            min(len(events), shapes.MAX_BATCH) // EVENTS_PER_REQUEST if isinstance(events, list) else 0
+            min(len(events), serializers.MAX_BATCH_EVENTS) // EVENTS_PER_REQUEST
+            if isinstance(events, list)
+            else 0
         )
         if extra_requests:
             CallerThrottle().count(self.request, self, extra_requests)
@@ -128,8 +130,8 @@ class EventViewSet(ApiViewSet):
     @Operation(
         "createEvents",
         permission=EVENTS_WRITE,
-        request=shapes.EventBatch,
-        response=shapes.EventsAccepted,
+        request=serializers.EventBatch,
+        response=serializers.EventsAccepted,
         status=202,
         errors=("tenant_not_found",),
     )
@@ -145,16 +147,18 @@ class EventViewSet(ApiViewSet):
         self._set_quota_headers(recorded)
         return self.respond({"data": recorded.refs})
 
-    @Operation("getEvent", staff=("view_event",), response=shapes.EventDetail, errors=("event_not_found",))
+    @Operation(
+        "getEvent", staff=("view_event",), response=serializers.EventDetail, errors=("event_not_found",)
+    )
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an event."""
         event, body = find_event(self.actor, id)
-        if extra_requests := len(body or b"") // BODY_BYTES:
+        if extra_requests := len(body or b"") // BYTES_PER_REQUEST:
             CallerThrottle().count(self.request, self, extra_requests)
         return self.respond(event, data=loads_exact(body)["data"] if body else None)
 
     @Operation(
-        "getEventEvidence", staff=("view_event",), response=shapes.Evidence, errors=("event_not_found",)
+        "getEventEvidence", staff=("view_event",), response=serializers.Evidence, errors=("event_not_found",)
     )
     @action(detail=True)
     def evidence(self, request: Request, id: str) -> Response:
@@ -171,7 +175,7 @@ class EventViewSet(ApiViewSet):
 class EventTypeViewSet(ApiViewSet):
     """List the registered event types."""
 
-    @Operation("listEventTypes", response=shapes.EventTypes)
+    @Operation("listEventTypes", response=serializers.EventTypes)
     def list(self, request: Request) -> Response:
         """List event types."""
         return self.respond({"data": event_types()})

@@ -13,7 +13,7 @@ from ...actions.access.portal_links import create_link, revoke_link
 from ...routing import reverse_url
 from ..exceptions import ApiError
 from ..schema import Operation
-from ..serializers import portal as shapes
+from ..serializers import portal as serializers
 from .base import ApiViewSet
 
 
@@ -24,8 +24,8 @@ class PortalLinkViewSet(ApiViewSet):
     @Operation(
         "createPortalLink",
         staff=("change_endpoint", *sorted(READING)),
-        request=shapes.PortalLinkCreate,
-        response=shapes.PortalLink,
+        request=serializers.PortalLinkCreate,
+        response=serializers.PortalLink,
         status=201,
         errors=("tenant_not_found", "partner_not_found"),
         costly=True,

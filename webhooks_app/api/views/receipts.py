@@ -12,27 +12,29 @@ from ...actions.deliveries.receipts import accept_receipt
 from ...core.receipts import SCHEME, Receipt
 from ..parsers import MEDIA_TYPE, check_body
 from ..schema import Schema, receiver_operation
-from ..serializers.fields import Choice, Strict, Text, Whole
+from ..serializers.fields import Choice, Integer, StrictSerializer, Text
 from .base import BaseView
 
-BODY_LIMIT = 4_096
+MAX_REQUEST_BYTES = 4_096
 
 
-class ReceiptInput(Strict):
+class ReceiptInput(StrictSerializer):
     """A signed receipt."""
 
     required_fields: ClassVar = (
         *("scheme", "webhook_id", "delivery_id", "endpoint_id", "body_sha256", "timestamp", "signature"),
     )
     scheme = Choice(choices=[SCHEME], help_text="The signature scheme.")
-    webhook_id = Text(max_length=256, help_text="The header `webhook-id`.")
-    delivery_id = Text(max_length=64, help_text="The header `webhook-delivery-id`.")
-    endpoint_id = Text(max_length=64, help_text="The header `webhook-endpoint-id`.")
+    webhook_id = Text(max_length=256, help_text="The value of the header `webhook-id`.")
+    delivery_id = Text(max_length=64, help_text="The value of the header `webhook-delivery-id`.")
+    endpoint_id = Text(max_length=64, help_text="The value of the header `webhook-endpoint-id`.")
     body_sha256 = Text(
         max_length=64, pattern="[0-9a-f]{64}", help_text="The SHA-256 of the raw body, in hex."
     )
-    timestamp = Whole(
-        min_value=0, max_value=253_402_300_799, help_text="The time of signing, in seconds since 1970."
+    timestamp = Integer(
+        min_value=0,
+        max_value=253_402_300_799,
+        help_text="The time of signing, as a Unix timestamp in seconds.",
     )
     signature = Text(max_length=64, help_text="The base64-encoded HMAC-SHA256 of the other fields.")
 
@@ -56,7 +58,7 @@ class Receipts(BaseView):
 
     def body_limit(self) -> int:
         """Return the largest body accepted, in bytes."""
-        return BODY_LIMIT
+        return MAX_REQUEST_BYTES
 
     def admit(self, size: int) -> None:
         """Do nothing, because receipts are too small to need a concurrency limit."""
@@ -78,7 +80,7 @@ class Receipts(BaseView):
 
         Sign the receipt with the webhook's secret. Sending the same receipt again has no effect.
         """
-        check_body(request, BODY_LIMIT, {MEDIA_TYPE})
+        check_body(request, MAX_REQUEST_BYTES, {MEDIA_TYPE})
         if not isinstance(request.data, dict):
             raise ValidationError("Must be a JSON object.")
         serializer = ReceiptInput(data=request.data)

@@ -7,7 +7,7 @@ from rest_framework.response import Response
 from ...routing import reverse_url
 from ...topics import subscriptions
 from ..schema import Operation
-from ..serializers import subscriptions as shapes
+from ..serializers import subscriptions as serializers
 from ..serializers.fields import PageQuery
 from .base import ApiViewSet
 
@@ -16,7 +16,7 @@ from .base import ApiViewSet
 class SubscriptionViewSet(ApiViewSet):
     """Manage topic subscriptions. This requires platform scope."""
 
-    @Operation("listSubscriptions", query=PageQuery, response=shapes.Subscription)
+    @Operation("listSubscriptions", query=PageQuery, response=serializers.Subscription)
     def list(self, request: Request) -> Response:
         """List subscriptions."""
         rows = subscriptions.visible_subscriptions(self.actor)
@@ -24,8 +24,8 @@ class SubscriptionViewSet(ApiViewSet):
 
     @Operation(
         "createSubscription",
-        request=shapes.SubscriptionCreate,
-        response=shapes.Subscription,
+        request=serializers.SubscriptionCreate,
+        response=serializers.Subscription,
         status=201,
         costly=True,
     )
@@ -43,7 +43,7 @@ class SubscriptionViewSet(ApiViewSet):
 
     @Operation(
         "getSubscription",
-        response=shapes.Subscription,
+        response=serializers.Subscription,
         errors=("subscription_not_found",),
     )
     def retrieve(self, request: Request, id: str) -> Response:
@@ -52,8 +52,8 @@ class SubscriptionViewSet(ApiViewSet):
 
     @Operation(
         "updateSubscription",
-        request=shapes.SubscriptionUpdate,
-        response=shapes.Subscription,
+        request=serializers.SubscriptionUpdate,
+        response=serializers.Subscription,
         errors=("subscription_not_found",),
     )
     def partial_update(self, request: Request, id: str) -> Response:

@@ -29,10 +29,10 @@ from ...ops.health import Health
 from ...routing import reverse_url
 from ...tenancy import partner_of
 from ..exceptions import ApiError
-from ..ingest import environment_for, tenant_for
-from ..renderers import ApiRenderer, digest, is_unchanged, tags_of
+from ..ingest import resolve_environment, resolve_tenant
+from ..renderers import ApiRenderer, digest, is_unchanged, parse_etag_header
 from ..schema import Operation
-from ..serializers import webhooks as shapes
+from ..serializers import webhooks as serializers
 from ..serializers.deliveries import Attempt, Queued, Replay
 from ..serializers.health import HealthFacts, WebhookHealth, WebhookStatus
 from .base import ApiViewSet
@@ -42,7 +42,7 @@ from .base import ApiViewSet
 class WebhookViewSet(ApiViewSet):
     """Webhooks, which the code calls endpoints."""
 
-    @Operation("listWebhooks", query=shapes.WebhookQuery, response=shapes.Webhook)
+    @Operation("listWebhooks", query=serializers.WebhookQuery, response=serializers.Webhook)
     def list(self, request: Request) -> Response:
         """List webhooks."""
         rows = visible_endpoints(self.actor).filter(**self.filters).select_related("state")
@@ -53,8 +53,8 @@ class WebhookViewSet(ApiViewSet):
     @Operation(
         "createWebhook",
         staff=("add_endpoint", "view_event"),
-        request=shapes.WebhookCreate,
-        response=shapes.WebhookCreated,
+        request=serializers.WebhookCreate,
+        response=serializers.WebhookCreated,
         status=201,
         errors=("tenant_not_found", "partner_not_found", "webhook_limit_reached"),
         etag=True,
@@ -68,9 +68,9 @@ class WebhookViewSet(ApiViewSet):
         on; with `from: earliest` it also receives past ones.
         """
         values = self.validated_data()
-        earliest = values.pop("from", None) == shapes.EARLIEST
+        earliest = values.pop("from", None) == serializers.EARLIEST
         result = register_endpoint(self.actor, **values, earliest=earliest)
-        self.headers["ETag"] = etag_of(result.endpoint)
+        self.headers["ETag"] = compute_etag(result.endpoint)
         self.headers["Location"] = reverse_url(
             "webhooks_app:webhook-detail", [result.endpoint.public_id], request=request
         )
@@ -81,19 +81,19 @@ class WebhookViewSet(ApiViewSet):
             **_serialize_new_keys(result.keys),
         )
 
-    @Operation("getWebhook", response=shapes.Webhook, errors=("webhook_not_found",), etag=True)
+    @Operation("getWebhook", response=serializers.Webhook, errors=("webhook_not_found",), etag=True)
     def retrieve(self, request: Request, id: str) -> Response:
         """Get a webhook."""
         endpoint = get_endpoint(self.actor, id)
-        self.headers["ETag"] = etag_of(endpoint)
+        self.headers["ETag"] = compute_etag(endpoint)
         if is_unchanged(request._request, self.headers["ETag"]):
             return Response(status=304)
         return self.respond(endpoint)
 
     @Operation(
         "updateWebhook",
-        request=shapes.WebhookUpdate,
-        response=shapes.WebhookUpdated,
+        request=serializers.WebhookUpdate,
+        response=serializers.WebhookUpdated,
         errors=("webhook_not_found", "deliveries_pending", "precondition_failed"),
         etag=True,
     )
@@ -108,7 +108,7 @@ class WebhookViewSet(ApiViewSet):
         changes = self.validated_data()
         update_endpoint(self.actor, endpoint, changes, check=if_match(request._request))
         endpoint = get_endpoint(self.actor, id)
-        self.headers["ETag"] = etag_of(endpoint)
+        self.headers["ETag"] = compute_etag(endpoint)
         warnings = about_events(endpoint.events) if "events" in changes else []
         warnings += about_ids("identity", changes.get("identity_ids"))
         if changes.keys() & {"policy", "policy_overrides"}:
@@ -134,8 +134,8 @@ class WebhookViewSet(ApiViewSet):
         "rotateWebhookSecret",
         permission=WEBHOOKS_SECRETS,
         staff=("change_endpoint", "view_event"),
-        request=shapes.RotateSecret,
-        response=shapes.WebhookRotated,
+        request=serializers.RotateSecret,
+        response=serializers.WebhookRotated,
         errors=("webhook_not_found", "deliveries_pending", "too_many_secrets"),
         costly=True,
         shown_once=frozenset({"secret"}),
@@ -156,7 +156,7 @@ class WebhookViewSet(ApiViewSet):
             **_serialize_new_keys(result.keys),
         )
 
-    @Operation("listWebhookSecrets", response=shapes.Secrets, errors=("webhook_not_found",))
+    @Operation("listWebhookSecrets", response=serializers.Secrets, errors=("webhook_not_found",))
     @action(detail=True)
     def secrets(self, request: Request, id: str) -> Response:
         """List a webhook's secrets.
@@ -166,7 +166,7 @@ class WebhookViewSet(ApiViewSet):
         """
         return self.respond({"data": live_secrets(get_endpoint(self.actor, id))})
 
-    @Operation("pauseWebhook", response=shapes.Webhook, errors=("webhook_not_found",))
+    @Operation("pauseWebhook", response=serializers.Webhook, errors=("webhook_not_found",))
     @action(detail=True, methods=["post"])
     def pause(self, request: Request, id: str) -> Response:
         """Pause a webhook.
@@ -178,7 +178,7 @@ class WebhookViewSet(ApiViewSet):
         pause(self.actor, endpoint)
         return self.respond(get_endpoint(self.actor, id))
 
-    @Operation("resumeWebhook", response=shapes.Webhook, errors=("webhook_not_found",))
+    @Operation("resumeWebhook", response=serializers.Webhook, errors=("webhook_not_found",))
     @action(detail=True, methods=["post"])
     def resume(self, request: Request, id: str) -> Response:
         """Resume a webhook.
@@ -194,7 +194,7 @@ class WebhookViewSet(ApiViewSet):
     @Operation(
         "testWebhook",
         permission=WEBHOOKS_REPLAY,
-        request=shapes.TestWebhook,
+        request=serializers.TestWebhook,
         response=Attempt,
         errors=("webhook_not_found", "tenant_suspended"),
         costly=True,
@@ -247,7 +247,7 @@ class WebhookViewSet(ApiViewSet):
         endpoint, alias = get_endpoint(self.actor, id), conf.current().DATABASE
         return self.respond(Health(alias, endpoint, transactions.db_now(alias)))
 
-    @Operation("listWebhookHealth", query=shapes.WebhookQuery, response=HealthFacts)
+    @Operation("listWebhookHealth", query=serializers.WebhookQuery, response=HealthFacts)
     @action(detail=False, url_path="health")
     def list_health(self, request: Request) -> Response:
         """List the health of all webhooks.
@@ -264,8 +264,8 @@ class WebhookViewSet(ApiViewSet):
     @Operation(
         "matchWebhooks",
         permission=WEBHOOKS_READ,
-        request=shapes.MatchRequest,
-        response=shapes.Matches,
+        request=serializers.MatchRequest,
+        response=serializers.Matches,
         errors=("tenant_not_found",),
         costly=True,
     )
@@ -277,13 +277,13 @@ class WebhookViewSet(ApiViewSet):
         Returns at most 1,000 webhooks.
         """
         values = self.validated_data()
-        tenant_id = tenant_for(self.actor, values.get("tenant_id"))
+        tenant_id = resolve_tenant(self.actor, values.get("tenant_id"))
         event = EventFacts(
             type=values["type"],
             tenant_id=tenant_id,
             partner_id=None if tenant_id is None else partner_of(conf.current().DATABASE, tenant_id),
             identity_id=values.get("identity_id"),
-            environment=environment_for(self.actor, values.get("environment")),
+            environment=resolve_environment(self.actor, values.get("environment")),
         )
         return self.respond({"data": match_event(self.actor, event)})
 
@@ -299,9 +299,9 @@ def _estimate_size(endpoint: Endpoint) -> int:
     return len(str((endpoint.identity_ids, endpoint.events, endpoint.headers)))
 
 
-def etag_of(endpoint: Endpoint) -> str:
+def compute_etag(endpoint: Endpoint) -> str:
     """Return a strong ETag that changes whenever the endpoint's representation does."""
-    content: bytes = ApiRenderer().render(shapes.Webhook(endpoint).data)
+    content: bytes = ApiRenderer().render(serializers.Webhook(endpoint).data)
     return f'"{endpoint.revision}-{digest(content)}"'
 
 
@@ -312,13 +312,13 @@ def if_match(request: HttpRequest) -> Check | None:
     header matches nothing.
     """
     header = request.META.get("HTTP_IF_MATCH")
-    tags = [] if header is None else tags_of(header)
+    tags = [] if header is None else parse_etag_header(header)
     if header is None or tags == ["*"]:
         return None
 
     def check(endpoint: Endpoint, state: EndpointState) -> None:
         endpoint.state = state
-        if etag_of(endpoint) not in tags:
+        if compute_etag(endpoint) not in tags:
             raise ApiError("precondition_failed")
 
     return check

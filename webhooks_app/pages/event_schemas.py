@@ -1,4 +1,4 @@
-"""The section `webhooks` of the OpenAPI document: what receivers are sent, by event type."""
+"""Describe the request that receivers get for each event type, for OpenAPI, AsyncAPI and the catalog."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -10,10 +10,10 @@ from ..event_types import EventType
 
 _STRING: Final = {"type": "string"}
 _INTEGER: Final = {"type": "integer"}
-_MOMENT: Final = {"type": "string", "format": "date-time"}
+_DATE_TIME: Final = {"type": "string", "format": "date-time"}
 HEADERS: Final = {
-    "webhook-id": "The event's id; the same in every attempt.",
-    "webhook-timestamp": "The time of the attempt, in seconds since 1970.",
+    "webhook-id": "The event ID. It is the same for every attempt.",
+    "webhook-timestamp": "The time of the attempt, as a Unix timestamp in seconds.",
     "webhook-signature": "One or more signatures: `v1,` and the base64-encoded HMAC-SHA256 of id, timestamp "
     "and body.",
 }
@@ -21,15 +21,17 @@ _ID: Final = "evt_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
 _WEBHOOK: Final = {"webhook_id": "whk_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"}
 
 
-def event_hooks(types: Iterable[EventType], components: dict[str, Any] | None = None) -> dict[str, Any]:
+def build_webhooks_section(
+    types: Iterable[EventType], components: dict[str, Any] | None = None
+) -> dict[str, Any]:
     """Return a path item for each event type, and add the definitions that they use to `components`."""
     schemas = envelope_schemas(types, {} if components is None else components)
-    return {each.name: {"post": _operation(each, schema)} for each, schema in schemas}
+    return {event_type.name: {"post": _build_operation(event_type, schema)} for event_type, schema in schemas}
 
 
-def data_schema(each: EventType) -> Schema:
+def data_schema(event_type: EventType) -> Schema:
     """Return the normalized schema of an event type's data."""
-    return _DATA.get(each.name) or each.published_schema
+    return _OPERATIONAL_SCHEMAS.get(event_type.name) or event_type.published_schema
 
 
 def envelope_schemas(
@@ -40,47 +42,50 @@ def envelope_schemas(
     The definitions that the schemas refer to are added to `components`.
     """
     prefixes: set[str] = set()
-    for each in (*types, *OWN):
+    for event_type in (*types, *OPERATIONAL_TYPES):
         # Code generators ignore case and punctuation, so order.paid and order-paid need distinct prefixes.
-        prefix = unique_name(re.sub("[^a-z0-9]+", "_", each.name.lower()), prefixes)
+        prefix = unique_name(re.sub("[^a-z0-9]+", "_", event_type.name.lower()), prefixes)
         prefixes.add(prefix)
-        yield each, _envelope_schema(each, embed(data_schema(each), f"EventData.{prefix}", components))
+        yield (
+            event_type,
+            _envelope_schema(event_type, embed(data_schema(event_type), f"EventData.{prefix}", components)),
+        )
 
 
-def _envelope_schema(each: EventType, data: Schema) -> dict[str, Any]:
-    members: Mapping[str, Any] = {
+def _envelope_schema(event_type: EventType, data: Schema) -> dict[str, Any]:
+    properties: Mapping[str, Any] = {
         "id": _STRING,
-        "type": {"const": each.name},
+        "type": {"const": event_type.name},
         "api_version": _STRING,
-        "occurred_at": _MOMENT,
+        "occurred_at": _DATE_TIME,
         "tenant_id": {"type": ["string", "null"]},
         "identity_id": {"type": ["string", "null"]},
         "sequence": {"type": ["integer", "null"]},
         "data": data,
     }
-    return {"type": "object", "required": list(members), "properties": members}
+    return {"type": "object", "required": list(properties), "properties": properties}
 
 
-def envelope_example(each: EventType) -> dict[str, Any]:
-    """Return an event of this type."""
+def envelope_example(event_type: EventType) -> dict[str, Any]:
+    """Return an example envelope for an event type."""
     return {
         "id": _ID,
-        "type": each.name,
+        "type": event_type.name,
         "api_version": "2026-10-01",
         "occurred_at": "2026-10-01T12:00:00.000Z",
         "tenant_id": "42",
         "identity_id": None,
         "sequence": None,
-        "data": {} if each.example is None else each.example,
+        "data": {} if event_type.example is None else event_type.example,
     }
 
 
-def _operation(each: EventType, schema: Schema) -> dict[str, Any]:
-    media = {"schema": schema, "example": envelope_example(each)}
+def _build_operation(event_type: EventType, schema: Schema) -> dict[str, Any]:
+    media = {"schema": schema, "example": envelope_example(event_type)}
     return {
         "tags": ["Events"],
-        "summary": each.title or each.description or each.name,
-        "description": each.description,
+        "summary": event_type.title or event_type.description or event_type.name,
+        "description": event_type.description,
         "parameters": [
             {"name": name, "in": "header", "required": True, "schema": _STRING, "description": text}
             for name, text in HEADERS.items()
@@ -93,27 +98,27 @@ def _operation(each: EventType, schema: Schema) -> dict[str, Any]:
     }
 
 
-def _data(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
-    members = {"webhook_id": _STRING, **required}
-    return {"type": "object", "required": list(members), "properties": {**members, **optional}}
+def _build_data_schema(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
+    properties = {"webhook_id": _STRING, **required}
+    return {"type": "object", "required": list(properties), "properties": {**properties, **optional}}
 
 
-def _reason(*reasons: str) -> dict[str, Any]:
+def _build_reason_property(*reasons: str) -> dict[str, Any]:
     return {"reason": {"type": "string", "enum": list(reasons)}}
 
 
-# The JSON Schema of the `data` of the sender's own events.
-_DATA: Final = {
-    "webhook.ping": _data({}),
-    "webhook.disabled": _data(_reason("failing", "gone", "consumer", "expired")),
-    "webhook.warning": _data(
-        _reason("failing", "redirect"),
-        failing_since=_MOMENT,
+# The JSON Schemas of the data of operational events.
+_OPERATIONAL_SCHEMAS: Final = {
+    "webhook.ping": _build_data_schema({}),
+    "webhook.disabled": _build_data_schema(_build_reason_property("failing", "gone", "consumer", "expired")),
+    "webhook.warning": _build_data_schema(
+        _build_reason_property("failing", "redirect"),
+        failing_since=_DATE_TIME,
         progress={"type": "number", "minimum": 0, "maximum": 1},
         failures=_INTEGER,
     ),
-    "webhook.recovered": _data(_reason("delivered", "breaker_closed")),
-    "webhook.attempt_exhausted": _data(
+    "webhook.recovered": _build_data_schema(_build_reason_property("delivered", "breaker_closed")),
+    "webhook.attempt_exhausted": _build_data_schema(
         {
             "state": {"type": "string", "enum": sorted(DEAD - {CANCELLED})},
             "event_id": _STRING,
@@ -124,12 +129,12 @@ _DATA: Final = {
         }
     ),
 }
-# The sender's own types.
-OWN: Final = (
-    EventType("webhook.test", description="A test that was requested.", example={"message": "hello"}),
+# The event types that this app emits itself.
+OPERATIONAL_TYPES: Final = (
+    EventType("webhook.test", description="A test event, sent on request.", example={"message": "hello"}),
     EventType(
         "webhook.verify",
-        description="Asks whether the URL wants events. Answer with the value of `challenge` as the body.",
+        description="Verifies that the URL accepts events. Respond with the `challenge` value as the body.",
         example={"challenge": "k2rB0vYw6w0l0vQ1"},
     ),
     EventType(
@@ -160,7 +165,7 @@ OWN: Final = (
     ),
     EventType(
         "webhook.attempt_exhausted",
-        description="A delivery ended without success, other than by being cancelled.",
+        description="A delivery failed permanently. This excludes the `cancelled` state.",
         example={
             **_WEBHOOK,
             "state": "exhausted",

@@ -78,7 +78,7 @@ def test_an_answer_fits_into_the_buffers_of_a_connection(mine: Api, monkeypatch:
     row = rows.endpoint()
     for number in range(3):
         count(row, 1, event_type=f"order.n{number}")
-    assert "choose less time" in errors(mine.get("/stats", {"group_by": "event_type"}))["since"]
+    assert "choose a shorter range" in errors(mine.get("/stats", {"group_by": "event_type"}))["since"]
     assert mine.get("/stats").json()["data"][0]["attempts"] == 3
 
 

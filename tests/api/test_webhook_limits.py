@@ -107,17 +107,17 @@ def test_breaker_and_warning_are_shown(mine: Api) -> None:
 
 
 def test_the_document_has_every_override_that_core_knows() -> None:
-    with pytest.raises(Fault, match="known are") as caught:
+    with pytest.raises(Fault, match="expected one of") as caught:
         with_overrides(STANDARD, {"nope": 1})
-    known = caught.value.message.partition("known are ")[2].split(", ")
+    known = caught.value.message.partition("expected one of ")[2].split(", ")
     assert set(PolicyOverrides().fields) == set(known)
 
 
 @pytest.mark.parametrize("part", ["auto_disable", "breaker"])
 def test_and_every_part_of_those_that_are_objects(part: str) -> None:
-    with pytest.raises(Fault, match="known are") as caught:
+    with pytest.raises(Fault, match="expected one of") as caught:
         with_overrides(STANDARD, {part: {"nope": 1}})
-    known = caught.value.message.partition("known are ")[2].split(", ")
+    known = caught.value.message.partition("expected one of ")[2].split(", ")
     assert set(PolicyOverrides().fields[part].shape().fields) == set(known)
 
 

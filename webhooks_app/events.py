@@ -150,7 +150,9 @@ def _draft_item(place: int, item: Mapping[str, Any], days: Days, now: datetime) 
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
         raise InvalidEvent(f"/{place}", 'must be a dict with at least "type" and "data"')
     for key in item.keys() - _KEYS:
-        raise InvalidEvent(f"/{place}/{key}", f"is not an argument; known are {', '.join(sorted(_KEYS))}")
+        raise InvalidEvent(
+            f"/{place}/{key}", f"is not an argument; the valid arguments are {', '.join(sorted(_KEYS))}"
+        )
     return _checked(draft(item, days, now, path=f"/{place}"))
 
 
@@ -176,7 +178,7 @@ def _days(using: str | None) -> Days:
 def _checked(event: Draft) -> Draft:
     prefix = f"{event.path}/" if event.path else ""
     if event.expires_at and event.expires_at > _LAST:
-        raise InvalidEvent(f"{prefix}expires_at", "is beyond 9999 in UTC")
+        raise InvalidEvent(f"{prefix}expires_at", "must not be after the year 9999 in UTC")
     if event.tenant_id is None and current().REQUIRE_TENANT:
         message = "is missing: no customer would get this event (REQUIRE_TENANT is on)"
         raise InvalidEvent(f"{prefix}tenant", message)

@@ -162,7 +162,7 @@ class TooManyRequests(ActionError):
     retryable = True
 
     def __init__(self, message: str, *, limit: str, retry_after: int) -> None:
-        super().__init__(message, fix=f"Repeat the request in {retry_after} s.")
+        super().__init__(message, fix=f"Retry the request in {retry_after} s.")
         self.limit = limit
         self.retry_after = retry_after
 
@@ -195,4 +195,4 @@ class ProxyUnavailable(OutOfResources):
     """The proxy that requests leave through does not work, so nothing was sent."""
 
     def __init__(self) -> None:
-        super().__init__("the proxy that webhooks leave through does not work")
+        super().__init__("the outbound proxy is unavailable")

@@ -35,4 +35,4 @@ def test_a_disabled_endpoint_refuses(way: Callable[[Delivery], object]) -> None:
         way(row)
     refusal = caught.value
     assert (refusal.code, refusal.message) == ("webhook_disabled", "the webhook is disabled")
-    assert refusal.fix == "Enable it, then repeat the request."
+    assert refusal.fix == "Enable it, then retry the request."

@@ -206,7 +206,7 @@ def test_what_can_be_reached_is_removed_and_the_rest_stays_known():
     assert (job.state, job.done, job.skipped, job.params) == ("failed", 3, 1, {})
     assert job.error == (
         "outbox_unreachable: gone (ConnectionDoesNotExist); "
-        "make them answer under these names in DATABASES, and erase again"
+        "make these DATABASES aliases reachable, then erase again"
     )
     away.refresh_from_db()
     assert (away.outbox_alias, away.outbox_id, canaries()) == ("gone", entry, 1)

@@ -224,7 +224,7 @@ def test_a_new_partner_cannot_keep_from_the_tenant_what_waits(
     make_delivery(own, make_event(partner_id="new"))
     make_delivery(own, make_event(partner_id=before))
     update_endpoint(NEW, own, {"url": url, "headers": [], "description": "what is there already"})
-    with pytest.raises(Conflict, match="before the tenant was yours") as caught:
+    with pytest.raises(Conflict, match="before you became the tenant's partner") as caught:
         change(own)
     assert caught.value.code == "deliveries_pending"
     inline.deliver([own.pk])
@@ -239,7 +239,7 @@ def test_nor_by_enabling_it(theirs: Endpoint, move: Any, receiver: Receiver) -> 
     make_delivery(theirs, make_event(partner_id="old"))
     disable(tenant(), theirs)
     move("new")
-    with pytest.raises(Conflict, match="before the tenant was yours"):
+    with pytest.raises(Conflict, match="before you became the tenant's partner"):
         enable(NEW, theirs)
     assert state() == (False, "manual")
     enable(tenant(), theirs)

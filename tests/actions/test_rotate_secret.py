@@ -54,7 +54,7 @@ def test_keys_of_schemes_that_were_changed_meanwhile_are_not_stored(monkeypatch:
         return make(*given)
 
     monkeypatch.setattr(keys, "make_keys", meanwhile)
-    with pytest.raises(Conflict, match="how this webhook signs"):
+    with pytest.raises(Conflict, match="changed the webhook's signing schemes"):
         rotate_secret(tenant(), row)
     assert EndpointSecret.objects.get(expires_at=None).scheme == "v1a"
 

@@ -54,7 +54,7 @@ def test_a_replay_keeps_its_place_while_it_writes(monkeypatch: pytest.MonkeyPatc
 def test_one_that_takes_too_long_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "LONGEST_SEARCH", 0.05)
     with (
-        pytest.raises(InvalidRequest, match="since: selects among more"),
+        pytest.raises(InvalidRequest, match="since: covers too many events"),
         quotas.searching(tenant(), "since"),
     ):
         connection.cursor().execute("SELECT pg_sleep(60)")

@@ -50,7 +50,7 @@ def next_positions(cursor: Any, count: int) -> int:
         if row:
             return int(row[0]) - count + 1
         _create(cursor, "position")
-    raise RuntimeError("the position counter vanished")
+    raise RuntimeError("The position counter row could not be created.")
 
 
 def touch(cursor: Any, name: str, value: int) -> None:

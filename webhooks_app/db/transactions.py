@@ -107,7 +107,7 @@ def run_transaction(
                 raise
             close_if_broken(alias, error)
             skip = skip or (skip_locked and sqlstate(error) == _NOT_AVAILABLE)
-            logger.info("repeating a transaction after %s", type(error.__cause__ or error).__name__)
+            logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(pause)
     return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
 

@@ -93,16 +93,16 @@ def _check_text(name: str, value: object, most: int) -> None:
     """Raise InvalidActor for what is no text of 1 to `most` characters that every database can hold."""
     if not isinstance(value, str) or not 1 <= len(value) <= most:
         told = f"{len(value)} characters" if isinstance(value, str) else f"a {type(value).__name__}"
-        raise InvalidActor(f"{name} must be a text of 1 to {most} characters, not {told}")
+        raise InvalidActor(f"{name} must be a string of 1 to {most} characters, not {told}")
     if "\x00" in value or any("\ud800" <= character <= "\udfff" for character in value):
-        raise InvalidActor(f"{name} must not hold NUL or half of a surrogate pair")
+        raise InvalidActor(f"{name} must not contain NUL characters or unpaired surrogates")
 
 
 def require(actor: Actor, permission: str) -> None:
     """Raise PermissionDenied unless the actor has ``permission``."""
     if not actor.may(permission):
         raise PermissionDenied(
-            f"this needs the permission {permission}",
+            f"this action requires the permission {permission}",
             required=[permission],
             fix=f"Use a key that has {permission}.",
         )
@@ -156,7 +156,7 @@ def require_django(actor: Actor, names: Collection[str]) -> None:
     """Raise PermissionDenied when a member of the staff lacks one of these permissions of Django's."""
     if lacking := missing(actor, names):
         raise PermissionDenied(
-            f"this needs Django's permission {' and '.join(lacking)}",
+            f"this action requires the Django permission {' and '.join(lacking)}",
             required=lacking,
             fix="Ask an administrator for it.",
         )

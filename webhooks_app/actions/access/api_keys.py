@@ -177,7 +177,7 @@ def _scope(scope: object, scope_id: object) -> None:
     if scope not in SCOPES:
         raise Fault("scope", f"must be one of {', '.join(SCOPES)}")
     if scope == "platform" and scope_id is not None:
-        raise Fault("scope_id", "must be left out for the platform")
+        raise Fault("scope_id", "must be omitted for the platform scope")
     if scope != "platform":
         fields.text("scope_id", scope_id, at_most=MAX_ID)
 
@@ -187,7 +187,7 @@ def _permissions(given: object) -> list[str]:
         raise Fault("permissions", f"must be a list of at most {MAX_PERMISSIONS} names")
     for name in given:
         if not isinstance(name, str) or len(name) > MAX_ID or not _PERMISSION.fullmatch(name):
-            raise Fault("permissions", "must hold names such as webhooks:manage")
+            raise Fault("permissions", "must contain names such as webhooks:manage")
     return sorted(set(given))
 
 

@@ -99,7 +99,10 @@ class _Cache:
                 return weight if cache.add(key, weight, 2 * MINUTE) else int(cache.incr(key, weight))
         except Exception:
             cls.away_until = time.monotonic() + PAUSE
-            logger.warning("requests are not counted, for the cache fails", exc_info=True)
+            logger.warning(
+                "The cache is unavailable, so requests are not counted against the API rate limits.",
+                exc_info=True,
+            )
             return None
 
 

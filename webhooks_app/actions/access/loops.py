@@ -32,7 +32,7 @@ def check_not_written(topic: str) -> None:
     for public_id, url in webhooks.values_list("public_id", "url"):
         if is_same_topic(url, topic):
             raise Fault(
-                "url", f"is where the webhook {public_id} sends its events; they would be sent in a loop"
+                "url", f"is the destination of webhook {public_id}; its events would be sent in a loop"
             )
 
 

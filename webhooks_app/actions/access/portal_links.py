@@ -101,7 +101,7 @@ def _check_permissions(actor: Actor, permissions: object) -> None:
         raise Fault("permissions", 'must be a list such as ["webhooks:manage"]')
     for place, name in enumerate(permissions):
         if not isinstance(name, str) or name == EVENTS_WRITE or not (actor.may(name) or actor.is_operator):
-            raise Fault(f"permissions/{place}", "must be one of your own that the portal needs")
+            raise Fault(f"permissions/{place}", "must be a permission that you have, other than events:write")
 
 
 def revoke_link(actor: Actor, public_id: str) -> None:

@@ -75,8 +75,8 @@ def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
     left, now = _take(key_of(actor.scope, actor.scope_id), rate, size, least)
     if left < least:
         raise QuotaExceeded(
-            f"{limit:,} bytes may be written for the {actor.scope} in {settings.RETENTION_DAYS} days, and "
-            f"{size:,} more do not fit now",
+            f"the {actor.scope}'s storage quota is {limit:,} bytes per {settings.RETENTION_DAYS} days, and "
+            f"{size:,} more bytes would exceed it",
             retry_after=math.ceil((least - left) / rate.per_second),
         )
     quota = Quota(limit, int(left))
@@ -159,7 +159,7 @@ class Places:
 # In seconds of waiting: three receivers that hang use it up, and half a thread may wait for ever.
 BUDGET = Rate(per_second=0.5, burst=35.0)
 
-_places = Places("too many requests wait for a receiver, a name server or the database")
+_places = Places("too many requests are waiting for a receiver, a DNS server or the database")
 
 
 @contextmanager
@@ -195,7 +195,7 @@ def searching(actor: Actor, path: str) -> Iterator[None]:
             with transactions.stopped_after(conf.current().DATABASE, LONGEST_SEARCH):
                 yield
         except transactions.TookTooLong:
-            told = "selects among more events than can be searched in time; choose less"
+            told = "covers too many events to search in time; narrow the selection"
             raise InvalidRequest([(path, told)]) from None
 
 
@@ -222,7 +222,7 @@ def _budget(actor: Actor, seconds: float) -> Iterator[None]:
         left, _ = _take(key, BUDGET, seconds)
     if left < 0:
         raise TooManyRequests(
-            "your requests have waited too long lately, for receivers, name servers or the database",
+            "your recent requests spent too much time waiting for receivers, DNS servers or the database",
             limit="waiting",
             retry_after=math.ceil(-left / BUDGET.per_second),
         )

@@ -63,7 +63,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     except manual.GoneError:
         raise NotFound("there is no such delivery", code="delivery_not_found") from None
     if made.attempt_id is None:
-        raise ActionError("it cannot be sent at the moment", code="unavailable")
+        raise ActionError("the delivery cannot be sent at the moment", code="unavailable")
     attempt = Attempt.objects.using(alias).select_related("delivery").get(pk=made.attempt_id)
     with transaction.atomic(using=alias):
         details = {"delivery": row.public_id, "attempt": attempt.public_id, "status": attempt.status}
@@ -80,15 +80,15 @@ def _check(alias: str, actor: Actor, row: Delivery) -> None:
     if not eligible.wants(event):
         # Its URL may be another since, chosen by somebody who may not read such events.
         raise Conflict(
-            "the webhook does not subscribe to the event any more",
+            "the webhook no longer subscribes to the event",
             code="not_subscribed",
-            fix="Add it to the webhook's events, then repeat the request.",
+            fix="Add the event type to the webhook's events, then retry the request.",
         )
     if is_bare(event) or not eligible.is_alive(event):
         raise Conflict(
             "the event is expired, past its retention or erased",
             code="event_unavailable",
-            fix="Nothing can be sent any more.",
+            fix="This event can no longer be sent.",
         )
 
 
@@ -125,7 +125,7 @@ def send_test(
         require(actor, WEBHOOKS_MANAGE)
     example = known_type(event_type) if event_type is not None else None
     if event_type is not None and example is None:
-        raise InvalidRequest([("event_type", "is not among the registered event types")])
+        raise InvalidRequest([("event_type", "is not a registered event type")])
     check_not_suspended(alias, fresh)
     config = load_configs(alias, [fresh.pk]).get(fresh.pk)
     if config is None:

@@ -80,9 +80,9 @@ def is_leased(row: Delivery, now: datetime) -> bool:
 def in_flight() -> Conflict:
     """Return the error for a delivery that somebody is sending."""
     return Conflict(
-        "a request of this delivery is running",
+        "the delivery is currently being sent",
         code="delivery_in_flight",
-        fix="Repeat the request in a minute.",
+        fix="Retry the request in a minute.",
     )
 
 
@@ -107,9 +107,9 @@ def cancel(actor: Actor, delivery: Delivery) -> Delivery:
         now = transactions.db_now(alias)
         if row.state != PENDING:
             raise Conflict(
-                f"the delivery has ended as {row.state}",
+                f"the delivery has already finished as {row.state}",
                 code="delivery_ended",
-                fix="Only open deliveries can be cancelled.",
+                fix="Only pending deliveries can be cancelled.",
             )
         if is_leased(row, now):
             raise in_flight()

@@ -171,7 +171,7 @@ def _read(cursor: str | None) -> _Place | None:
             return _Place(_EPOCH + timedelta(microseconds=int(match[1])), int(match[2]))
     except OverflowError:
         pass
-    raise InvalidRequest([("cursor", "must be the cursor of a page before")])
+    raise InvalidRequest([("cursor", "must be a cursor returned by a previous page")])
 
 
 class _Search:

@@ -35,7 +35,7 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
     wanting = Endpoint.objects.using(alias).filter(deleted_at=None, receipts=True)
     endpoint = wanting.filter(public_id=receipt.endpoint_id).only("public_id").first()
     if endpoint is None:
-        raise NotFound("no such webhook wants receipts", code="webhook_not_found")
+        raise NotFound("the webhook does not exist or does not use receipts", code="webhook_not_found")
     _check_signature(alias, endpoint, receipt, signature)
     with transaction.atomic(using=alias), reading(alias) as tx:
         now = lock_states(tx, [endpoint.pk]).now
@@ -55,15 +55,15 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
         transaction.on_commit(lambda: announce.ended(ended, now), using=alias, robust=True)
     if effect == "late":
         raise Conflict(
-            "the receipt came too late",
+            "the receipt arrived too late",
             code="receipt_late",
-            fix="Sign as soon as the event is stored. This delivery was given up; replay the event.",
+            fix="Send the receipt as soon as the event is stored. This delivery failed; replay the event.",
         )
     if effect in ("ends", "refused"):
         raise Conflict(
-            "the receiver has another body than was sent",
+            "the receipt's hash does not match the body that was sent",
             code="receipt_mismatch",
-            fix="Hash the raw body. What lies between sender and receiver must not change it.",
+            fix="Hash the raw body. Proxies and middleware must not modify it.",
         )
     return delivery.public_id
 

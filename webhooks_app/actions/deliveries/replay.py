@@ -171,7 +171,7 @@ def _check_open(endpoint: Endpoint, state: EndpointState) -> None:
         raise Conflict(
             "the webhook's circuit breaker is open",
             code="breaker_open",
-            fix="Repeat the request when the receiver answers again and the breaker has closed.",
+            fix="Retry the request when the receiver has recovered and the breaker has closed.",
         )
 
 

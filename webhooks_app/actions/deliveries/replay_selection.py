@@ -53,12 +53,12 @@ def checked(
     """Return the request. Raises InvalidRequest unless it is a list of ids, or a window."""
     faults = Faults()
     if (event_ids is None) == (since is None):
-        faults.add("event_ids", "give either event_ids, or since with until and status as you like")
+        faults.add("event_ids", "provide either event_ids or since (optionally with until and status)")
     elif event_ids is not None:
         _check_ids(event_ids, faults)
         for path, value in (("until", until), ("status", status)):
             if value is not None:
-                faults.add(path, "goes with since, not with event_ids")
+                faults.add(path, "can only be used with since, not with event_ids")
     else:
         check_window(since, until, faults)
         if status is not None and status not in STATUSES:
@@ -74,9 +74,9 @@ def _check_ids(event_ids: object, faults: Faults) -> None:
     if not isinstance(event_ids, list | tuple) or not 1 <= len(event_ids) <= MAX_IDS:
         faults.add("event_ids", f"must be a list of 1 to {MAX_IDS} ids")
     elif not all(isinstance(event_id, str) for event_id in event_ids):
-        faults.add("event_ids", "must hold text only")
+        faults.add("event_ids", "must contain only strings")
     elif len(set(event_ids)) != len(event_ids):
-        faults.add("event_ids", "must not repeat an id")
+        faults.add("event_ids", "must not contain duplicate IDs")
 
 
 def check_window(since: object, until: object, faults: Faults) -> None:

@@ -81,7 +81,7 @@ def about_tenant(alias: str, tenant_id: str | None) -> Iterator[str]:
         return
     events = Event.objects.using(alias).filter(tenant_id=tenant_id)
     if not tenants.filter(pk=tenant_id).exists() and not events.exists():
-        yield f'No tenant and no event so far has the id "{tenant_id}". Upper and lower case count.'
+        yield f'The tenant ID "{tenant_id}" matches no known tenant or event. IDs are case-sensitive.'
 
 
 def about_secret(key: Key | None) -> Iterator[str]:

@@ -101,7 +101,7 @@ def check_token_url(actor: Actor, given: object) -> None:
 def check_fits(url: str, stored: Stored | None) -> None:
     """Refuse a login for a web server. Raises Fault."""
     if (stored or {}).get("login") and broker_of(url) is None:
-        raise Fault(f"{NAME}/login", "is for brokers; a web server gets a secret header Authorization")
+        raise Fault(f"{NAME}/login", "is only for brokers; for HTTP, use a secret Authorization header")
 
 
 def check_given_anew(changes: Mapping[str, Any], stored: Stored | None) -> None:
@@ -114,7 +114,7 @@ def check_given_anew(changes: Mapping[str, Any], stored: Stored | None) -> None:
             continue
         told = _NOT_SENT.format(secret.replace("_", " "))
         if NAME not in changes:
-            raise Fault(NAME, f"{told}; give {NAME} too, with {secret} or without {part}")
+            raise Fault(NAME, f"{told}; also send {NAME}, either with {secret} or without {part}")
         given = changes[NAME].get(part) if isinstance(changes[NAME], Mapping) else None
         if isinstance(given, Mapping) and secret not in given:
             raise Fault(f"{NAME}/{part}/{secret}", f"is required: {told}")
@@ -127,9 +127,7 @@ def _members(
     if not isinstance(value, Mapping):
         raise Fault(path, "must be an object, or null")
     for name in value.keys() - {*required, *optional}:
-        raise Fault(
-            path, f"must only have the members {', '.join((*required, *optional))}, not {shown(name)}"
-        )
+        raise Fault(path, f"must only have the fields {', '.join((*required, *optional))}, not {shown(name)}")
     for name in required:
         if name not in value:
             raise Fault(f"{path}/{name}", "is required")
@@ -149,7 +147,7 @@ def _client_certificate(public_id: str, given: object, kept: Stored) -> dict[str
         key = _kept_key(public_id, f"{path}/key", kept)
     public = chain[0].public_key()
     if load_pem_private_key(key.encode(), None).public_key() != public:
-        raise Fault(f"{path}/certificate", "does not belong to the key; the first one must")
+        raise Fault(f"{path}/certificate", "must start with the certificate that matches the private key")
     if isinstance(public, RSAPublicKey) and not MIN_RSA_BITS <= public.key_size <= MAX_RSA_BITS:
         raise Fault(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
     end = chain[0].not_valid_after_utc
@@ -166,7 +164,7 @@ def _kept_key(public_id: str, path: str, kept: Stored) -> str:
     try:
         return open_credential(public_id, "key", kept["sealed"])
     except SealingError:
-        raise Fault(path, "is required: the stored one does not open any more") from None
+        raise Fault(path, "is required: the stored key can no longer be decrypted") from None
 
 
 def _private_key(path: str, given: object) -> str:
@@ -181,7 +179,7 @@ def _private_key(path: str, given: object) -> str:
     try:
         key = load_pem_private_key(_bytes(path, given, at_most=MAX_KEY), None)
     except TypeError:
-        raise Fault(path, "must not be encrypted; it is sealed before it is stored") from None
+        raise Fault(path, "must not be encrypted with a passphrase; it is encrypted at rest") from None
     except (ValueError, UnsupportedAlgorithm):
         raise Fault(path, "must be a private key as PEM text: -----BEGIN PRIVATE KEY-----") from None
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()

@@ -98,5 +98,5 @@ def check_enabled(state: EndpointState) -> None:
     """Raise Conflict (`webhook_disabled`) for an endpoint that is disabled, whoever disabled it."""
     if not state.enabled:
         raise Conflict(
-            "the webhook is disabled", code="webhook_disabled", fix="Enable it, then repeat the request."
+            "the webhook is disabled", code="webhook_disabled", fix="Enable it, then retry the request."
         )

@@ -81,7 +81,7 @@ def check_given_anew(changes: Mapping[str, Any], stored: Iterable[Stored], fault
             faults.add(
                 "headers",
                 f"the stored value of {entry['name']} is not sent to another host; "
-                "give headers too, with a new value for it or without it",
+                "also send headers, and either set a new value or omit this header",
             )
     elif isinstance(changes["headers"], list | tuple):
         for place, item in enumerate(changes["headers"]):
@@ -201,7 +201,7 @@ def with_defaults(given: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any
 def check_order(columns: Mapping[str, Any], faults: Faults) -> None:
     """Note a fault when a strict order could not be kept: whoever sends several at once keeps none."""
     if columns["ordering"] == FIFO and (columns["max_in_flight"] or 0) > 1:
-        faults.add("max_in_flight", "must be 1 where ordering is fifo; give both, or another ordering")
+        faults.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
 
 
 METHODS = ("POST", "PUT", "PATCH")
@@ -218,7 +218,7 @@ def text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
     if not at_least <= len(value) <= at_most:
         raise Fault(path, f"must have {at_least} to {at_most} characters")
     if "\x00" in value or any("\ud800" <= character <= "\udfff" for character in value):
-        raise Fault(path, "must not hold NUL or half of a surrogate pair")
+        raise Fault(path, "must not contain NUL characters or unpaired surrogates")
     return value
 
 
@@ -263,9 +263,9 @@ def expires_at(value: object) -> datetime | None:
     if value is None:
         return None
     if not isinstance(value, datetime) or value.utcoffset() is None:
-        raise Fault("expires_at", "must be a time with its zone, or null")
+        raise Fault("expires_at", "must be a date and time with a time zone, or null")
     if value <= transactions.db_now(conf.current().DATABASE):
-        raise Fault("expires_at", "is over already; give a later time, or null")
+        raise Fault("expires_at", "must be in the future, or null")
     return value
 
 

@@ -30,7 +30,7 @@ def _source(value: object) -> str:
     if value is None:
         return ""
     if not isinstance(value, str) or not SOURCE.fullmatch(value):
-        told = "must be a URI, or a path such as /orders, of at most 500 characters, others percent-encoded"
+        told = "must be a percent-encoded URI, or a path such as /orders, of at most 500 characters"
         raise Fault("source", told)
     return value
 
@@ -45,9 +45,9 @@ def _paths(name: str, most: int) -> Callable[[object], list[str]]:
             raise Fault(name, f'must be a list such as ["customer.name"], of at most {most} entries')
         for place, path in enumerate(value):
             if not isinstance(path, str) or not 0 < len(path) <= MAX_PATH or "" in path.split("."):
-                raise Fault(f"{name}/{place}", "must be names joined by full stops: customer.name")
+                raise Fault(f"{name}/{place}", "must be a dotted path such as customer.name")
         if sum(map(len, value)) > MAX_TEXT:
-            raise Fault(name, f"must have at most {MAX_TEXT:,} characters in all")
+            raise Fault(name, f"must have at most {MAX_TEXT:,} characters in total")
         return sorted(set(value))
 
     return check
@@ -81,7 +81,7 @@ def check_personal(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bo
     if is_new and mode == FAT:
         raise Fault("payload_mode", "can be fat only once the webhook exists; create it as thin first")
     if unknown := set(columns.get("acknowledged_fields", ())) - {*personal(), *endpoint.acknowledged_fields}:
-        told = f"names no personal field of a registered event type: {min(unknown)}"
+        told = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
         raise Fault("acknowledged_fields", told)
     if mode == THIN:
         return

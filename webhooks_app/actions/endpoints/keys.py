@@ -136,5 +136,5 @@ def live_secrets(endpoint: Endpoint) -> list[EndpointSecret]:
 def check_receipts(schemes: Sequence[str], *, wanted: bool | None) -> None:
     """Raise Fault for receipts that the receiver could not sign: it needs a secret for that."""
     if wanted and SECRET not in key_kinds(schemes):
-        told = "needs a shared secret, which the receiver signs with: let signing include v1"
+        told = "requires a shared secret for the receiver to sign with; add v1 to signing"
         raise Fault("receipts", told)

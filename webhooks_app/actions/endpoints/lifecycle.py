@@ -50,13 +50,13 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
                 [
                     (
                         "enabled",
-                        "nobody has confirmed the URL; send a test, whose success enables the webhook",
+                        "the URL is not verified; send a test, which enables the webhook if it succeeds",
                     )
                 ],
-                fix="Send a test; when the URL answers it as it should, the webhook is enabled.",
+                fix="Send a test event. The webhook is enabled if the URL responds correctly.",
             )
         if fresh.expires_at is not None and fresh.expires_at <= transactions.db_now(conf.current().DATABASE):
-            raise InvalidRequest([("expires_at", "is over; set a later time, or null")])
+            raise InvalidRequest([("expires_at", "is in the past; set a later time, or null")])
         if not state.enabled:
             switch_on(actor, fresh, state, _taken_over(actor, fresh))
     return fresh

@@ -66,9 +66,9 @@ def keeps_earlier(actor: Actor, endpoint: Endpoint) -> bool:
 def earlier_wait() -> Conflict:
     """Return the error for a new partner that would keep events of before its time from being sent."""
     return Conflict(
-        "events from before the tenant was yours still wait at this webhook",
+        "this webhook has pending deliveries from before you became the tenant's partner",
         code="deliveries_pending",
-        fix="Wait until their deliveries have ended, or let the tenant or the operator make this change.",
+        fix="Wait until they have finished, or ask the tenant or the operator to make this change.",
     )
 
 

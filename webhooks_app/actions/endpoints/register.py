@@ -186,7 +186,7 @@ def _environment(actor: Actor, given: object) -> str:
         return actor.environment or "live"
     name = checks.environment(given)
     if actor.environment not in (None, name):
-        raise Fault("environment", f"must be {actor.environment}, like the key's")
+        raise Fault("environment", f"must be {actor.environment}, the environment of the API key")
     return name
 
 
@@ -219,7 +219,7 @@ def _check_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
     if same_owner(alias, endpoint).count() >= most:
         more = "raise the setting MAX_ENDPOINTS" if actor.scope == "platform" else "ask the operator for more"
         raise LimitReached(
-            f"there are {most} webhooks already, which is the limit of a {endpoint.scope}",
+            f"the {endpoint.scope} has reached its limit of {most} webhooks",
             fix=f"Delete one that is no longer needed, or {more}.",
         )
 

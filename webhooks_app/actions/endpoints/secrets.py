@@ -85,7 +85,7 @@ def rotate_secret(
         if has_earlier:
             raise earlier_wait()
         if asked is None and _schemes(alias, fresh) != schemes:
-            raise Conflict("somebody has just changed how this webhook signs", fix="Repeat the request.")
+            raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
         faults.check(partial(keys.check_receipts, wanted=fresh.receipts), schemes)
         faults.finish()
         now = transactions.db_now(alias)
@@ -121,9 +121,9 @@ def _end_older(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime
     rows.filter(expires_at__lte=now).delete()
     if rows.count() + new > MAX_KEYS:
         raise Conflict(
-            f"{MAX_KEYS} secrets of this webhook sign already",
+            f"a webhook can have at most {MAX_KEYS} active secrets",
             code="too_many_secrets",
-            fix="Wait for an overlap to end, or rotate with overlap_hours 0, which ends all older secrets.",
+            fix="Wait for an overlap to end, or rotate with overlap_hours 0 to delete all older secrets.",
         )
     return last
 

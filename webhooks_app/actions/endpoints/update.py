@@ -50,9 +50,9 @@ def retarget(
     waiting = bool(open_rows(alias, endpoint.pk).values_list("pk")[:1])
     if waiting and not keep:
         raise Conflict(
-            "deliveries to the present URL are still open",
+            "deliveries to the current URL are still pending",
             code="deliveries_pending",
-            fix="Wait for them to end, or send retarget_pending: true to let the new URL have them.",
+            fix="Wait for them to finish, or set retarget_pending: true to send them to the new URL.",
         )
     # Nor has anybody shown that it wants anything: it is unproven until it answers with a success.
     columns = {**FRESH_HEALTH, "latency_ms": None, "last_success_at": None, "tested_at": None}
@@ -263,7 +263,7 @@ def _apply(
 
 def _check_names(changes: Mapping[str, Any], faults: Faults) -> None:
     for name in changes.keys() - FIELDS:
-        faults.add(str(name), _ELSEWHERE.get(name, "is no field of a webhook"))
+        faults.add(str(name), _ELSEWHERE.get(name, "is not a webhook field"))
     for name in changes.keys() & SWITCHES:
         if not isinstance(changes[name], bool):
             faults.add(name, "must be true or false")

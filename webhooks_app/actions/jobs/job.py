@@ -56,7 +56,11 @@ def cancel_job(actor: Actor, job: Job) -> Job:
             audit.record(actor, "job.cancelled", fresh, now=now)
         fresh.refresh_from_db(using=alias)
     if fresh.state not in (*OPEN, Job.State.CANCELLED):
-        raise Conflict("the job has ended", code="job_ended", fix="Only open jobs can be cancelled.")
+        raise Conflict(
+            "the job has already finished",
+            code="job_ended",
+            fix="Only queued or running jobs can be cancelled.",
+        )
     return fresh
 
 

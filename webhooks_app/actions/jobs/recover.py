@@ -157,7 +157,7 @@ def recoverable_since(actor: Actor, endpoint: Endpoint, moments: Iterable[dateti
 def _check(since: object, until: object) -> None:
     faults = Faults()
     if since is None:
-        faults.add("since", "must be given")
+        faults.add("since", "is required")
     check_window(since, until, faults)
     faults.finish()
 

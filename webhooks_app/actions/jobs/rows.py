@@ -1,6 +1,5 @@
 """The row of a job in a batch's transaction: held by its claim, moved on together with what was done."""
 
-import json
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -9,6 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from ...db import transactions
 from ...db.transactions import Tx
+from ...models import Endpoint, Job
 from ...pipeline.states import lock_states
 
 
@@ -43,23 +43,22 @@ def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Held:
     row = tx.row()
     if row is None:
         raise ClaimLostError
-    return Held(job_id, row[0], row[1], row[2], bool(row[3]), transactions.read(row[4]))
+    total, done, skipped, is_cancelled, now = row
+    return Held(job_id, total, done, skipped, bool(is_cancelled), transactions.read(now))
 
 
 def move_on(
     tx: Tx, held: Held, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
 ) -> None:
     """Note how far the job is and when it got there, and let whoever comes next have it, after its rest."""
-    tx.execute(
-        """UPDATE webhooks_app_job SET cursor = %s, done = %s, skipped = %s, claimed_until = %s
-        WHERE id = %s""",
-        [cursor, held.done + done, held.skipped + skipped, tx.dialect.time(held.now + rest), held.id],
+    Job.objects.using(tx.alias).filter(pk=held.id).update(
+        cursor=cursor, done=held.done + done, skipped=held.skipped + skipped, claimed_until=held.now + rest
     )
 
 
 def note(tx: Tx, job_id: int, params: Mapping[str, Any]) -> None:
     """Store what a job goes by from here on, as JSON; its row is locked."""
-    tx.execute("UPDATE webhooks_app_job SET params = %s WHERE id = %s", [json.dumps(params), job_id])
+    Job.objects.using(tx.alias).filter(pk=job_id).update(params=dict(params))
 
 
 def finish(tx: Tx, held: Held, state: str, *, done: int, skipped: int, error: str = "") -> None:
@@ -68,21 +67,18 @@ def finish(tx: Tx, held: Held, state: str, *, done: int, skipped: int, error: st
     skipped += held.skipped
     if state == "succeeded":
         skipped = max(skipped, held.total - done)
-    tx.execute(
-        """UPDATE webhooks_app_job SET state = %s, done = %s, skipped = %s, total = %s, error = %s,
-        finished_at = %s, claimed_until = NULL WHERE id = %s""",
-        [
-            state,
-            done,
-            skipped,
-            max(held.total, done + skipped),
-            error,
-            tx.dialect.time(held.now),
-            held.id,
-        ],
+    job = Job.objects.using(tx.alias).filter(pk=held.id)
+    job.update(
+        state=state,
+        done=done,
+        skipped=skipped,
+        total=max(held.total, done + skipped),
+        error=error,
+        finished_at=held.now,
+        claimed_until=None,
     )
     # The labels that an erasure looked for may be what was to be forgotten.
-    tx.execute("UPDATE webhooks_app_job SET params = '{}' WHERE id = %s AND kind = 'erase'", [held.id])
+    job.filter(kind=Job.Kind.ERASE).update(params={})
 
 
 def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | None]:
@@ -92,11 +88,8 @@ def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | Non
     """
     enabled = {key: state.enabled for key, state in lock_states(tx, endpoint_ids).rows.items()}
     # A later statement: it sees what was committed while the lock was waited for.
-    condition, values = tx.dialect.among("id", sorted(enabled))
-    tx.execute(
-        f"SELECT id, ordering FROM webhooks_app_endpoint WHERE {condition} AND deleted_at IS NULL", values
-    )
-    return {row[0]: row[1] if enabled[row[0]] else None for row in tx.rows()}
+    endpoints = Endpoint.objects.using(tx.alias).filter(pk__in=sorted(enabled), deleted_at__isnull=True)
+    return {pk: ordering if enabled[pk] else None for pk, ordering in endpoints.values_list("pk", "ordering")}
 
 
 T = TypeVar("T")

@@ -9,11 +9,16 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from django.db.models import F
+
 from ...core.states import DEAD_LETTERED
+from ...db.keyset import Among
 from ...db.transactions import Tx
+from ...models import Attempt, Delivery, Event, Evidence
 from ...pipeline.ending import end_unsent
 from ...pipeline.states import lock_states
 from ...pipeline.work import Ended
+from ..deliveries.eligible import has_payload
 
 ERROR = "event_unavailable"
 
@@ -43,50 +48,36 @@ def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> Erased:
     keys = [target.id for target in targets]
     payloads = _drop(tx, [target.id for target in targets if not target.is_away])
     _end_fan_out(tx, keys, now)
-    condition, ids = tx.dialect.among("event_id", sorted(keys))
-    tx.execute(f"SELECT id, endpoint_id FROM webhooks_app_delivery WHERE {condition}", ids)
-    erased = _forget(tx, tx.rows(), now)
+    deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=keys)
+    erased = _forget(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
     erased.payloads = payloads
     return erased
 
 
 def forget_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> Erased:
     """End what is open of these deliveries, whose events have no body any more, and forget their evidence."""
-    condition, ids = tx.dialect.among("id", sorted(delivery_ids))
-    tx.execute(f"SELECT id, endpoint_id FROM webhooks_app_delivery WHERE {condition}", ids)
-    return _forget(tx, tx.rows(), now)
+    deliveries = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids))
+    return _forget(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
 
 
 def _drop(tx: Tx, event_ids: Collection[int]) -> int:
-    condition, ids = tx.dialect.among("id", sorted(event_ids))
-    tx.execute(
-        f"""UPDATE webhooks_app_evidence SET salt = NULL
-        WHERE event_id IN (SELECT public_id FROM webhooks_app_event WHERE {condition})""",
-        ids,
-    )
-    tx.execute(
-        f"""UPDATE webhooks_app_event SET body = NULL, outbox_alias = NULL, outbox_id = NULL
-        WHERE {condition} AND (body IS NOT NULL OR outbox_alias IS NOT NULL)""",
-        ids,
-    )
-    return int(tx.cursor.rowcount)
+    events = Event.objects.using(tx.alias).filter(pk__in=event_ids)
+    Evidence.objects.using(tx.alias).filter(event_id__in=events.values("public_id")).update(salt=None)
+    return events.filter(has_payload()).update(body=None, outbox_alias=None, outbox_id=None)
 
 
 def _end_fan_out(tx: Tx, event_ids: Collection[int], now: datetime) -> None:
     """Let no more endpoints have these events."""
-    condition, ids = tx.dialect.among("id", sorted(event_ids))
-    tx.execute(
-        f"UPDATE webhooks_app_event SET fanned_out_at = %s WHERE {condition} AND fanned_out_at IS NULL",
-        [tx.dialect.time(now), *ids],
-    )
+    events = Event.objects.using(tx.alias).filter(pk__in=event_ids, fanned_out_at__isnull=True)
+    events.update(fanned_out_at=now)
 
 
 def _forget(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> Erased:
     """Do what there is to do about deliveries (key, endpoint's key)."""
     if not rows:
         return Erased()
-    deliveries = sorted(row[0] for row in rows)
-    lock_states(tx, {row[1] for row in rows})
+    deliveries = sorted(delivery_id for delivery_id, _ in rows)
+    lock_states(tx, {endpoint_id for _, endpoint_id in rows})
     busy = _lock_deliveries(tx, deliveries, now)
     ended, _ = end_unsent(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
     _fence(tx, deliveries, now)
@@ -102,25 +93,18 @@ def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list
         WHERE {condition} ORDER BY id {tx.dialect.lock_row}""",
         [tx.dialect.time(now), *ids],
     )
-    return [row[0] for row in tx.rows() if row[1]]
+    return [delivery_id for delivery_id, is_leased in tx.rows() if is_leased]
 
 
 def _fence(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:
     """Take lapsed claims of ended deliveries away: a worker that wakes up is not to record its reply."""
-    condition, ids = tx.dialect.among("id", delivery_ids)
-    tx.execute(
-        f"""UPDATE webhooks_app_delivery SET lease_token = NULL, lease_until = NULL
-        WHERE {condition} AND lease_until < %s""",
-        [*ids, tx.dialect.time(now)],
-    )
+    expired = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids), lease_until__lt=now)
+    expired.update(lease_token=None, lease_until=None)
 
 
 def _forget_evidence(tx: Tx, delivery_ids: Sequence[int]) -> None:
     """A receiver may have answered with what it was sent, and a digest tells who guesses right."""
-    condition, ids = tx.dialect.among("delivery_id", delivery_ids)
-    tx.execute(
-        f"""UPDATE webhooks_app_attempt SET reply_body = %s, reply_headers = %s, body_sha256 = NULL,
-        signature = '' WHERE {condition}""",
-        [b"", "[]", *ids],
-    )
-    tx.execute(f"UPDATE webhooks_app_evidence SET salt = NULL WHERE {condition} AND salt IS NOT NULL", ids)
+    selected = Among(F("delivery_id"), delivery_ids)
+    attempts = Attempt.objects.using(tx.alias).filter(selected)
+    attempts.update(reply_body=b"", reply_headers=[], body_sha256=None, signature="")
+    Evidence.objects.using(tx.alias).filter(selected, salt__isnull=False).update(salt=None)

@@ -25,7 +25,7 @@ LABELS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256}
 # As long as the column that holds a job's error.
 MAX_ERROR: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
-_FIX: Final = "make them answer under these names in DATABASES, and erase again"
+_FIX: Final = "make these DATABASES aliases reachable, then erase again"
 
 
 @dataclass(slots=True)
@@ -126,33 +126,22 @@ def read_labelled(
         labels: values of `tenant_id`, `identity_id` and `subject`, at least one.
         between: keys, the first excluded.
     """
-    condition, values = _with(labels)
-    tx.execute(
-        f"""SELECT id, event_id, dispatched_at IS NULL FROM webhooks_app_outboxentry
-        WHERE id > %s AND id <= %s AND recorded_at <= %s AND {condition} ORDER BY id LIMIT %s""",
-        [*between, tx.dialect.time(before), *values, limit],
+    low, high = between
+    entries = OutboxEntry.objects.using(tx.alias).filter(
+        pk__gt=low, pk__lte=high, recorded_at__lte=before, **labels
     )
-    return [Labelled(row[0], row[1], bool(row[2])) for row in tx.rows()]
+    rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
+    return [Labelled(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
 
 
 def count_labelled(tx: Tx, labels: Mapping[str, str]) -> int:
     """Return how many entries with these labels no fan-out has finished with."""
-    condition, values = _with(labels)
-    tx.execute(
-        f"SELECT COUNT(*) FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL AND {condition}", values
-    )
-    return int(tx.row()[0])
-
-
-def _with(labels: Mapping[str, str]) -> tuple[str, list[str]]:
-    names = sorted(labels)
-    return " AND ".join(f"{name} = %s" for name in names), [labels[name] for name in names]
+    return OutboxEntry.objects.using(tx.alias).filter(dispatched_at__isnull=True, **labels).count()
 
 
 def last_key(tx: Tx) -> int:
     """Return the highest key of the outbox."""
-    tx.execute("SELECT COALESCE(MAX(id), 0) FROM webhooks_app_outboxentry")
-    return int(tx.row()[0])
+    return OutboxEntry.objects.using(tx.alias).aggregate(last=Max("pk"))["last"] or 0
 
 
 def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:

@@ -47,10 +47,8 @@ def _merge(tx: Tx, minute: datetime) -> None:
     if minute != _hour(minute):
         tx.execute(_MERGE, [tx.dialect.time(_hour(minute)), tx.dialect.time(minute)])
         tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.time(minute)])
-    tx.execute(
-        "UPDATE webhooks_app_pipelinelock SET value = %s WHERE name = %s AND value < %s",
-        [until := int((minute + MINUTE).timestamp()), MERGED, until],
-    )
+    until = int((minute + MINUTE).timestamp())
+    PipelineLock.objects.using(tx.alias).filter(name=MERGED, value__lt=until).update(value=until)
 
 
 def prune_statistics(sweep: Sweep) -> None:

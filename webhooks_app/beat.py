@@ -1,8 +1,10 @@
-"""The periodic work, ready for Celery beat."""
+"""The schedule of periodic tasks for Celery beat."""
 
 from typing import Any
 
 from .pipeline.publisher import ALERT, PRUNE, RUN_JOBS, TICK
+
+__all__ = ["beat_schedule"]
 
 TICK_SECONDS = 5.0
 JOBS_SECONDS = 5.0

@@ -318,8 +318,8 @@ def _owner_filter(name: str, owner: object) -> str:
     return fields.text(name, owner_id(name, owner), at_most=fields.MAX_ID)
 
 
-def _check_keywords(function: str, given: Collection[str], allowed: frozenset[str]) -> None:
-    for name in given:
+def _check_keywords(function: str, keywords: Collection[str], allowed: frozenset[str]) -> None:
+    for name in keywords:
         if name not in allowed:
             raise TypeError(
                 f"{function}() got an unexpected keyword argument {name!r}. "

@@ -24,8 +24,8 @@ __all__ = ["EventRef", "aemit", "aemit_many", "emit", "emit_many"]
 
 Reference = str | int | UUID | Model
 Owner = tuple[str, str | int | UUID] | Model
-# A zone may take a moment further than Python can read it back.
-_LAST = datetime.max.replace(tzinfo=UTC)
+# With its UTC offset, a datetime can exceed the range that Python can read back from the database.
+_MAX_DATETIME = datetime.max.replace(tzinfo=UTC)
 
 
 def emit(
@@ -82,21 +82,21 @@ def emit(
     return record_drafts([prepare(values, using)], using)[0]
 
 
-_KEYS = signature(emit).parameters.keys() - {"using"}
+_EMIT_ARGUMENTS = signature(emit).parameters.keys() - {"using"}
 
 
 def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) -> list[EventRef]:
-    """Record many events in one go; each item holds the arguments of `emit` by name.
+    """Record several events. Each item is a dictionary of keyword arguments for `emit()`.
 
-    Owners are locked in key order, so two batches cannot deadlock; two single emits for two owners in
-    opposite order can.
+    Sequence owners are locked in sorted order, so two batches cannot deadlock. Separate `emit()` calls can
+    deadlock if two transactions use the same owners in opposite order.
 
     Raises:
-        OutboxError: as `emit`.
-        InvalidEvent: as `emit`; the path starts with the item's index, such as `/3/data/price`.
+        OutboxError: The call is outside `transaction.atomic()` and `REQUIRE_ATOMIC` is enabled.
+        InvalidEvent: An item is invalid. The path starts with its index, such as `/3/data/price`.
     """
-    days, now = _days(using), timezone.now()
-    drafts = [_draft_item(place, item, days, now) for place, item in enumerate(events)]
+    days, now = _build_retention_lookup(using), timezone.now()
+    drafts = [_draft_item(index, item, days, now) for index, item in enumerate(events)]
     return record_drafts(drafts, using) if drafts else []
 
 
@@ -143,20 +143,21 @@ async def aemit_many(events: Iterable[Mapping[str, Any]], *, using: str | None =
 
 def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
     """Validate the arguments of `emit()`, except for `data`, and return them as a draft."""
-    return _checked(draft(values, _days(using), timezone.now()))
+    return _validate_draft(draft(values, _build_retention_lookup(using), timezone.now()))
 
 
-def _draft_item(place: int, item: Mapping[str, Any], days: Days, now: datetime) -> Draft:
+def _draft_item(index: int, item: Mapping[str, Any], days: Days, now: datetime) -> Draft:
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
-        raise InvalidEvent(f"/{place}", 'must be a dict with at least "type" and "data"')
-    for key in item.keys() - _KEYS:
+        raise InvalidEvent(f"/{index}", 'must be a dict with at least "type" and "data"')
+    for key in item.keys() - _EMIT_ARGUMENTS:
         raise InvalidEvent(
-            f"/{place}/{key}", f"is not an argument; the valid arguments are {', '.join(sorted(_KEYS))}"
+            f"/{index}/{key}",
+            f"is not an argument; the valid arguments are {', '.join(sorted(_EMIT_ARGUMENTS))}",
         )
-    return _checked(draft(item, days, now, path=f"/{place}"))
+    return _validate_draft(draft(item, days, now, path=f"/{index}"))
 
 
-def _days(using: str | None) -> Days:
+def _build_retention_lookup(using: str | None) -> Days:
     """Return a cached function that gives a tenant's retention in days.
 
     If a separate delivery database is down, that is the default retention, so that `emit` still works.
@@ -164,7 +165,7 @@ def _days(using: str | None) -> Days:
     settings = current()
 
     @cache
-    def ask(tenant_id: str | None) -> int:
+    def get_days(tenant_id: str | None) -> int:
         try:
             return read_days(settings.DATABASE, tenant_id)
         except (DatabaseError, InterfaceError):
@@ -172,12 +173,12 @@ def _days(using: str | None) -> Days:
                 raise
             return settings.RETENTION_DAYS
 
-    return ask
+    return get_days
 
 
-def _checked(event: Draft) -> Draft:
+def _validate_draft(event: Draft) -> Draft:
     prefix = f"{event.path}/" if event.path else ""
-    if event.expires_at and event.expires_at > _LAST:
+    if event.expires_at and event.expires_at > _MAX_DATETIME:
         raise InvalidEvent(f"{prefix}expires_at", "must not be after the year 9999 in UTC")
     if event.tenant_id is None and current().REQUIRE_TENANT:
         message = "is missing: no customer would get this event (REQUIRE_TENANT is on)"
@@ -205,8 +206,8 @@ def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
         )
     traced = tracing.emitting(drafts) if settings.TRACING else nullcontext(drafts)
     try:
-        with nullcontext() if is_atomic else transaction.atomic(using=alias), traced as given:
-            refs = append(alias, given, settings)
+        with nullcontext() if is_atomic else transaction.atomic(using=alias), traced as traced_drafts:
+            refs = append(alias, traced_drafts, settings)
             publisher.wake_on_commit(alias)
             return refs
     except DatabaseError as error:

@@ -1,45 +1,65 @@
-"""Errors of the webhook sender.
+"""The exceptions that webhooks_app raises.
 
-WebhooksError
-├── ConfigurationError          a setting is wrong; the system checks list every fault
-│   └── InvalidActor            a value of an Actor is refused, such as one of the host's resolver
-├── EmitError                   nothing was written
-│   ├── OutboxError             emit outside a transaction
-│   └── InvalidEvent            a value of the event is refused; `path` says which
-│       └── EventTooLarge       the envelope exceeds MAX_BODY_BYTES
-└── ActionError                 a person's request cannot be carried out
-    ├── InvalidRequest          `errors` lists path and message of every fault
-    ├── NotFound                missing, or not the caller's to see
-    ├── PermissionDenied        the caller lacks a permission
-    ├── Conflict                the state of the object forbids it now
-    ├── LimitReached            too many endpoints
-    ├── TooManyRequests         too many requests wait for somebody else's machine; try again later
-    ├── QuotaExceeded           more bytes than may be written now; `retry_after` says when they may
-    └── OutOfResources          this process has no files or threads left; nobody else is to blame
-        └── ProxyUnavailable    nor has it a way out: the proxy of PROXY_URL does not work
+    WebhooksError
+    ├── ConfigurationError
+    │   └── InvalidActor
+    ├── EmitError
+    │   ├── OutboxError
+    │   └── InvalidEvent
+    │       └── EventTooLarge
+    └── ActionError
+        ├── InvalidRequest
+        ├── NotFound
+        ├── PermissionDenied
+        ├── Conflict
+        ├── LimitReached
+        ├── TooManyRequests
+        ├── QuotaExceeded
+        └── OutOfResources
+            └── ProxyUnavailable
 
-Every class has a machine `code`; errors that callers also know by a builtin name subclass it.
+Every exception has a machine-readable `code`. Some also subclass the matching built-in exception.
 """
 
 from collections.abc import Sequence
 
 from .core.untrusted import printable
 
+__all__ = [
+    "ActionError",
+    "ConfigurationError",
+    "Conflict",
+    "EmitError",
+    "EventTooLarge",
+    "InvalidActor",
+    "InvalidEvent",
+    "InvalidRequest",
+    "LimitReached",
+    "NotFound",
+    "OutOfResources",
+    "OutboxError",
+    "PermissionDenied",
+    "ProxyUnavailable",
+    "QuotaExceeded",
+    "TooManyRequests",
+    "WebhooksError",
+]
+
 
 class WebhooksError(Exception):
-    """Something the webhook sender refuses."""
+    """The base class of the app's exceptions."""
 
     code = "webhooks_error"
 
 
 class ConfigurationError(WebhooksError):
-    """The WEBHOOKS setting is wrong."""
+    """The WEBHOOKS setting is invalid. The system checks list every problem."""
 
     code = "configuration"
 
 
 class InvalidActor(ConfigurationError, ValueError):
-    """A caller cannot be described so: what the host's ACTOR_RESOLVER says of it is wrong."""
+    """An Actor has an invalid value, or ACTOR_RESOLVER returned an invalid result."""
 
     code = "invalid_actor"
 
@@ -51,17 +71,17 @@ class EmitError(WebhooksError):
 
 
 class OutboxError(EmitError, RuntimeError):
-    """emit() was called outside transaction.atomic(): it could not share the fate of the business change."""
+    """The outbox cannot be used, for example because emit() was called outside transaction.atomic()."""
 
     code = "outbox_outside_transaction"
 
 
 class InvalidEvent(EmitError, ValueError):
-    """A value given to emit() is refused.
+    """An argument of emit() is invalid.
 
     Args:
-        path: JSON Pointer of the value (`/data/lines/3/price`) or the name of the argument (`tenant`).
-        message: what is wrong and what would be right.
+        path: The value's JSON Pointer (`/data/lines/3/price`) or the argument's name (`tenant`).
+        message: A description of the problem and the expected value.
     """
 
     code = "invalid_event"
@@ -79,12 +99,12 @@ class EventTooLarge(InvalidEvent):
 
 
 class ActionError(WebhooksError):
-    """The action was not carried out; nothing changed.
+    """An action was rejected, and nothing was changed.
 
     Args:
-        message: what is wrong.
-        code: machine code; the class's own by default.
-        fix: what the caller can do about it.
+        message: A description of the problem.
+        code: A machine-readable code. Defaults to the class's code.
+        fix: How the caller can resolve the problem.
     """
 
     code = "action_refused"
@@ -98,15 +118,15 @@ class ActionError(WebhooksError):
 
     @property
     def told(self) -> str:
-        """What is wrong and what can be done about it, as people read it."""
+        """The message and the suggested fix, for display to users."""
         return printable(f"{self.message}. {self.fix}".strip())
 
 
 class InvalidRequest(ActionError, ValueError):
-    """Values of the request are refused.
+    """One or more values are invalid.
 
     Args:
-        errors: pairs of path (`url`, `headers/0/name`) and message.
+        errors: Pairs of a field path, such as `url` or `headers/0/name`, and a message.
     """
 
     code = "invalid_request"
@@ -117,7 +137,7 @@ class InvalidRequest(ActionError, ValueError):
 
 
 class NotFound(ActionError, LookupError):
-    """There is no such object, or the caller may not see it."""
+    """The object does not exist or is outside the caller's scope."""
 
     code = "not_found"
 
@@ -126,7 +146,7 @@ class PermissionDenied(ActionError):
     """The caller lacks a permission.
 
     Args:
-        required: the permissions that it takes, as far as they have names.
+        required: The names of the missing permissions, if applicable.
     """
 
     code = "permission_denied"
@@ -139,23 +159,23 @@ class PermissionDenied(ActionError):
 
 
 class Conflict(ActionError):
-    """The object's state forbids this now."""
+    """The action conflicts with the object's current state."""
 
     code = "conflict"
 
 
 class LimitReached(ActionError):
-    """A scope may have no more endpoints."""
+    """The owner has reached the maximum number of endpoints."""
 
     code = "webhook_limit_reached"
 
 
 class TooManyRequests(ActionError):
-    """Too many requests wait already; the same one may succeed later.
+    """Too many slow operations are in progress. The request can be retried later.
 
     Args:
-        limit: which limit is reached: `waiting`, the caller's own, or `process`, that of the web process.
-        retry_after: seconds until it is worth another try.
+        limit: `waiting` for the caller's time budget, or `process` for the web process's concurrency limit.
+        retry_after: The number of seconds to wait before retrying.
     """
 
     code = "rate_limited"
@@ -168,10 +188,10 @@ class TooManyRequests(ActionError):
 
 
 class QuotaExceeded(ActionError):
-    """The bytes do not fit into the storage quota of the actor's tenant or partner.
+    """The action would exceed the storage quota of the actor's tenant or partner.
 
     Args:
-        retry_after: seconds until they do.
+        retry_after: The number of seconds until enough quota is available.
     """
 
     code = "storage_quota_exceeded"
@@ -183,7 +203,7 @@ class QuotaExceeded(ActionError):
 
 
 class OutOfResources(ActionError):
-    """This process has no files or threads left, so it could not even begin to send."""
+    """Nothing was sent because this process has run out of file descriptors or threads."""
 
     code = "unavailable"
 
@@ -192,7 +212,7 @@ class OutOfResources(ActionError):
 
 
 class ProxyUnavailable(OutOfResources):
-    """The proxy that requests leave through does not work, so nothing was sent."""
+    """Nothing was sent because the proxy in PROXY_URL is unavailable."""
 
     def __init__(self) -> None:
         super().__init__("the outbound proxy is unavailable")

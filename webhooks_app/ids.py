@@ -1,4 +1,4 @@
-"""New ids: the clock and randomness that `core.ids` does without."""
+"""Generate IDs from the clock and random bytes. The pure formatting functions are in `core.ids`."""
 
 import os
 import threading
@@ -11,7 +11,7 @@ from .core.ids import format_id
 _RANDOM_BITS = 80
 
 
-def _ulid(millis: int) -> int:
+def _generate_ulid(millis: int) -> int:
     return millis << _RANDOM_BITS | int.from_bytes(os.urandom(_RANDOM_BITS // 8))
 
 
@@ -25,36 +25,36 @@ class _Sequence:
     def next(self) -> int:
         with self._lock:
             millis = time.time_ns() // 1_000_000
-            self._last = _ulid(millis) if millis > self._last >> _RANDOM_BITS else self._last + 1
+            self._last = _generate_ulid(millis) if millis > self._last >> _RANDOM_BITS else self._last + 1
             return self._last
 
 
 _sequence = _Sequence()
 
 
-def _start_anew() -> None:
+def _reset_sequence() -> None:
     """Reset the sequence in a forked child, which would otherwise repeat its parent's IDs."""
     global _sequence
     _sequence = _Sequence()
 
 
-os.register_at_fork(after_in_child=_start_anew)
+os.register_at_fork(after_in_child=_reset_sequence)
 
 
 def new_ulid_int() -> int:
-    """Return a new 128-bit ULID: unique, and above every earlier one of this process."""
+    """Return a new 128-bit ULID that is greater than all earlier ones from this process."""
     return _sequence.next()
 
 
 def new_id(prefix: str) -> str:
-    """Return a new public id. Raises ValueError for a prefix that is not in `core.ids.PREFIXES`."""
+    """Return a new public ID. Raise ValueError if the prefix is not in `core.ids.PREFIXES`."""
     return format_id(prefix, new_ulid_int())
 
 
 def new_token() -> uuid.UUID:
-    """Return a lease token: 48 bits of time, 80 fresh random bits.
+    """Return a lease token with a 48-bit timestamp and 80 random bits.
 
-    Not monotonic on purpose: `attempt_id` adds delivery keys to the random part, so two tokens that
-    follow each other by one would give two attempts the same id.
+    Tokens are deliberately not sequential. An attempt's ID is the token plus the delivery's primary key, so
+    consecutive tokens could give two attempts the same ID.
     """
-    return uuid.UUID(int=_ulid(time.time_ns() // 1_000_000))
+    return uuid.UUID(int=_generate_ulid(time.time_ns() // 1_000_000))

@@ -1,26 +1,41 @@
-"""Public signals. Receivers get `sender` (a model) and the arguments named here; what they raise is logged.
-
-attempt_recorded    sender=Attempt. After the record committed, once per attempt: endpoint_id, event_id,
-                    event_type, number, status, error, http_status, duration_ms (milliseconds).
-delivery_ended      sender=Delivery. After commit, once per end other than delivered: endpoint_id, event_id,
-                    state, error, attempts.
-breaker_changed     sender=Endpoint. After commit: endpoint_id, state (open, half_open, closed), reason (an
-                    error code).
-endpoint_disabled   sender=Endpoint. After commit, when the sender itself disabled it: endpoint_id, reason.
-endpoint_recovered  sender=Endpoint. After commit, when an endpoint that was warned about, or whose breaker
-                    was open, takes deliveries again: endpoint_id, reason (delivered, breaker_closed).
-endpoint_warned     sender=Endpoint. After commit, when it has failed for long but is not disabled yet, or
-                    redirects: endpoint_id, reason (failing, redirect).
-entry_set_aside     sender=OutboxEntry. A fan-out failed three times and needs a person: event_id,
-                    outbox_alias.
-"""
+"""Public signals. They are sent after the transaction commits, and exceptions in receivers are logged."""
 
 from django.dispatch import Signal
 
+__all__ = [
+    "attempt_recorded",
+    "breaker_changed",
+    "delivery_ended",
+    "endpoint_disabled",
+    "endpoint_recovered",
+    "endpoint_warned",
+    "entry_set_aside",
+]
+
+# An attempt was recorded. The sender is Attempt.
+# Arguments: endpoint_id, event_id, event_type, number, status, error, http_status, duration_ms.
 attempt_recorded = Signal()
+
+# A delivery finished without being delivered. The sender is Delivery.
+# Arguments: endpoint_id, event_id, state, error, attempts.
 delivery_ended = Signal()
+
+# A circuit breaker changed state. The sender is Endpoint.
+# Arguments: endpoint_id, state ("open", "half_open" or "closed"), reason (an error code).
 breaker_changed = Signal()
+
+# An endpoint was disabled automatically. The sender is Endpoint.
+# Arguments: endpoint_id, reason.
 endpoint_disabled = Signal()
+
+# An endpoint accepts deliveries again after a warning or an open circuit breaker. The sender is Endpoint.
+# Arguments: endpoint_id, reason ("delivered" or "breaker_closed").
 endpoint_recovered = Signal()
+
+# An endpoint redirects, or has been failing for a long time but is not disabled yet. The sender is Endpoint.
+# Arguments: endpoint_id, reason ("failing" or "redirect").
 endpoint_warned = Signal()
+
+# An outbox entry was quarantined after three failed fan-outs and needs attention. The sender is OutboxEntry.
+# Arguments: event_id, outbox_alias.
 entry_set_aside = Signal()

@@ -1,9 +1,15 @@
-"""Who owns a tenant, and who is suspended: the tables Tenant and Partner, or the host's own class (TENANCY).
+"""Look up a tenant's partner, suspension and retention period, in the models or through the TENANCY class.
 
-The host's class has three methods: `partner_of(tenant_id) -> str | None`,
-`is_suspended(tenant_id, partner_id) -> bool` and `retention_days(tenant_id) -> int | None`. Two more let
-staff see and type names instead of ids: `names_of(tenant_ids) -> Mapping[str, str]` and
-`find_tenants(text) -> Iterable[str]`.
+A TENANCY class must implement these methods:
+
+    partner_of(tenant_id) -> str | None
+    is_suspended(tenant_id, partner_id) -> bool
+    retention_days(tenant_id) -> int | None
+
+Two optional methods let staff users see and search for names instead of IDs:
+
+    names_of(tenant_ids) -> Mapping[str, str]
+    find_tenants(text) -> Iterable[str]
 """
 
 import logging
@@ -31,7 +37,7 @@ UNKNOWN_RETENTION_DAYS = 15_000
 
 
 def host() -> Any:
-    """Return an instance of the host's class, or None."""
+    """Return the instance of the TENANCY class, or None if none is configured."""
     return _instance(current().TENANCY)
 
 
@@ -61,25 +67,25 @@ def is_host_error(error: Exception) -> bool:
     return _HOST_ERROR_NOTE in getattr(error, "__notes__", ())
 
 
-def partner_by(own: Any, tenant_id: str) -> str | None:
-    """Return the partner that the host's class `own` names, whose key may be a number or a UUID."""
-    return id_text(_call(own, "partner_of", tenant_id))  # type: ignore[return-value]
+def partner_by(backend: Any, tenant_id: str) -> str | None:
+    """Return the tenant's partner ID from the TENANCY class, converting an integer or UUID to a string."""
+    return id_text(_call(backend, "partner_of", tenant_id))  # type: ignore[return-value]
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
-    """Whether the host's class holds this scope's endpoints; the lease itself reads the tables."""
-    own = host()
+    """Return whether the TENANCY class suspends this owner. The lease query checks the models separately."""
+    backend = host()
     return (
-        own is not None
+        backend is not None
         and (tenant_id or partner_id) is not None
-        and _call(own, "is_suspended", tenant_id, partner_id)
+        and _call(backend, "is_suspended", tenant_id, partner_id)
     )
 
 
 def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
-    """Raise Conflict (`tenant_suspended`) when nothing may leave for the endpoint's tenant or partner.
+    """Raise Conflict (`tenant_suspended`) if the endpoint's tenant or partner is suspended.
 
-    The tables count, and the host's class too where there is one, as for the deliveries that the path sends.
+    As in the delivery pipeline, both the models and the TENANCY class can suspend an owner.
     """
     tenants = Tenant.objects.using(alias).filter(
         Q(suspended_at__isnull=False) | Q(partner__suspended_at__isnull=False), pk=endpoint.tenant_id
@@ -94,24 +100,24 @@ def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
 
 
 def has_left(tenant_id: str | None, chosen_by: str | None, in_table: str | None) -> bool:
-    """Whether a tenant is no longer with the partner that chose where its endpoint is; None: no partner did.
+    """Return whether the tenant has left `chosen_by`, the partner (if any) that configured its endpoint.
 
-    `in_table` is the partner that the table Tenant says; the host's class goes before it.
+    `in_table` is the partner stored in the Tenant model. A TENANCY class takes precedence over it.
     """
     if tenant_id is None or chosen_by is None:
         return False
-    own = host()
-    return chosen_by != (in_table if own is None else partner_by(own, tenant_id))
+    backend = host()
+    return chosen_by != (in_table if backend is None else partner_by(backend, tenant_id))
 
 
 def partners_of(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     """Return the partner of each tenant that has one."""
     if not tenant_ids:
         return {}
-    own = host()
-    if own is not None:
-        found = {tenant_id: partner_by(own, tenant_id) for tenant_id in tenant_ids}
-        return {tenant_id: partner for tenant_id, partner in found.items() if partner is not None}
+    backend = host()
+    if backend is not None:
+        partners = {tenant_id: partner_by(backend, tenant_id) for tenant_id in tenant_ids}
+        return {tenant_id: partner for tenant_id, partner in partners.items() if partner is not None}
     condition, values = tx.dialect.among("id", sorted(tenant_ids))
     tx.execute(
         f"SELECT id, partner_id FROM webhooks_app_tenant WHERE {condition} AND partner_id IS NOT NULL", values
@@ -120,59 +126,62 @@ def partners_of(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
 
 
 def partner_of(alias: str, tenant_id: str) -> str | None:
-    """Return the tenant's partner; a tenant nobody knows has none."""
+    """Return the tenant's partner ID, or None if the tenant is unknown or has no partner."""
     with reading(alias) as tx:
         return partners_of(tx, [tenant_id]).get(tenant_id)
 
 
 def tenants_of(alias: str, partner_id: str) -> Iterable[str | None]:
-    """Return the partner's tenants; of those that only the host's class knows, the ones with endpoints."""
-    own = host()
-    if own is None:
+    """Return the partner's tenant IDs. With a TENANCY class, only tenants that have endpoints are found."""
+    backend = host()
+    if backend is None:
         return Tenant.objects.using(alias).filter(partner_id=partner_id).values_list("pk", flat=True)
-    known = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
-    ids = known.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
-    return [tenant_id for tenant_id in ids if partner_by(own, str(tenant_id)) == partner_id]
+    endpoints = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
+    ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
+    return [tenant_id for tenant_id in ids if partner_by(backend, str(tenant_id)) == partner_id]
 
 
 def names_of(tenant_ids: Collection[str]) -> Mapping[str, str]:
-    """Return what people call these tenants, where the host's class says it."""
-    ask = getattr(host(), "names_of", None)
-    return ask(tenant_ids) if ask is not None and tenant_ids else {}
+    """Return the tenants' display names, if the TENANCY class provides them."""
+    method = getattr(host(), "names_of", None)
+    return method(tenant_ids) if method is not None and tenant_ids else {}
 
 
 def name_owners(endpoints: Iterable[Endpoint]) -> None:
-    """Let endpoints know what people call their tenants."""
+    """Set `owner_name` on each endpoint."""
     rows = list(endpoints)
     names = names_of({row.tenant_id for row in rows if row.tenant_id is not None})
     for row in rows:
         row.owner_name = str(names.get(row.tenant_id or "") or row.tenant_id or row.partner_id or "")
 
 
-def find_tenants(alias: str, text: str, most: int) -> list[str]:
-    """Return tenants by their names, or else by the beginning of their ids; "": any."""
-    ask = getattr(host(), "find_tenants", None)
-    if ask is not None:
-        return [str(id_text(each)) for each in islice(ask(text), most)]
-    beginning = Q(pk__startswith=text) | Q(pk__startswith=text.lower())
-    rows = Tenant.objects.using(alias).filter(beginning).order_by("pk")
-    return list(rows.values_list("pk", flat=True)[:most])
+def find_tenants(alias: str, text: str, limit: int) -> list[str]:
+    """Search for tenants through the TENANCY class, or else by ID prefix. An empty string matches all."""
+    method = getattr(host(), "find_tenants", None)
+    if method is not None:
+        return [str(id_text(each)) for each in islice(method(text), limit)]
+    prefix = Q(pk__startswith=text) | Q(pk__startswith=text.lower())
+    rows = Tenant.objects.using(alias).filter(prefix).order_by("pk")
+    return list(rows.values_list("pk", flat=True)[:limit])
 
 
 Days = Callable[[str | None], int]
-# Nobody's are fewer: what is younger needs no look at whose it is.
+# The shortest possible retention period. Newer events need no lookup of their tenant's period.
 LEAST = timedelta(days=1)
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """The days of all tenants: ``days`` asks for one (None: no tenant), ``shortest`` is a lower bound."""
+    """The retention periods of all tenants.
+
+    `days` returns the period for a tenant ID, which can be None. `shortest` is a lower bound on all periods.
+    """
 
     days: Days
     shortest: int
 
     def cutoff(self, now: datetime, *tenant_ids: str | None) -> datetime:
-        """Return the moment up to which events are past the retention of one of these tenants."""
+        """Return the cutoff for the shortest retention period among these tenants."""
         return now - timedelta(days=min(map(self.days, tenant_ids)))
 
 
@@ -185,9 +194,9 @@ def retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     if host() is not None:
         return Retention(lru_cache(maxsize=None)(_days_or_unknown if keep_on_error else days_of), 0)
     rows = Tenant.objects.using(alias).filter(retention_days__gt=0)
-    own: dict[str | None, int | None] = dict(rows.values_list("pk", "retention_days"))
-    shortest = min([default, *(days for days in own.values() if days)])
-    return Retention(lambda tenant_id: own.get(tenant_id) or default, shortest)
+    overrides: dict[str | None, int | None] = dict(rows.values_list("pk", "retention_days"))
+    shortest = min([default, *(days for days in overrides.values() if days)])
+    return Retention(lambda tenant_id: overrides.get(tenant_id) or default, shortest)
 
 
 def _days_or_unknown(tenant_id: str | None) -> int:
@@ -199,7 +208,7 @@ def _days_or_unknown(tenant_id: str | None) -> int:
 
 
 def read_days(alias: str, tenant_id: str | None) -> int:
-    """Return the days of one tenant."""
+    """Look up one tenant's retention period in days."""
     if tenant_id is None or host() is not None:
         return days_of(tenant_id)
     rows = Tenant.objects.using(alias).filter(pk=tenant_id)
@@ -207,8 +216,11 @@ def read_days(alias: str, tenant_id: str | None) -> int:
 
 
 def days_of(tenant_id: str | None, in_table: int | None = None) -> int:
-    """Return the days of a tenant whose row in the table says `in_table`; the host's class goes before it."""
-    own, days = host(), in_table
-    if own is not None:
-        days = None if tenant_id is None else _call(own, "retention_days", tenant_id)
+    """Return a tenant's retention in days.
+
+    A TENANCY class takes precedence over the stored `in_table` value.
+    """
+    backend, days = host(), in_table
+    if backend is not None:
+        days = None if tenant_id is None else _call(backend, "retention_days", tenant_id)
     return days or current().RETENTION_DAYS

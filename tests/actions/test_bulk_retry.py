@@ -206,7 +206,7 @@ def test_more_than_a_million_is_refused(monkeypatch):
     monkeypatch.setattr(jobs, "MAX_TOTAL", 1)
     row = make_endpoint()
     dead(row), dead(row)
-    with pytest.raises(InvalidRequest, match="choose less"):
+    with pytest.raises(InvalidRequest, match="narrow the selection"):
         bulk_retry(OPERATOR)
 
 

@@ -70,7 +70,7 @@ def test_what_a_job_refuses_is_refused(count: Callable[..., int], monkeypatch: p
         count(OPERATOR, row, since=SINCE, until=SINCE)
     make_delivery(row, state="exhausted")
     monkeypatch.setattr(job, "MAX_TOTAL", 0)
-    with pytest.raises(InvalidRequest, match="choose less"):
+    with pytest.raises(InvalidRequest, match="narrow the selection"):
         count(OPERATOR, row)
     disable(OPERATOR, row)
     with pytest.raises(Conflict):

@@ -120,7 +120,9 @@ def test_a_copy_that_is_committed_behind_the_erasure_sends_nothing(monkeypatch, 
     """It holds no payload, so nobody waits for it."""
     row, event = make_endpoint(), with_envelope(personal(identity_id="ann"))
     halt = Halt()
-    monkeypatch.setattr(replay_module, "_check_open", halt.before(replay_module._check_open))
+    monkeypatch.setattr(
+        replay_module, "_check_replay_allowed", halt.before(replay_module._check_replay_allowed)
+    )
     copying = beside(lambda: replay_new(row, event))
     assert halt.reached.wait(PATIENCE)
     assert finished(erase(OPERATOR, identity_id="ann")).state == "succeeded"
@@ -277,7 +279,7 @@ def test_a_crash_while_it_waits_is_made_good(monkeypatch, receiver: Receiver):
         raise SystemExit
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_events, "_forget_evidence", die)
+        patch.setattr(erase_events, "_erase_attempt_data", die)
         Job.objects.update(claimed_until=None)
         with pytest.raises(SystemExit):
             one_batch(job)

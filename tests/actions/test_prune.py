@@ -289,8 +289,10 @@ def test_what_is_left_of_an_event_is_not_read_again(monkeypatch: pytest.MonkeyPa
     prune()
     assert Event.objects.count() == 5
     seen: list[int] = []
-    real = sweeping._without_body
-    monkeypatch.setattr(sweeping, "_without_body", lambda *args: seen.append(len(args[1])) or real(*args))
+    real = sweeping._delete_outbox_entries
+    monkeypatch.setattr(
+        sweeping, "_delete_outbox_entries", lambda *args: seen.append(len(args[1])) or real(*args)
+    )
     prune()
     assert sum(seen) == 0
 

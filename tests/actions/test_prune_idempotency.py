@@ -31,12 +31,12 @@ def test_expired_keys_go_and_others_stay(count: int) -> None:
     run = sweep()
     prune_idempotency(run)
     assert (run.counts["idempotency"], IdempotencyRecord.objects.count()) == (count, 2)
-    assert not run.cut_short
+    assert not run.timed_out
 
 
 def test_it_stops_when_the_time_is_over() -> None:
     keys(7, NOW)
     run = sweep(deadline=0)
     prune_idempotency(run)
-    assert run.cut_short
+    assert run.timed_out
     assert IdempotencyRecord.objects.count() == 7

@@ -237,7 +237,7 @@ def test_more_than_a_million_is_refused(monkeypatch):
     row = old_endpoint()
     for _ in range(3):
         make_event()
-    with pytest.raises(InvalidRequest, match="choose less"):
+    with pytest.raises(InvalidRequest, match="narrow the selection"):
         lately(row)
     with pytest.raises(InvalidRequest) as caught:
         replay_from_earliest(OPERATOR, row)

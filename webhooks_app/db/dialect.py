@@ -1,7 +1,7 @@
-"""What PostgreSQL and SQLite say differently in the statements of the path.
+"""SQL differences between PostgreSQL and SQLite for the delivery pipeline's raw queries.
 
-Everything else of a statement is written once, where it is used. Values go in through `time` and `uuid` and
-come out through `moment`, because SQLite keeps both as text.
+The shared part of each statement is written where it is used. SQLite stores datetimes and UUIDs as text, so
+pass parameters through `time()` and `uuid()`, and read datetimes with `moment()`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -18,38 +18,38 @@ def literal(kind: str, values: Iterable[Any]) -> str:
 
     Raises KeyError for a type that has no entry here.
     """
-    write = _WRITERS[kind]
-    return "{" + ",".join(["NULL" if value is None else write(value) for value in values]) + "}"
+    format_value = _FORMATTERS[kind]
+    return "{" + ",".join(["NULL" if value is None else format_value(value) for value in values]) + "}"
 
 
-def _text(value: str) -> str:
+def _format_text(value: str) -> str:
     if "\\" in value or '"' in value:
         value = value.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{value}"'
 
 
-def _time(value: Any) -> str:
+def _format_time(value: Any) -> str:
     return f'"{value if isinstance(value, str) else value.isoformat()}"'
 
 
-def _bytes(value: bytes) -> str:
+def _format_bytes(value: bytes) -> str:
     return f'"\\\\x{value.hex()}"'
 
 
-def _boolean(value: Any) -> str:
+def _format_boolean(value: Any) -> str:
     return "t" if value else "f"
 
 
-_WRITERS: dict[str, Callable[[Any], str]] = {
+_FORMATTERS: dict[str, Callable[[Any], str]] = {
     "bigint": str,
     "int": str,
-    "boolean": _boolean,
+    "boolean": _format_boolean,
     "double precision": repr,
     "uuid": str,
-    "text": _text,
-    "jsonb": _text,
-    "timestamptz": _time,
-    "bytea": _bytes,
+    "text": _format_text,
+    "jsonb": _format_text,
+    "timestamptz": _format_time,
+    "bytea": _format_bytes,
 }
 
 
@@ -57,15 +57,16 @@ Row = tuple[Any, ...]
 
 
 class Dialect(Protocol):
-    """One database's way of saying it."""
+    """The SQL fragments and value conversions for one database vendor."""
 
     now_sql: str
-    took_sql: str  # seconds since the statement began
+    took_sql: str  # Seconds since the statement started.
     lock_row: str
     skip_locked: str
     try_lock: str
-    at_once: bool  # whether one statement can ask about many rows, write them and return them
-    # An outbox entry's transaction, and a query for those that have ended (see `fan_out.match.had_ended`).
+    at_once: bool  # Whether a single statement can select, update and return many rows.
+    # The column that identifies an outbox entry's transaction, and a query for the transactions that have
+    # finished. Fan-out compares them to decide whether an event predates an endpoint.
     transaction: str
     snapshot: str
 
@@ -73,16 +74,16 @@ class Dialect(Protocol):
         """Return the condition that `column` is one of `values`, and its parameters."""
 
     def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
-        """Return the expression for those texts of a JSON list that are among `values`, and its parameters.
+        """Return SQL and parameters that reduce a JSON array column to the strings found in `values`.
 
-        It is a JSON list too; what is no list is returned as it is.
+        The result is also a JSON array. A column value that is not an array is returned unchanged.
         """
 
     def time(self, moment: datetime | str | None) -> Any:
-        """Return the parameter for a moment."""
+        """Convert a datetime to a query parameter."""
 
     def moment(self, value: Any) -> datetime | None:
-        """Return the aware moment of a result column."""
+        """Convert a result column to an aware datetime."""
 
     def uuid(self, value: UUID) -> Any:
         """Return the parameter for a UUID column."""
@@ -90,7 +91,10 @@ class Dialect(Protocol):
     def insert(
         self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
     ) -> None:
-        """Insert rows in their order; `types` maps columns to PostgreSQL types, `tail` ends the statement."""
+        """Insert rows in order.
+
+        `types` maps column names to PostgreSQL types. `tail` is appended to the statement.
+        """
 
     def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         """Return a FROM item `v` with the columns of `types`, and its parameters."""
@@ -102,27 +106,27 @@ class Dialect(Protocol):
         """
 
     def carried(self, column: str) -> str:
-        """Return the expression for a moment that is only passed on: as text, which `time` lets through."""
+        """Return SQL that reads a timestamp as text, to pass it back to `time()` without parsing it."""
 
     def epoch(self, column: str) -> str:
-        """Return the expression for a moment as seconds since 1970: much cheaper to read than a timestamp."""
+        """Return SQL that reads a timestamp as Unix time, which is much cheaper to parse than a datetime."""
 
     def limits(self, *, durable: bool, brief: bool = False) -> str:
-        """Return the statements that bound a transaction's waits, "" for none.
+        """Return the statements that set a transaction's timeouts, or "" if none are needed.
 
-        Without `durable` its commit reaches the disk with the next one. `brief`: locks are soon given up.
+        If `durable` is false, the commit does not wait for the disk. `brief` selects a shorter lock timeout.
         """
 
     def stop_after(self, seconds: float) -> str:
-        """Return the statement that has the transaction's later ones stopped after so long, "" for none."""
+        """Return SQL that sets the transaction's statement timeout, or "" if that is not supported."""
 
 
-# So many texts are looked for in a list one by one; for more it is cheaper to take the list apart.
+# Up to this many strings are looked up individually. For more, expanding the JSON array is cheaper.
 FEW = 8
 
 
 class PostgreSQL:
-    """Arrays, so that a batch is one statement of constant text."""
+    """Passes batches as arrays, so the SQL text is the same for every batch size."""
 
     now_sql = "clock_timestamp()"
     took_sql = "extract(epoch FROM clock_timestamp() - statement_timestamp())"
@@ -131,7 +135,7 @@ class PostgreSQL:
     try_lock = "FOR UPDATE SKIP LOCKED"
     at_once = True
     transaction = "transaction_id"
-    # The asker's own is open too, whenever it got its number.
+    # Include the current transaction among those in progress, regardless of when it got its ID.
     snapshot = "SELECT txid_current_snapshot()::text || ',' || txid_current()"
 
     def among(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
@@ -146,11 +150,11 @@ class PostgreSQL:
             items = f"unnest(%s::text[]) item WHERE jsonb_exists({column}, item)"
         else:
             wanted = literal("jsonb", map(dumps, values))
-            # `IS TRUE` keeps the subquery one that is hashed; else the list is searched for each item.
+            # `IS TRUE` keeps this a hashed subquery. Without it, the list is scanned once per item.
             among = "item IN (SELECT unnest(%s::jsonb[]))"
             items = f"jsonb_array_elements({column}) item WHERE ({among}) IS TRUE"
-        found = f"SELECT COALESCE(jsonb_agg(item), '[]') FROM {items}"
-        return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({found}) ELSE {column} END", [wanted]
+        query = f"SELECT COALESCE(jsonb_agg(item), '[]') FROM {items}"
+        return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({query}) ELSE {column} END", [wanted]
 
     def time(self, moment: datetime | str | None) -> Any:
         return moment
@@ -165,16 +169,18 @@ class PostgreSQL:
         self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
     ) -> None:
         if len(rows) == 1:
-            marks = ", ".join(["%s"] * len(types))
-            cursor.execute(f"INSERT INTO {table} ({', '.join(types)}) VALUES ({marks}) {tail}", rows[0])
+            placeholders = ", ".join(["%s"] * len(types))
+            cursor.execute(
+                f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {tail}", rows[0]
+            )
             return
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
         sql = f"INSERT INTO {table} ({', '.join(types)}) SELECT * FROM unnest({arrays}) {tail}"
-        cursor.execute(sql, _columns(types, rows))
+        cursor.execute(sql, _build_column_arrays(types, rows))
 
     def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
-        return f"unnest({arrays}) AS v({', '.join(types)})", _columns(types, rows)
+        return f"unnest({arrays}) AS v({', '.join(types)})", _build_column_arrays(types, rows)
 
     def replace_first(self, column: str, old: str, new: str) -> str:
         old, new = f"convert_to({old}, 'UTF8')", f"convert_to({new}, 'UTF8')"
@@ -187,26 +193,28 @@ class PostgreSQL:
         return f"extract(epoch FROM {column})::float8"
 
     def limits(self, *, durable: bool, brief: bool = False) -> str:
-        # SET LOCAL, not SET: behind a transaction pooler a session setting would leak to strangers.
-        statements = f"SET LOCAL lock_timeout = '{BRIEF_WAIT if brief else WAIT}'; {_GUARD}"
+        # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
+        statements = f"SET LOCAL lock_timeout = '{BRIEF_WAIT if brief else WAIT}'; {_TIMEOUTS_SQL}"
         return statements if durable else statements + "; SET LOCAL synchronous_commit = off"
 
     def stop_after(self, seconds: float) -> str:
         return f"SET LOCAL statement_timeout = {round(seconds * 1000)}"
 
 
-def _columns(types: dict[str, str], rows: Sequence[Row]) -> list[str]:
+def _build_column_arrays(types: dict[str, str], rows: Sequence[Row]) -> list[str]:
     return [
         literal(kind, column) for kind, column in zip(types.values(), zip(*rows, strict=True), strict=True)
     ]
 
 
 WAIT, BRIEF_WAIT = "2s", "250ms"
-_GUARD = """SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL statement_timeout = '30s'"""
+_TIMEOUTS_SQL = (
+    """SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL statement_timeout = '30s'"""
+)
 
 
 class SQLite:
-    """One writer at a time: BEGIN IMMEDIATE is the lock, so no row locks are needed."""
+    """Needs no row locks, because BEGIN IMMEDIATE allows only one writer at a time."""
 
     now_sql = "NULL"
     took_sql = "0"
@@ -214,7 +222,7 @@ class SQLite:
     skip_locked = ""
     try_lock = ""
     at_once = False
-    # One writer at a time: keys are in the order of the commits.
+    # With a single writer, primary keys are assigned in commit order.
     transaction = "id"
     snapshot = "SELECT '0:' || (COALESCE(max(id), 0) + 1) || ':' FROM webhooks_app_outboxentry"
 
@@ -225,8 +233,8 @@ class SQLite:
 
     def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         condition, parameters = self.among("value", values)
-        found = f"SELECT json_group_array(value) FROM json_each({column}) WHERE type = 'text' AND {condition}"
-        return f"CASE WHEN json_type({column}) = 'array' THEN ({found}) ELSE {column} END", parameters
+        query = f"SELECT json_group_array(value) FROM json_each({column}) WHERE type = 'text' AND {condition}"
+        return f"CASE WHEN json_type({column}) = 'array' THEN ({query}) ELSE {column} END", parameters
 
     def time(self, moment: datetime | str | None) -> Any:
         if moment is None or isinstance(moment, str):
@@ -245,13 +253,13 @@ class SQLite:
     def insert(
         self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
     ) -> None:
-        marks = ", ".join(["%s"] * len(types))
-        cursor.executemany(f"INSERT INTO {table} ({', '.join(types)}) VALUES ({marks}) {tail}", rows)
+        placeholders = ", ".join(["%s"] * len(types))
+        cursor.executemany(f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {tail}", rows)
 
     def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
-        names = ", ".join(f"column{place} AS {name}" for place, name in enumerate(types, 1))
-        marks = ", ".join([f"({', '.join(['%s'] * len(types))})"] * len(rows))
-        return f"(SELECT {names} FROM (VALUES {marks})) AS v", [value for row in rows for value in row]
+        names = ", ".join(f"column{index} AS {name}" for index, name in enumerate(types, 1))
+        placeholders = ", ".join([f"({', '.join(['%s'] * len(types))})"] * len(rows))
+        return f"(SELECT {names} FROM (VALUES {placeholders})) AS v", [value for row in rows for value in row]
 
     def replace_first(self, column: str, old: str, new: str) -> str:
         text = f"CAST({column} AS TEXT)"
@@ -263,20 +271,20 @@ class SQLite:
         return f"CAST({column} AS TEXT)"
 
     def epoch(self, column: str) -> str:
-        # SQLite's dates are exact to a millisecond at best; ids and deadlines are made of microseconds.
+        # SQLite's date functions have millisecond precision at best, but IDs and deadlines use microseconds.
         seconds = f"round((julianday(substr({column}, 1, 19)) - 2440587.5) * 86400.0)"
         return f"({seconds} + CAST('0' || substr({column}, 20) AS REAL))"
 
     def limits(self, *, durable: bool, brief: bool = False) -> str:
-        # The connection's own timeout covers the one lock there is.
+        # The connection's `timeout` option already limits the wait for SQLite's only lock.
         return ""
 
     def stop_after(self, seconds: float) -> str:
         return ""
 
 
-# By Django's names of fields; all others hold whole numbers.
-_KINDS = {
+# PostgreSQL types by Django field type. All other fields are integers.
+_COLUMN_TYPES = {
     "BinaryField": "bytea",
     "BooleanField": "boolean",
     "CharField": "text",
@@ -289,17 +297,19 @@ _KINDS = {
 
 
 def types_of(model: type[Model], columns: str) -> dict[str, str]:
-    """Return the PostgreSQL types of a model's columns by their quoted names, as `values` takes them.
+    """Map quoted column names to PostgreSQL types, in the form that `Dialect.values()` expects.
 
-    `columns` are listed as in a statement: `id, state`.
+    `columns` is a comma-separated list, such as `id, state`.
     """
     fields = {name: model._meta.get_field(name) for name in columns.replace(",", " ").split()}
-    return {f'"{name}"': _KINDS.get(field.get_internal_type(), "bigint") for name, field in fields.items()}
+    return {
+        f'"{name}"': _COLUMN_TYPES.get(field.get_internal_type(), "bigint") for name, field in fields.items()
+    }
 
 
 _DIALECTS: dict[str, Dialect] = {"postgresql": PostgreSQL(), "sqlite": SQLite()}
 
 
 def dialect_of(connection: Any) -> Dialect:
-    """Return the dialect of a Django connection; the system check refuses other vendors at start."""
+    """Return the dialect for a Django connection. A system check rejects unsupported vendors."""
     return _DIALECTS[connection.vendor]

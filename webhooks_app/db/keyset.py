@@ -1,4 +1,4 @@
-"""Places in the order of an index: after a row, down to a row; and which rows a page looks at."""
+"""Keyset pagination that limits how many rows a page query scans."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby
@@ -10,38 +10,38 @@ from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
 from .. import conf
 from .transactions import reading
 
-# A row's values of the columns that it is ordered by, the last of which is unique.
+# A row's values for the ordering columns. The last column is unique.
 Key = Sequence[Any]
-# Given the key of the last row seen and the limit of a page: the rows that it looks at, as a condition, and
-# the lowest key among them; None = down to the end.
+# A function that bounds the scan for one page. It takes the key of the previous page's last row and the page
+# size. It returns a condition for the rows to scan and their lowest key, or None if the scan reaches the end.
 Part = Callable[[Key | None, int], tuple[Q, Key | None]]
 
 LOOKED_AT: Final = 2_000
 
 
 def following(keys: Sequence[str], last: Key) -> Q:
-    """Return the condition of the rows after `last`, in ascending order."""
-    return _beyond(keys, last, "gt", "gt")
+    """Return a condition for the rows after `last` in ascending order."""
+    return _compare_keys(keys, last, "gt", "gt")
 
 
 def between(keys: Sequence[str], last: Key | None, lowest: Key | None) -> Q:
-    """Return the condition of the rows after `last`, down to `lowest`, in descending order."""
-    after = Q() if last is None else _beyond(keys, last, "lt", "lt")
-    return after if lowest is None else after & _beyond(keys, lowest, "gt", "gte")
+    """Return a condition for the rows after `last` in descending order, down to and including `lowest`."""
+    after = Q() if last is None else _compare_keys(keys, last, "lt", "lt")
+    return after if lowest is None else after & _compare_keys(keys, lowest, "gt", "gte")
 
 
-def _beyond(keys: Sequence[str], key: Key, is_beyond: str, at_last: str) -> Q:
-    """Compare columns with a key; the first part of the condition alone makes a range of an index."""
+def _compare_keys(keys: Sequence[str], key: Key, lookup: str, last_lookup: str) -> Q:
+    """Compare several columns with a key. The condition on the first column allows an index range scan."""
     (first, *rest), (value, *values) = keys, key
     if not rest:
-        return Q(**{f"{first}__{at_last}": value})
-    further = Q(**{f"{first}__{is_beyond}": value}) | _beyond(rest, values, is_beyond, at_last)
-    return Q(**{f"{first}__{is_beyond}e": value}) & further
+        return Q(**{f"{first}__{last_lookup}": value})
+    further = Q(**{f"{first}__{lookup}": value}) | _compare_keys(rest, values, lookup, last_lookup)
+    return Q(**{f"{first}__{lookup}e": value}) & further
 
 
-# A range, ordered by both columns, as only the index of an owner's rows has them. With an equality, planners
-# may prefer to walk everybody's rows backwards, which takes long where this owner has rested.
-_NEWEST = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o.owner{more}
+# A range condition, ordered by both columns, forces the (owner, key) index. With an equality, the planner may
+# scan all owners' rows backward, which is slow if this owner has no recent rows.
+_NEWEST_ROWS_SQL = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o.owner{more}
 ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %s"""
 
 
@@ -55,26 +55,29 @@ def newest_of_each(
     count: int,
     only: str = "",
 ) -> tuple[list[tuple[Any, Any]], Any]:
-    """Find the newest rows of each owner, at most `count` of each.
+    """Fetch up to `count` of the newest rows for each owner.
 
     Args:
-        owners: columns, each with the values that it may have; an index has (column, key).
-        key: the column that says how new a row is.
-        last: no row is newer than this; None: whatever there is.
-        only: a condition as an index has it, of columns of the table `t`.
+        owners: Maps each owner column to its allowed values. An index on (column, key) must exist.
+        key: The column that orders rows by age.
+        last: The inclusive upper bound for `key`, or None for no bound.
+        only: An extra SQL condition on the alias `t`, written exactly as in the partial index.
 
     Returns:
-        Pairs of `key` and primary key, the newest first, and the `key` down to which they are complete; None:
-        to the end.
+        The (key, primary key) pairs, newest first, and the lowest key down to which the list is complete.
+            That key is None if no rows remain.
     """
     field: Any = model._meta.get_field(key)
     bound = [] if last is None else [field.get_db_prep_value(last, connections[alias])]
     found: list[list[Any]] = []
     with reading(alias) as tx:
         for owner, values in owners.items():
-            more = f" AND (t.{owner}, t.{key}) <= (o.owner, %s)" if bound else ""
-            rows = _NEWEST.format(
-                table=model._meta.db_table, owner=owner, key=key, more=f"{more} AND {only}" if only else more
+            extra_sql = f" AND (t.{owner}, t.{key}) <= (o.owner, %s)" if bound else ""
+            rows = _NEWEST_ROWS_SQL.format(
+                table=model._meta.db_table,
+                owner=owner,
+                key=key,
+                more=f"{extra_sql} AND {only}" if only else extra_sql,
             )
             if tx.dialect.at_once:
                 kind = "text" if isinstance(model._meta.get_field(owner), CharField) else "bigint"
@@ -89,13 +92,16 @@ def newest_of_each(
                 statement = f"SELECT o.owner, t.id, t.{key} FROM (SELECT %s AS owner) AS o CROSS JOIN {rows}"
                 tx.execute(statement, [value, *bound, count])
                 found.append(tx.rows())
-    lowest = max((rows[-1][2] for rows in found if len(rows) == count), default=None)
-    pairs = {(row[2], row[1]) for rows in found for row in rows}  # one may have two of these owners
+    last_rows = [rows[-1] for rows in found if len(rows) == count]
+    lowest = max((sort_key for _, _, sort_key in last_rows), default=None)
+    pairs = {
+        (sort_key, pk) for rows in found for _, pk, sort_key in rows
+    }  # A set, because a row can match two owners.
     return sorted((pair for pair in pairs if lowest is None or pair[0] >= lowest), reverse=True), lowest
 
 
 class Among(Lookup):
-    """That a column is one of many values: one parameter for PostgreSQL, where Django takes `in` apart."""
+    """An `IN` lookup that sends one array parameter to PostgreSQL instead of one parameter per value."""
 
     prepare_rhs = False
     lookup_name = "among"
@@ -109,19 +115,19 @@ class Among(Lookup):
         return f"{column} IN ({', '.join(['%s'] * len(values)) or 'NULL'})", (*params, *values)
 
 
-def look_at_most(walk: QuerySet[Any], *keys: str) -> Part:
-    """Return the part down to LOOKED_AT rows of `walk`, which an index gives in the order of `keys`."""
+def look_at_most(queryset: QuerySet[Any], *keys: str) -> Part:
+    """Limit each page to scanning `LOOKED_AT` rows of `queryset`, which must have an index on `keys`."""
 
-    def part(last: Key | None, limit: int) -> tuple[Q, Key | None]:
-        following = walk.filter(between(keys, last, None)).order_by(*(f"-{key}" for key in keys))
-        return Q(), next(iter(following.values_list(*keys)[LOOKED_AT : LOOKED_AT + 1]), None)
+    def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+        remaining = queryset.filter(between(keys, last, None)).order_by(*(f"-{key}" for key in keys))
+        return Q(), next(iter(remaining.values_list(*keys)[LOOKED_AT : LOOKED_AT + 1]), None)
 
-    return part
+    return bound_scan
 
 
-def _is_behind(pair: tuple[Any, Any], seen: tuple[Any, Any]) -> bool:
-    """Whether a row comes after the last one that was seen, whose second key is None where one is enough."""
-    return pair[0] != seen[0] if seen[1] is None else pair < seen
+def _is_after_cursor(pair: tuple[Any, Any], cursor: tuple[Any, Any]) -> bool:
+    """Return whether a row comes after the cursor. The cursor's second value is None if one key is unique."""
+    return pair[0] != cursor[0] if cursor[1] is None else pair < cursor
 
 
 def look_at_each(
@@ -133,15 +139,15 @@ def look_at_each(
     since: Any = None,
     until: Any = None,
 ) -> Part:
-    """Return the part that has the newest rows of each owner, by the first key; see `newest_of_each`.
+    """Limit each page to scanning the newest rows of each owner, ordered by the first key.
 
-    A page takes a few. With filters it looks at more, for these may leave nearly all out. `since` and `until`
-    bound the key.
+    If `is_filtered` is true, more rows are scanned because the filters may exclude most of them. `since` and
+    `until` bound the first key. See `newest_of_each` for the other arguments.
     """
     field: Any = model._meta.get_field(keys[0])
 
-    def part(last: Key | None, limit: int) -> tuple[Q, Key | None]:
-        # One more says whether there is another page, and the last row seen is found again.
+    def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+        # Fetch one extra row to detect a next page, and another because the cursor's row is returned again.
         count = limit + 1 + (last is not None)
         if is_filtered:
             count += max(0, LOOKED_AT // max(1, sum(map(len, owners.values()))) - limit)
@@ -150,10 +156,13 @@ def look_at_each(
             conf.current().DATABASE, model, owners, key=keys[0], last=newest, count=count, only=only
         )
         bound = None if lowest is None else (lowest, 0)
-        if not is_filtered:  # then the first that were not seen are enough, even if some are hidden
-            seen = None if last is None else (newest, last[1] if len(last) > 1 else None)
+        # Without filters, one page of rows after the cursor is enough, even if some are hidden.
+        if not is_filtered:
+            cursor = None if last is None else (newest, last[1] if len(last) > 1 else None)
             found = [
-                (key, pk) for key, pk in found if seen is None or _is_behind((field.to_python(key), pk), seen)
+                (key, pk)
+                for key, pk in found
+                if cursor is None or _is_after_cursor((field.to_python(key), pk), cursor)
             ]
             if len(found) > limit + 1:
                 found, bound = found[: limit + 1], found[limit]
@@ -162,4 +171,4 @@ def look_at_each(
             return among, None
         return among, bound[: len(keys)]
 
-    return part
+    return bound_scan

@@ -1,4 +1,4 @@
-"""Named row locks: fan-out and tick run one at a time, and positions are given in commit order."""
+"""Named row locks that serialize fan-out and the periodic sweep, and assign positions in commit order."""
 
 from datetime import datetime
 from typing import Any
@@ -6,17 +6,20 @@ from typing import Any
 from . import transactions
 from .transactions import Tx
 
-# Held by whoever ticks; its value says when that was.
+# The lock for the periodic sweep. Its value is the time of the last sweep.
 TICK = "tick"
 
 
 def fan_out_lock(outbox_alias: str) -> str:
-    """Return the name of the row that the fan-out of an outbox database holds."""
+    """Return the name of the lock that serializes fan-out for an outbox database."""
     return f"fan_out:{outbox_alias}"
 
 
 def try_lock(tx: Tx, name: str) -> datetime | None:
-    """Lock the row `name` until the transaction ends; return the time, None when somebody else has it."""
+    """Try to acquire a lock for the rest of the transaction.
+
+    Return the current time, or None if another transaction holds the lock.
+    """
     for _ in range(2):
         tx.execute(
             f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
@@ -29,18 +32,21 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
         tx.execute("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
         if tx.row():
             return None
-        _create(tx.cursor, name)
+        _create_lock_row(tx.cursor, name)
     return None
 
 
 def wait_for(tx: Tx, *, name: str) -> None:
-    """Return when whoever held the row `name` has ended; it stays locked until this transaction ends."""
-    _create(tx.cursor, name)  # waits, too, for whoever is just making it
+    """Wait for a lock, and hold it for the rest of the transaction."""
+    _create_lock_row(tx.cursor, name)  # This also waits for a concurrent insert of the row.
     tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [name])
 
 
 def next_positions(cursor: Any, count: int) -> int:
-    """Draw `count` positions, return the first; the row stays locked: positions rise in order of commits."""
+    """Reserve `count` consecutive positions and return the first.
+
+    The counter stays locked until the transaction ends, so positions increase in commit order.
+    """
     for _ in range(2):
         cursor.execute(
             "UPDATE webhooks_app_pipelinelock SET value = value + %s WHERE name = %s RETURNING value",
@@ -49,16 +55,16 @@ def next_positions(cursor: Any, count: int) -> int:
         row = cursor.fetchone()
         if row:
             return int(row[0]) - count + 1
-        _create(cursor, "position")
+        _create_lock_row(cursor, "position")
     raise RuntimeError("The position counter row could not be created.")
 
 
 def touch(cursor: Any, name: str, value: int) -> None:
-    """Store a number with a lock row that this transaction holds."""
+    """Store a value in a lock row that this transaction holds."""
     cursor.execute("UPDATE webhooks_app_pipelinelock SET value = %s WHERE name = %s", [value, name])
 
 
-def _create(cursor: Any, name: str) -> None:
+def _create_lock_row(cursor: Any, name: str) -> None:
     cursor.execute(
         "INSERT INTO webhooks_app_pipelinelock (name, value) VALUES (%s, 0) ON CONFLICT (name) DO NOTHING",
         [name],

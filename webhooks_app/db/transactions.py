@@ -1,4 +1,4 @@
-"""Short transactions of the path, repeated when the database asks for it."""
+"""Short transactions for the delivery pipeline, with retries after transient database errors."""
 
 import logging
 import time
@@ -20,17 +20,18 @@ logger = logging.getLogger("webhooks_app.pipeline")
 T = TypeVar("T")
 
 # PostgreSQL, Appendix A: serialization failure, deadlock, lock not available.
-_NOT_AVAILABLE = "55P03"
-_REPEATABLE = frozenset({"40001", "40P01", _NOT_AVAILABLE})
-# The server ended the session: idle in a transaction, by an administrator, crash, start or shutdown.
-_ENDED = frozenset({"25P03", "57P01", "57P02", "57P03"})
-# After a failover: the session began while the database was read-only, and may stay so for good.
+_LOCK_NOT_AVAILABLE = "55P03"
+_RETRYABLE_STATES = frozenset({"40001", "40P01", _LOCK_NOT_AVAILABLE})
+# The server closed the session: idle-in-transaction timeout, administrator command, crash, startup or
+# shutdown.
+_DISCONNECT_STATES = frozenset({"25P03", "57P01", "57P02", "57P03"})
+# After a failover, a session that started while the database was read-only can stay read-only permanently.
 _READ_ONLY = "25006"
-# Stopped by statement_timeout, or by an administrator.
-_STOPPED = "57014"
-# Undefined table or column; SQLite has words only.
-_UNDEFINED = frozenset({"42P01", "42703"})
-_UNDEFINED_WORDS = ("no such table", "no such column", "has no column named")
+# The query was canceled by statement_timeout or by an administrator.
+_QUERY_CANCELED = "57014"
+# Undefined table or column. SQLite has no code for these errors, so its messages are matched.
+_UNDEFINED_STATES = frozenset({"42P01", "42703"})
+_UNDEFINED_MESSAGES = ("no such table", "no such column", "has no column named")
 UNMIGRATED = "tables or columns are missing in the database: run manage.py migrate"
 _PAUSES = (0.01, 0.05, 0.2, 0.5)
 # The settings that `Dialect.limits` and `Dialect.stop_after` change.
@@ -40,14 +41,14 @@ _RESTORE_LIMITS = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for na
 
 
 class TookTooLong(Exception):
-    """A statement was stopped because it took too long."""
+    """A statement exceeded its timeout."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tx:
-    """A running transaction of the path: its database, a cursor, and how that database says things.
+    """The database alias, cursor and SQL dialect of an open transaction.
 
-    `skip`: leave out rows that somebody else has locked, instead of waiting for them.
+    If `skip` is true, queries skip rows that other transactions have locked instead of waiting for them.
     """
 
     alias: str
@@ -57,7 +58,7 @@ class Tx:
 
     @property
     def lock(self) -> str:
-        """The words that end a SELECT which locks its rows."""
+        """The locking clause to append to a SELECT."""
         return f"{self.dialect.lock_row} {self.dialect.skip_locked}" if self.skip else self.dialect.lock_row
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
@@ -69,17 +70,17 @@ class Tx:
         self.dialect.insert(self.cursor, table, types, rows, tail=tail)
 
     def rows(self) -> list[Any]:
-        """Return what the last statement found."""
+        """Fetch all rows of the last query."""
         return list(self.cursor.fetchall())
 
     def row(self) -> Any:
-        """Return the first row of what the last statement found, or None."""
+        """Fetch the next row of the last query, or None."""
         return self.cursor.fetchone()
 
 
 @contextmanager
 def reading(alias: str, *, skip: bool = False) -> Iterator[Tx]:
-    """Give a `Tx` without a transaction of its own, for reads."""
+    """Yield a `Tx` without starting a transaction, for reads or for use inside the caller's transaction."""
     connection = connections[alias]
     with connection.cursor() as cursor:
         yield Tx(alias, cursor, dialect_of(connection), skip)
@@ -88,35 +89,41 @@ def reading(alias: str, *, skip: bool = False) -> Iterator[Tx]:
 def run_transaction(
     alias: str, work: Callable[[Tx], T], *, durable: bool = True, skip_locked: bool = False
 ) -> T:
-    """Run `work(tx)` in a transaction of its own and return its result.
+    """Run `work(tx)` in a transaction and return its result.
 
-    It is repeated after a deadlock, a serialization failure, a lock time-out or a lost connection, so `work`
-    must start from the database each time. `durable=False` is for steps that a crash of the database may
-    undo without harm. With `skip_locked` a lock is given up soon, and the work repeated with `tx.skip`: one
-    row that somebody keeps locked is not to hold up the others.
+    The transaction is retried after a deadlock, serialization failure, lock timeout or lost connection, so
+    `work` must read its state from the database each time.
+
+    On PostgreSQL, the transaction may be started without Django's knowledge. `work` can use ORM reads and
+    `QuerySet.update()`, but nothing that relies on `atomic()`, such as `delete()` or `select_for_update()`.
+
+    Args:
+        durable: Pass False for changes that are safe to lose in a database crash.
+        skip_locked: Use a short lock timeout and then retry with `tx.skip` set, so that one locked row does
+            not delay the others.
 
     Raises:
-        DatabaseError: what is not worth repeating, and the last error when repeating did not help.
+        DatabaseError: The error is not transient, or the last retry failed.
     """
     skip = False
-    for pause in _PAUSES:
+    for delay in _PAUSES:
         try:
             return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
             close_if_broken(alias, error)
-            skip = skip or (skip_locked and sqlstate(error) == _NOT_AVAILABLE)
+            skip = skip or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
-            time.sleep(pause)
+            time.sleep(delay)
     return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
 
 
 def _once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, skip: bool) -> T:
     connection = connections[alias]
     limits = dialect_of(connection).limits(durable=durable, brief=brief)
-    if limits and _is_ours(connection):
-        with _begun(connection, limits), reading(alias, skip=skip) as tx:
+    if limits and _can_bypass_atomic(connection):
+        with _raw_transaction(connection, limits), reading(alias, skip=skip) as tx:
             return work(tx)
     with _atomic_with_own_limits(connection), reading(alias, skip=skip) as tx:
         if limits:
@@ -143,19 +150,19 @@ def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
                 cursor.execute(_RESTORE_LIMITS, previous)
 
 
-def _is_ours(connection: Any) -> bool:
-    """Whether only the path uses the transaction: no caller's is open, no host's class is asked in it."""
+def _can_bypass_atomic(connection: Any) -> bool:
+    """Return whether `atomic()` can be skipped: no transaction is open and TENANCY is not set."""
     return not connection.in_atomic_block and connection.get_autocommit() and current().TENANCY is None
 
 
 @contextmanager
-def _begun(connection: Any, limits: str) -> Iterator[None]:
-    """A transaction without Django's book-keeping: begun, with its limits, in one message."""
+def _raw_transaction(connection: Any, limits: str) -> Iterator[None]:
+    """Run a transaction without `atomic()`, sending BEGIN and the timeouts in one round trip."""
     execute_directly(connection, f"BEGIN; {limits}")
     try:
         yield
     except BaseException:
-        with suppress(Exception):  # the session may be gone; then so is the transaction
+        with suppress(Exception):  # If the connection is lost, the server has already rolled back.
             execute_directly(connection, "ROLLBACK")
         raise
     execute_directly(connection, "COMMIT")
@@ -163,7 +170,7 @@ def _begun(connection: Any, limits: str) -> Iterator[None]:
 
 @contextmanager
 def stopped_after(alias: str, seconds: float) -> Iterator[None]:
-    """Run a transaction whose statements the database stops after so long. Raises TookTooLong."""
+    """Run a transaction with a statement timeout. Raise TookTooLong if a statement exceeds it."""
     connection = connections[alias]
     try:
         with _atomic_with_own_limits(connection):
@@ -172,7 +179,7 @@ def stopped_after(alias: str, seconds: float) -> Iterator[None]:
                     cursor.execute(limit)
             yield
     except OperationalError as error:
-        if sqlstate(error) != _STOPPED:
+        if sqlstate(error) != _QUERY_CANCELED:
             raise
         raise TookTooLong from error
 
@@ -188,7 +195,7 @@ def is_transient_error(alias: str, error: Exception) -> bool:
     if connection.in_atomic_block:
         return False
     # Django may have reconnected when it left the broken transaction, so a usable connection proves nothing.
-    return _was_lost(error, sqlstate(error)) or _is_broken(connection, error)
+    return _is_disconnect(error, sqlstate(error)) or _is_broken(connection, error)
 
 
 def close_if_broken(alias: str, error: Exception) -> None:
@@ -206,7 +213,7 @@ def is_passing(alias: str, error: Exception) -> bool:
 
 
 def _is_lock_conflict(error: Exception) -> bool:
-    return sqlstate(error) in _REPEATABLE or "database is locked" in str(error)
+    return sqlstate(error) in _RETRYABLE_STATES or "database is locked" in str(error)
 
 
 def _is_broken(connection: Any, error: Exception) -> bool:
@@ -214,32 +221,34 @@ def _is_broken(connection: Any, error: Exception) -> bool:
 
 
 def lacks_tables(error: Exception) -> bool:
-    """Whether a statement failed because migrations were not applied."""
-    return sqlstate(error) in _UNDEFINED or any(words in str(error) for words in _UNDEFINED_WORDS)
+    """Return whether a statement failed because migrations have not been applied."""
+    return sqlstate(error) in _UNDEFINED_STATES or any(
+        message in str(error) for message in _UNDEFINED_MESSAGES
+    )
 
 
-def _was_lost(error: Exception, state: str | None) -> bool:
-    """Whether PostgreSQL ended the session, or libpq found it gone (an error without a code)."""
+def _is_disconnect(error: Exception, state: str | None) -> bool:
+    """Return whether PostgreSQL closed the session or libpq lost the connection (an error without a code)."""
     if state is None:
         return isinstance(error, OperationalError | InterfaceError)
-    return state in _ENDED or state.startswith("08")
+    return state in _DISCONNECT_STATES or state.startswith("08")
 
 
-def _as_read(moment: datetime) -> datetime:
-    return moment
+def _keep_time(value: datetime) -> datetime:
+    return value
 
 
-# Tests replace this to move time; everything that asks the clock goes through it.
-translate: Callable[[datetime], datetime] = _as_read
+# Every reading of the database clock passes through this function. Tests replace it to shift the time.
+translate: Callable[[datetime], datetime] = _keep_time
 
 
 def read(value: object) -> datetime:
-    """Turn what a statement returned for `Dialect.now_sql` into the current moment."""
+    """Convert the result of `Dialect.now_sql` to the current datetime."""
     return translate(value if isinstance(value, datetime) else timezone.now())
 
 
 def db_now(alias: str) -> datetime:
-    """Return the current time of the database `alias` (SQLite: of this machine)."""
+    """Return the database server's current time. On SQLite, this is the time of the local machine."""
     connection = connections[alias]
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {dialect_of(connection).now_sql}")

@@ -83,7 +83,9 @@ class Migration(migrations.Migration):
                 ("policy_overrides", models.JSONField(blank=True, default=dict)),
                 (
                     "headers",
-                    models.JSONField(blank=True, default=list, help_text="Values marked secret are sealed."),
+                    models.JSONField(
+                        blank=True, default=list, help_text="Secret values are stored encrypted."
+                    ),
                 ),
                 ("max_in_flight", models.PositiveSmallIntegerField(default=100)),
                 (
@@ -95,7 +97,9 @@ class Migration(migrations.Migration):
                 (
                     "revision",
                     models.PositiveIntegerField(
-                        default=1, editable=False, help_text="Rises with every change; keys caches."
+                        default=1,
+                        editable=False,
+                        help_text="Incremented on every change to invalidate caches.",
                     ),
                 ),
                 ("deleted_at", models.DateTimeField(editable=False, null=True)),
@@ -308,7 +312,7 @@ class Migration(migrations.Migration):
                 ("detail", models.CharField(default="", max_length=64)),
                 ("http_status", models.PositiveSmallIntegerField(null=True)),
                 ("duration_ms", models.PositiveIntegerField()),
-                ("url", models.CharField(help_text="Without its query.", max_length=2048)),
+                ("url", models.CharField(help_text="The URL without its query string.", max_length=2048)),
                 ("target_ip", models.CharField(max_length=45, null=True)),
                 ("body_sha256", models.BinaryField(null=True)),
                 ("signature", models.CharField(default="", max_length=500)),
@@ -360,13 +364,13 @@ class Migration(migrations.Migration):
                 ("paused_at", models.DateTimeField(null=True)),
                 (
                     "hold_until",
-                    models.DateTimeField(help_text="The receiver asked for silence until then.", null=True),
+                    models.DateTimeField(
+                        help_text="The receiver asked for no requests until this time.", null=True
+                    ),
                 ),
                 (
                     "window",
-                    models.PositiveSmallIntegerField(
-                        default=4, help_text="Requests it may have in flight now."
-                    ),
+                    models.PositiveSmallIntegerField(default=4, help_text="The current concurrency limit."),
                 ),
                 (
                     "starved",

@@ -1,4 +1,4 @@
-"""PostgreSQL storage settings of the hot tables: room for in-page updates, and vacuum that keeps up."""
+"""Tune the fill factor and autovacuum settings of frequently updated PostgreSQL tables."""
 
 from django.db import migrations
 

@@ -1,4 +1,7 @@
-"""Columns and tables of policies, gates and recovery: nullable or with a constant default, so no rewrite."""
+"""Add tables and columns for policies, limits and recovery.
+
+New columns are nullable or have a constant default, so no table is rewritten.
+"""
 
 import django.db.models.deletion
 from django.db import migrations, models
@@ -37,7 +40,10 @@ class Migration(migrations.Migration):
                 ),
                 ("status", models.PositiveSmallIntegerField(null=True)),
                 ("headers", models.JSONField(default=dict)),
-                ("body", models.BinaryField(help_text="Without one-time secrets.", null=True)),
+                (
+                    "body",
+                    models.BinaryField(help_text="The response body, without one-time secrets.", null=True),
+                ),
                 ("started_at", models.DateTimeField()),
                 ("expires_at", models.DateTimeField()),
             ],
@@ -77,13 +83,18 @@ class Migration(migrations.Migration):
                 ("request_id", models.CharField(default="", max_length=64)),
                 (
                     "total",
-                    models.PositiveIntegerField(help_text="Counted before the first is queued.", null=True),
+                    models.PositiveIntegerField(
+                        help_text="The number of rows, counted when the job was created.", null=True
+                    ),
                 ),
                 ("done", models.PositiveIntegerField(default=0)),
                 ("skipped", models.PositiveIntegerField(default=0)),
                 ("cursor", models.BigIntegerField(default=0)),
                 ("error", models.CharField(default="", max_length=200)),
-                ("claimed_until", models.DateTimeField(help_text="A worker is at it until then.", null=True)),
+                (
+                    "claimed_until",
+                    models.DateTimeField(help_text="When the current worker's claim expires.", null=True),
+                ),
                 ("cancel_requested_at", models.DateTimeField(null=True)),
                 ("created_at", models.DateTimeField()),
                 ("started_at", models.DateTimeField(null=True)),
@@ -112,7 +123,7 @@ class Migration(migrations.Migration):
             model_name="endpoint",
             name="rate_limit",
             field=models.JSONField(
-                blank=True, help_text='{"per_second": n, "burst": n}; null = none.', null=True
+                blank=True, help_text='{"per_second": n, "burst": n}, or null for no limit.', null=True
             ),
         ),
         migrations.AddField(
@@ -128,25 +139,32 @@ class Migration(migrations.Migration):
         migrations.AddField(
             model_name="endpointstate",
             name="breaker_at",
-            field=models.DateTimeField(help_text="Its last change.", null=True),
+            field=models.DateTimeField(help_text="When the circuit breaker last changed state.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="breaker_error",
-            field=models.CharField(db_default="", default="", help_text="Why it opened.", max_length=32),
+            field=models.CharField(
+                db_default="",
+                default="",
+                help_text="The error that opened the circuit breaker.",
+                max_length=32,
+            ),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="breaker_successes",
             field=models.PositiveSmallIntegerField(
-                db_default=0, default=0, help_text="In a row, in the breaker's present state."
+                db_default=0,
+                default=0,
+                help_text="Consecutive successes in the circuit breaker's current state.",
             ),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="dead_lettered",
             field=models.BigIntegerField(
-                db_default=0, default=0, help_text="Deliveries that ended otherwise than delivered."
+                db_default=0, default=0, help_text="Deliveries that finished without being delivered."
             ),
         ),
         migrations.AddField(
@@ -158,13 +176,15 @@ class Migration(migrations.Migration):
             model_name="endpointstate",
             name="failed",
             field=models.BigIntegerField(
-                db_default=0, default=0, help_text="Failed attempts that ended theirs."
+                db_default=0, default=0, help_text="Failed attempts that were not retried."
             ),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="failing_from",
-            field=models.DateTimeField(help_text="Where the count towards disabling starts.", null=True),
+            field=models.DateTimeField(
+                help_text="Start of the failure period for automatic disabling.", null=True
+            ),
         ),
         migrations.AddField(
             model_name="endpointstate",
@@ -179,7 +199,7 @@ class Migration(migrations.Migration):
         migrations.AddField(
             model_name="endpointstate",
             name="latency_ms",
-            field=models.PositiveIntegerField(help_text="Smoothed time of the answers.", null=True),
+            field=models.PositiveIntegerField(help_text="Moving average of the response time.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
@@ -187,41 +207,43 @@ class Migration(migrations.Migration):
             field=models.CharField(
                 db_default="",
                 default="",
-                help_text="The node that claimed last, if it is ordered.",
+                help_text="For an ordered endpoint, the node that claimed it last.",
                 max_length=64,
             ),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="owner_until",
-            field=models.DateTimeField(help_text="End of that claim.", null=True),
+            field=models.DateTimeField(help_text="When that node's claim expires.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="probe_at",
-            field=models.DateTimeField(help_text="No probe before.", null=True),
+            field=models.DateTimeField(help_text="The earliest time for the next probe.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="probe_token",
-            field=models.UUIDField(help_text="The lease whose outcome moves the breaker.", null=True),
+            field=models.UUIDField(help_text="The lease token of the current probe.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="probe_until",
-            field=models.DateTimeField(help_text="A probe that has not reported by then is lost.", null=True),
+            field=models.DateTimeField(help_text="When the current probe is considered lost.", null=True),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="retried",
             field=models.BigIntegerField(
-                db_default=0, default=0, help_text="Failed attempts that are repeated."
+                db_default=0, default=0, help_text="Failed attempts for which a retry was scheduled."
             ),
         ),
         migrations.AddField(
             model_name="endpointstate",
             name="tokens",
-            field=models.FloatField(help_text="Of the rate limit; null = a full burst.", null=True),
+            field=models.FloatField(
+                help_text="Remaining rate limit tokens. Null means a full burst.", null=True
+            ),
         ),
         migrations.AddField(
             model_name="endpointstate",
@@ -232,7 +254,7 @@ class Migration(migrations.Migration):
             model_name="endpointstate",
             name="warnings",
             field=models.PositiveSmallIntegerField(
-                db_default=0, default=0, help_text="Warnings given about the present run of failures."
+                db_default=0, default=0, help_text="Warnings issued during the current series of failures."
             ),
         ),
         migrations.AlterField(
@@ -284,12 +306,12 @@ class Migration(migrations.Migration):
                 name="webhooks_job_open",
             ),
         ),
-        # The largest tables come last: their locks are held to the end.
+        # Alter the largest tables last, because locks are held until the migration ends.
         migrations.AddField(
             model_name="event",
             name="replay_of",
             field=models.BigIntegerField(
-                help_text="Key of the event that this one repeats at one endpoint, with its own id.",
+                help_text="For a replay copy, the primary key of the original event.",
                 null=True,
             ),
         ),
@@ -297,7 +319,7 @@ class Migration(migrations.Migration):
             model_name="delivery",
             name="started_at",
             field=models.DateTimeField(
-                help_text="Start of its schedule: the event's recording, or a replay. Null = created_at.",
+                help_text="Start of the retry schedule (emit or replay time). Null means created_at.",
                 null=True,
             ),
         ),

@@ -1,4 +1,4 @@
-"""Indexes of tables that may be large, built while others read and write."""
+"""Build indexes concurrently on tables that may be large."""
 
 from django.db import migrations, models
 

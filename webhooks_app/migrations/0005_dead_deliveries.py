@@ -1,4 +1,4 @@
-"""Indexes of dead deliveries and of a partner's audit, built while others read and write."""
+"""Index permanently failed deliveries, and audit entries by partner."""
 
 from django.db import migrations, models
 

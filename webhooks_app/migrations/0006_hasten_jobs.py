@@ -1,4 +1,4 @@
-"""One more kind of job; the tables stay as they are."""
+"""Add the `hasten` job kind. The database schema does not change."""
 
 from django.db import migrations, models
 

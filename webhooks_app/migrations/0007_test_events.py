@@ -1,4 +1,4 @@
-"""Indexes of test events, which are few among the live ones, built while others read and write."""
+"""Add partial indexes for events in the test environment."""
 
 from django.db import migrations, models
 

@@ -1,8 +1,8 @@
-"""The columns and indexes of alarms, and of what else leases, prune, lists and replays go by.
+"""Add columns and indexes for scheduling, leases, pruning, lists and replays without blocking writes.
 
-They are added while others read and write, the new ones before old ones go. Deliveries that an older version wrote
-have no alarm; the ticks find them within seconds. Two columns that are no longer used stay in the table for workers of
-that version.
+New indexes are built before old ones are dropped. Deliveries written by an older version do not set their
+endpoint's next poll time, but the periodic sweep finds them within seconds. Two unused columns are kept for
+that version's workers.
 """
 
 from django.db import migrations, models
@@ -25,7 +25,9 @@ OF_PARTNERS = models.Q(partner_id__isnull=False)
 
 
 class AddTransactionId(migrations.AddField):
-    """Adds the column without its default first: with it PostgreSQL would write every row anew, under a lock."""
+    """Add the column before setting its default, because PostgreSQL would otherwise rewrite the table under a
+    lock.
+    """
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model = to_state.apps.get_model(app_label, self.model_name)
@@ -45,14 +47,14 @@ class AddTransactionId(migrations.AddField):
 
 
 def leave_room(apps, schema_editor):
-    """Let a claim be written beside its delivery, for which half of a new page stays free."""
+    """Leave half of each new page free, so that claiming a delivery can update it within the same page."""
     table = "webhooks_app_delivery"
     if schema_editor.connection.vendor == "postgresql" and table in routed_tables(apps, schema_editor):
         briefly(schema_editor, lambda: schema_editor.execute(f"ALTER TABLE {table} SET (fillfactor = 50)"))
 
 
 def replaced(old, new, owner, **options):
-    """Build the new index before the old one goes, so that lists have one at any time."""
+    """Build the new index before dropping the old one, so that list queries always have an index."""
     index = models.Index(fields=[owner, "occurred_at", "id"], name=new, **options)
     return [AddIndex("event", index), RemoveIndex("event", old)]
 
@@ -69,7 +71,7 @@ class Migration(migrations.Migration):
             name="chosen_by_partner",
             field=models.CharField(
                 editable=False,
-                help_text="The partner that chose where this tenant's events go; null: the tenant or the operator.",
+                help_text="The partner that chose the destination. Null if the tenant or an operator chose it.",
                 max_length=128,
                 null=True,
             ),
@@ -93,21 +95,21 @@ class Migration(migrations.Migration):
         AddField(
             model_name="event",
             name="replay",
-            field=models.TextField(
-                help_text="The member that its body has besides the original's.", null=True
-            ),
+            field=models.TextField(help_text="The `replay` field that is added to a copy's body.", null=True),
         ),
         migrations.AlterField(
             model_name="idempotencyrecord",
             name="fingerprint",
-            field=models.CharField(help_text="Keyed: of method, path, query and body.", max_length=64),
+            field=models.CharField(
+                help_text="Keyed hash of the method, path, query and body.", max_length=64
+            ),
         ),
         AddField(
             model_name="endpoint",
             name="snapshots",
             field=models.JSONField(
                 editable=False,
-                help_text="By outbox database, the transactions that had ended when it was made: it gets later ones.",
+                help_text="Each outbox's transaction snapshot at creation. Only later events are sent.",
                 null=True,
             ),
         ),
@@ -120,7 +122,7 @@ class Migration(migrations.Migration):
             model_name="endpointstate",
             name="claims",
             field=models.JSONField(
-                help_text="Requests in flight: by the claim's token, until when it holds and how many.",
+                help_text="The expiry time and number of in-flight requests for each lease token.",
                 null=True,
             ),
         ),
@@ -128,14 +130,15 @@ class Migration(migrations.Migration):
             model_name="endpointstate",
             name="due_at",
             field=models.DateTimeField(
-                help_text="No free delivery is due before that; null = none waits for a moment.", null=True
+                help_text="No unleased delivery is due before this time. Null if none is scheduled.",
+                null=True,
             ),
         ),
         AddField(
             model_name="endpointstate",
             name="next_at",
             field=models.DateTimeField(
-                help_text="The alarm: when a worker should look here next; null = not before a change.",
+                help_text="When a worker should next poll this endpoint. Null if it is idle.",
                 null=True,
             ),
         ),
@@ -159,21 +162,21 @@ class Migration(migrations.Migration):
             model_name="endpointstate",
             name="held_from",
             field=models.DateTimeField(
-                help_text="When a delivery was first held back by the present pause or suspension.", null=True
+                help_text="When the current pause or suspension first held a delivery.", null=True
             ),
         ),
         AddField(
             model_name="endpointstate",
             name="held_spans",
             field=models.JSONField(
-                help_text="Earlier ones, in seconds since 1970: they do not count towards a policy's window.",
+                help_text="Earlier holds as Unix times. They do not count toward the retry window.",
                 null=True,
             ),
         ),
         AddField(
             model_name="endpointstate",
             name="warn_at",
-            field=models.DateTimeField(help_text="The next such warning is due then.", null=True),
+            field=models.DateTimeField(help_text="When the next failure warning is due.", null=True),
         ),
         AddIndex(
             model_name="endpointstate",
@@ -187,7 +190,7 @@ class Migration(migrations.Migration):
             model_name="delivery",
             name="turn",
             field=models.IntegerField(
-                help_text="Tenants take turns in this order at a webhook that gets the events of several.",
+                help_text="Round-robin order between tenants at an endpoint that serves several.",
                 null=True,
             ),
         ),

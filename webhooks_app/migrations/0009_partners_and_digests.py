@@ -1,7 +1,7 @@
-"""What the rows of 0.1.0 lack, and what they say too much.
+"""Backfill and clean up data written by version 0.1.0.
 
-The audit tells which partner chose where a tenant's events go, of the webhooks that are there. Digests of deleted
-payloads are removed. All rows are gone through in short statements, while others read and write.
+The migration derives `chosen_by_partner` from the audit log and removes the digests of deleted payloads. It
+uses short statements that do not block other sessions.
 """
 
 from django.db import migrations
@@ -12,7 +12,7 @@ CHUNK = 200
 
 
 def ask_the_audit(apps, schema_editor):
-    """Note the partner whose key registered a tenant's webhook, or last gave it a URL or headers."""
+    """Record the partner whose key created a tenant's endpoint or last changed its URL or headers."""
     alias = schema_editor.connection.alias
     keys, endpoints = (
         apps.get_model("webhooks_app", name).objects.using(alias) for name in ("ApiKey", "Endpoint")

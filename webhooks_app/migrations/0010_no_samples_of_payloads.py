@@ -1,4 +1,4 @@
-"""PostgreSQL takes no samples of what an erasure or a deletion removes: its statistics would keep them."""
+"""Disable PostgreSQL's statistics for sensitive columns, because sampled values would survive an erasure."""
 
 import time
 
@@ -15,21 +15,21 @@ COLUMNS = {
     "webhooks_app_job": ["params"],
     "webhooks_app_outboxentry": ["body", "identity_id", "subject", "owner_id"],
 }
-# Statements that drop the samples taken so far: a change of type does, to the same type it rewrites nothing. It would
-# also undo a column's own storage, so such columns are left out.
+# Changing a column to its current type drops existing samples without rewriting the table. It would also
+# reset a custom storage setting, so columns that have one are skipped.
 FORGET = """SELECT format('ALTER TABLE %%I ', s.tablename)
 || string_agg(format('ALTER COLUMN %%I TYPE %%s', a.attname, format_type(a.atttypid, a.atttypmod)), ', ')
 FROM pg_stats s
 JOIN pg_attribute a ON a.attrelid = to_regclass(s.tablename) AND a.attname = s.attname AND a.attstattarget = 0
 JOIN pg_type t ON t.oid = a.atttypid AND t.typstorage = a.attstorage AND a.attcompression = ''
 WHERE s.schemaname = current_schema() AND s.tablename = ANY(%s) GROUP BY s.tablename"""
-# The change waits for the table to itself, and others behind it: never long, but several times.
+# The change needs an exclusive lock and blocks other sessions while it waits, so retry with a short timeout.
 BRIEFLY = "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '1s'"
 TRIES = 10
 
 
 def take_no_samples(apps, schema_editor):
-    """Set it for each column, and forget the samples there are, if the tables are not too busy for that."""
+    """Disable sampling for each column, and drop existing samples if the table can be locked."""
     connection = schema_editor.connection
     if connection.vendor != "postgresql":
         return
@@ -50,7 +50,7 @@ def take_no_samples(apps, schema_editor):
 
 
 def take_samples(apps, schema_editor):
-    """Go back to what PostgreSQL does by itself."""
+    """Restore PostgreSQL's default statistics target."""
     if schema_editor.connection.vendor == "postgresql":
         _set(apps, schema_editor, -1)
 

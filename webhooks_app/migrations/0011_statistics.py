@@ -1,4 +1,4 @@
-"""Statistics: what became of attempts, by the minute."""
+"""Add per-minute attempt statistics."""
 
 from django.db import migrations, models
 
@@ -42,9 +42,9 @@ class Migration(migrations.Migration):
                         max_length=9,
                     ),
                 ),
-                ("error", models.CharField(help_text="Its code; empty for a success.", max_length=32)),
-                ("http_status", models.PositiveSmallIntegerField(help_text="0 without a reply.")),
-                ("latency", models.SmallIntegerField(help_text="Step of `core.histogram`.")),
+                ("error", models.CharField(help_text="The error code. Empty for a success.", max_length=32)),
+                ("http_status", models.PositiveSmallIntegerField(help_text="0 if there was no response.")),
+                ("latency", models.SmallIntegerField(help_text="The latency bucket (see `core.histogram`).")),
                 ("count", models.BigIntegerField()),
             ],
         ),

@@ -1,4 +1,4 @@
-"""Totals of what has been counted, and an index by which disabled webhooks are counted."""
+"""Add all-time counters, and an index for counting disabled endpoints."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""What operators were told of, and an index by which the newest lost deliveries are found."""
+"""Add alerts, and an index for recently failed deliveries."""
 
 from django.db import migrations, models
 
@@ -22,18 +22,21 @@ class Migration(migrations.Migration):
                 ("since", models.DateTimeField()),
                 (
                     "failing_at",
-                    models.DateTimeField(help_text="Last seen then; null = it only loses events.", null=True),
+                    models.DateTimeField(
+                        help_text="When a failure was last seen. Null if the alert is only about lost events.",
+                        null=True,
+                    ),
                 ),
                 (
                     "lost",
                     models.PositiveIntegerField(
-                        default=0, help_text="Events given up that are not told of yet."
+                        default=0, help_text="Permanently failed events not yet reported."
                     ),
                 ),
                 ("told_at", models.DateTimeField(null=True)),
                 (
                     "claimed_until",
-                    models.DateTimeField(help_text="A worker is telling it until then.", null=True),
+                    models.DateTimeField(help_text="When the sending worker's claim expires.", null=True),
                 ),
             ],
         ),

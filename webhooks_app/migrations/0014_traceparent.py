@@ -1,4 +1,4 @@
-"""The trace that an event belongs to."""
+"""Store the trace context of each event."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""When a test last succeeded, until when failures are ignored, and an index of replayed copies."""
+"""Add timestamps for successful tests and muted failures, and an index for replay copies."""
 
 from django.db import migrations, models
 
@@ -14,13 +14,13 @@ class Migration(migrations.Migration):
         AddField(
             model_name="endpointstate",
             name="tested_at",
-            field=models.DateTimeField(help_text="When the last test began that succeeded.", null=True),
+            field=models.DateTimeField(help_text="When the last successful test started.", null=True),
         ),
         AddField(
             model_name="endpointstate",
             name="ignored_at",
             field=models.DateTimeField(
-                help_text="Nobody is to be shown what began to fail before that.", null=True
+                help_text="Failures that started before this time are not reported.", null=True
             ),
         ),
         AddIndex(

@@ -1,4 +1,4 @@
-"""Indexes of jobs by whose they are: lists read no others."""
+"""Index jobs by tenant and by partner."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Keys of several schemes, with the public half of a pair, and the forms that events are sent in."""
+"""Add support for multiple signature schemes, public keys and payload formats."""
 
 from django.db import migrations, models
 
@@ -16,8 +16,7 @@ class Migration(migrations.Migration):
             name="formats",
             field=models.JSONField(
                 editable=False,
-                help_text="The forms that its events had, the newest first, each with its beginning; null: always "
-                "an envelope.",
+                help_text="Payload formats with their start times, newest first. Null means the default envelope.",
                 null=True,
             ),
         ),

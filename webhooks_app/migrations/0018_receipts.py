@@ -1,4 +1,4 @@
-"""What was handled here of other senders, receipts of receivers for ours, and the chain of evidence."""
+"""Add receipts, delivery evidence and deduplication of incoming webhooks."""
 
 from django.db import migrations, models
 from django.db.models.functions import Now
@@ -33,7 +33,7 @@ class Migration(migrations.Migration):
         AddField(
             model_name="endpoint",
             name="expires_at",
-            field=models.DateTimeField(help_text="It is disabled then, unless it is renewed.", null=True),
+            field=models.DateTimeField(help_text="When the webhook is disabled automatically.", null=True),
         ),
         AddIndex(
             model_name="endpoint",
@@ -47,7 +47,8 @@ class Migration(migrations.Migration):
             model_name="endpoint",
             name="receipts",
             field=models.BooleanField(
-                help_text="An event counts as delivered only once its receiver has signed for it.", null=True
+                help_text="Count an event as delivered only after the receiver sends a signed receipt.",
+                null=True,
             ),
         ),
         CreateModel(
@@ -58,7 +59,7 @@ class Migration(migrations.Migration):
                 ("body_sha256", models.BinaryField()),
                 (
                     "signed_at",
-                    models.BigIntegerField(help_text="In seconds since 1970, as it was signed."),
+                    models.BigIntegerField(help_text="The signed timestamp, as Unix time."),
                 ),
                 ("signature", models.CharField(max_length=64)),
                 ("received_at", models.DateTimeField()),
@@ -88,7 +89,8 @@ class Migration(migrations.Migration):
                 (
                     "salt",
                     models.BinaryField(
-                        help_text="Goes with the payload: with it one could guess what it was.", null=True
+                        help_text="Erased with the payload, because it could be used to confirm a guess.",
+                        null=True,
                     ),
                 ),
                 ("hash", models.BinaryField()),

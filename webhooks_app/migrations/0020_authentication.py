@@ -1,4 +1,4 @@
-"""Client certificates, private authorities and OAuth clients of webhooks."""
+"""Add client certificates, CA certificates and OAuth settings to endpoints."""
 
 from django.db import migrations, models
 
@@ -15,7 +15,8 @@ class Migration(migrations.Migration):
             model_name="endpoint",
             name="authentication",
             field=models.JSONField(
-                help_text="Client certificate, OAuth client and authorities; secrets are sealed.", null=True
+                help_text="Client certificate, CA certificates, OAuth or login. Secrets are encrypted.",
+                null=True,
             ),
         ),
     ]

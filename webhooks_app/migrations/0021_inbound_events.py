@@ -1,4 +1,4 @@
-"""Events that providers such as Stripe send to us."""
+"""Add inbound events from providers such as Stripe."""
 
 from django.db import migrations, models
 from django.db.models.functions import Now
@@ -16,16 +16,19 @@ class Migration(migrations.Migration):
             name="InboundEvent",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("provider", models.CharField(help_text="As in the URL.", max_length=64)),
+                ("provider", models.CharField(help_text="The provider's name in the URL.", max_length=64)),
                 ("tenant_id", models.CharField(default="", max_length=128)),
                 (
                     "event_id",
                     models.CharField(
-                        help_text="The provider's, or else a digest of the body.", max_length=256
+                        help_text="The provider's event ID, or a hash of the body.", max_length=256
                     ),
                 ),
                 ("type", models.CharField(max_length=128)),
-                ("body", models.BinaryField(help_text="As it came; null once it is erased.", null=True)),
+                (
+                    "body",
+                    models.BinaryField(help_text="The raw request body. Null after an erasure.", null=True),
+                ),
                 ("headers", models.JSONField(default=dict)),
                 (
                     "state",
@@ -41,7 +44,10 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("attempts", models.PositiveIntegerField(default=0)),
-                ("repeats", models.PositiveIntegerField(default=0, help_text="How often it came again.")),
+                (
+                    "repeats",
+                    models.PositiveIntegerField(default=0, help_text="The number of duplicates received."),
+                ),
                 ("next_at", models.DateTimeField(db_default=Now(), null=True)),
                 ("claim", models.UUIDField(null=True)),
                 ("error", models.CharField(default="", max_length=200)),

@@ -1,4 +1,4 @@
-"""Another webhook may get what is given up at one."""
+"""Add dead-letter endpoints, which receive permanently failed events."""
 
 from django.db import migrations, models
 
@@ -15,7 +15,7 @@ class Migration(migrations.Migration):
             model_name="endpoint",
             name="dead_letter_to",
             field=models.CharField(
-                help_text="The webhook that gets the events that are given up at this one.",
+                help_text="The webhook that receives this one's permanently failed events.",
                 max_length=30,
                 null=True,
             ),
@@ -24,7 +24,7 @@ class Migration(migrations.Migration):
             model_name="delivery",
             name="dead_letter",
             field=models.TextField(
-                help_text="Where and why its event was given up before, as JSON; null: it was not.", null=True
+                help_text="For a dead letter, where and why the original delivery failed, as JSON.", null=True
             ),
         ),
     ]

@@ -1,4 +1,4 @@
-"""Topics of brokers that events are read from."""
+"""Add subscriptions to broker topics."""
 
 import django.db.models.deletion
 from django.db import migrations, models
@@ -22,7 +22,7 @@ class Migration(migrations.Migration):
                 ("url", models.CharField(max_length=2048)),
                 (
                     "authentication",
-                    models.JSONField(help_text="Login and certificates; secrets are sealed.", null=True),
+                    models.JSONField(help_text="Login and certificates. Secrets are encrypted.", null=True),
                 ),
                 (
                     "start",
@@ -35,14 +35,16 @@ class Migration(migrations.Migration):
                 (
                     "event_type",
                     models.CharField(
-                        help_text="Of records that are no CloudEvents; null: they are refused.",
+                        help_text="The type for records that are not CloudEvents. If null, they are rejected.",
                         max_length=128,
                         null=True,
                     ),
                 ),
                 (
                     "tenant_id",
-                    models.CharField(help_text="Whose all of its events are.", max_length=128, null=True),
+                    models.CharField(
+                        help_text="The tenant of all events in the topic.", max_length=128, null=True
+                    ),
                 ),
                 (
                     "tenant_attribute",
@@ -61,29 +63,38 @@ class Migration(migrations.Migration):
                 ("enabled", models.BooleanField(default=True)),
                 (
                     "positions",
-                    models.JSONField(default=dict, help_text="By partition, the last record that was read."),
+                    models.JSONField(default=dict, help_text="The last record read from each partition."),
                 ),
                 (
                     "owner",
                     models.CharField(
-                        default="", help_text="The worker that reads it, or was the last.", max_length=64
+                        default="",
+                        help_text="The worker that most recently claimed the topic.",
+                        max_length=64,
                     ),
                 ),
                 ("claim", models.UUIDField(null=True)),
                 ("next_at", models.DateTimeField()),
                 ("events", models.BigIntegerField(default=0, help_text="Records that became events.")),
-                ("repeats", models.BigIntegerField(default=0, help_text="Records that were events already.")),
+                (
+                    "repeats",
+                    models.BigIntegerField(default=0, help_text="Duplicate records that were skipped."),
+                ),
                 ("refused", models.BigIntegerField(default=0)),
                 (
                     "lag",
                     models.BigIntegerField(
-                        help_text="Records that wait in the topic; null: unknown.", null=True
+                        help_text="Unread records in the topic. Null if unknown.", null=True
                     ),
                 ),
                 ("last_event_at", models.DateTimeField(null=True)),
                 (
                     "error",
-                    models.CharField(default="", help_text="Why it is not read at present.", max_length=80),
+                    models.CharField(
+                        default="",
+                        help_text="The error that currently prevents reading the topic.",
+                        max_length=80,
+                    ),
                 ),
                 ("created_at", models.DateTimeField()),
                 ("updated_at", models.DateTimeField()),
@@ -105,11 +116,13 @@ class Migration(migrations.Migration):
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 (
                     "record_id",
-                    models.CharField(help_text="Its partition and offset, or its own id.", max_length=256),
+                    models.CharField(
+                        help_text="The record's ID, or its partition and offset.", max_length=256
+                    ),
                 ),
                 ("reason", models.CharField(max_length=200)),
-                ("body", models.BinaryField(help_text="Its beginning.")),
-                ("size", models.PositiveIntegerField(help_text="Bytes that the whole body had.")),
+                ("body", models.BinaryField(help_text="The first bytes of the body.")),
+                ("size", models.PositiveIntegerField(help_text="The size of the full body in bytes.")),
                 ("refused_at", models.DateTimeField()),
                 (
                     "subscription",

@@ -1,4 +1,4 @@
-"""Deliveries remember with which others they became an object in a bucket."""
+"""Record which deliveries were batched together for object storage."""
 
 from django.db import migrations, models
 
@@ -15,7 +15,7 @@ class Migration(migrations.Migration):
             model_name="delivery",
             name="batch",
             field=models.UUIDField(
-                help_text="The claim that put it into an object with others: they are repeated together.",
+                help_text="The lease that batched it for object storage. A batch is retried together.",
                 null=True,
             ),
         ),

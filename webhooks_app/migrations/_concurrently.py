@@ -125,7 +125,7 @@ class UnlimitText(AlterField):
 
 
 class AddIndex(migrations.AddIndex):
-    """Adds an index."""
+    """Add an index, concurrently on PostgreSQL."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model = to_state.apps.get_model(app_label, self.model_name)
@@ -139,7 +139,7 @@ class AddIndex(migrations.AddIndex):
 
 
 class RemoveIndex(migrations.RemoveIndex):
-    """Removes an index."""
+    """Remove an index, concurrently on PostgreSQL."""
 
     def database_forwards(self, app_label, schema_editor, from_state, to_state):
         model = from_state.apps.get_model(app_label, self.model_name)

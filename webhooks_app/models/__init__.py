@@ -1,4 +1,4 @@
-"""Tables of the webhook sender; constraints and indexes live here, behaviour does not."""
+"""The app's models, with their constraints and indexes. Business logic is in `actions` and `pipeline`."""
 
 from .access import ApiKey, AuditEntry, IdempotencyRecord, Partner, Tenant
 from .delivery import Attempt, Delivery, Evidence, Receipt

@@ -1,4 +1,4 @@
-"""ApiKey: a bearer token of the REST API, stored as a hash."""
+"""Models for API keys, the audit log, idempotency keys, partners and tenants."""
 
 from datetime import timedelta
 
@@ -10,7 +10,7 @@ from .by_hand import ReadableJson
 
 
 class ApiKey(ReadableJson):
-    """A caller of the REST API and what it may do; the key itself is shown once and never stored."""
+    """A REST API key with its scope and permissions. The token is shown once, and only its hash is stored."""
 
     readers = {"permissions": stored.texts}
 
@@ -46,7 +46,8 @@ class ApiKey(ReadableJson):
         return self.public_id
 
 
-# What the sender notes of a webhook's health, as often as its receiver likes: kept for the retention only.
+# Automatic audit entries about endpoint health. An unstable receiver can cause any number of them, so they
+# expire with RETENTION_DAYS instead of AUDIT_DAYS.
 PASSING = models.Q(
     actor_kind="system",
     action__in=[
@@ -62,7 +63,7 @@ DISABLED = models.Q(action="webhook.disabled")
 
 
 class AuditEntry(ReadableJson):
-    """One action of a person, key or the system. `details` holds ids and settings, no payloads or secrets."""
+    """An action by a user, an API key or the system. `details` never contains payloads or secrets."""
 
     readers = {"details": stored.members}
 
@@ -98,7 +99,10 @@ class AuditEntry(ReadableJson):
 
 
 class IdempotencyRecord(ReadableJson):
-    """One Idempotency-Key of one caller; who takes over a stuck request compares and sets `started_at`."""
+    """A caller's Idempotency-Key and the stored response.
+
+    A retry takes over a stalled request with a compare-and-set on `started_at`.
+    """
 
     readers = {"headers": stored.members}
     KEPT = timedelta(days=30)
@@ -112,11 +116,11 @@ class IdempotencyRecord(ReadableJson):
     key = models.CharField(max_length=255)
     method = models.CharField(max_length=8)
     path = models.CharField(max_length=512)
-    fingerprint = models.CharField(max_length=64, help_text="Keyed: of method, path, query and body.")
+    fingerprint = models.CharField(max_length=64, help_text="Keyed hash of the method, path, query and body.")
     state = models.CharField(max_length=12, choices=State, default=State.IN_PROGRESS)
     status = models.PositiveSmallIntegerField(null=True)
     headers = models.JSONField(default=dict)
-    body = models.BinaryField(null=True, help_text="Without one-time secrets.")
+    body = models.BinaryField(null=True, help_text="The response body, without one-time secrets.")
     started_at = models.DateTimeField()
     expires_at = models.DateTimeField()
 
@@ -133,7 +137,7 @@ class IdempotencyRecord(ReadableJson):
 
 
 class Partner(models.Model):
-    """An organisation that owns tenants; suspending it holds its own and its tenants' deliveries."""
+    """An organization that owns tenants. Suspending it holds its own and its tenants' deliveries."""
 
     id = models.CharField(primary_key=True, max_length=128)
     suspended_at = models.DateTimeField(null=True, blank=True)
@@ -143,7 +147,7 @@ class Partner(models.Model):
 
 
 class Tenant(models.Model):
-    """A customer of the host; `retention_days` overrides the setting RETENTION_DAYS."""
+    """A customer of your project. `retention_days` overrides the RETENTION_DAYS setting."""
 
     id = models.CharField(primary_key=True, max_length=128)
     partner = models.ForeignKey(

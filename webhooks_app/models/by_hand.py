@@ -1,4 +1,4 @@
-"""Rows whose JSON somebody may have written by hand: one of them must not fail a list of others."""
+"""Tolerate manually edited JSON columns, so that one malformed row does not break a whole list."""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, ClassVar, Self
@@ -7,7 +7,11 @@ from django.db import models
 
 
 class ReadableJson(models.Model):
-    """Reads the columns of `readers` by their functions; `misshapen` names those that held something else."""
+    """A model that normalizes its JSON fields when it is loaded.
+
+    `readers` maps field names to normalizing functions. `misshapen` lists the fields that they
+    changed.
+    """
 
     readers: ClassVar[Mapping[str, Callable[[Any], Any]]] = {}
     misshapen: Collection[str] = ()
@@ -17,10 +21,10 @@ class ReadableJson(models.Model):
 
     @classmethod
     def from_db(cls, *args: Any, **kwargs: Any) -> Self:
-        """Return the instance for a row."""
+        """Create an instance from a database row and normalize its JSON fields."""
         row = super().from_db(*args, **kwargs)
         loaded = row.__dict__
-        found = {name: read(loaded[name]) for name, read in cls.readers.items() if name in loaded}
-        row.misshapen = [name for name, value in found.items() if value != loaded[name]]
-        loaded.update(found)
+        normalized = {name: read(loaded[name]) for name, read in cls.readers.items() if name in loaded}
+        row.misshapen = [name for name, value in normalized.items() if value != loaded[name]]
+        loaded.update(normalized)
         return row

@@ -1,4 +1,7 @@
-"""Delivery: the job, one event for one endpoint; the row is the truth, messages only tell of it."""
+"""Models for deliveries, attempts, receipts and evidence.
+
+The delivery row is the source of truth. Queue messages only wake the workers.
+"""
 
 from django.db import models
 from django.db.models import Q
@@ -16,17 +19,21 @@ CASE WHEN first_delivered_at IS NULL AND state <> 'cancelled' THEN finished_at E
 
 
 class Delivery(models.Model):
-    """One event at one endpoint: `due_at` is the schedule, a lease is a claim that lapses."""
+    """One event to be sent to one endpoint.
+
+    `due_at` is the time of the next attempt. A worker claims the delivery with a lease that expires.
+    """
 
     class Priority(models.IntegerChoices):
         LIVE = 0
         RETRY = 1
         BULK = 2
-        # Rows of a lane: found by another question, which the three shares do not concern.
+        # Deliveries in an ordering group. A separate query selects them, outside the three weighted
+        # priorities.
         ORDERED = 3
 
     id = models.BigAutoField(primary_key=True)
-    # No constraint, no index: foreign keys cost up to 45 % of a fan-out, and the indexes below serve both.
+    # Foreign key constraints cost up to 45% of fan-out time. The indexes in Meta cover both columns.
     endpoint = models.ForeignKey(
         Endpoint, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="deliveries"
     )
@@ -47,21 +54,21 @@ class Delivery(models.Model):
     position = models.BigIntegerField()
     lane = models.CharField(max_length=200, null=True)
     turn = models.IntegerField(
-        null=True, help_text="Tenants take turns in this order at a webhook that gets the events of several."
+        null=True, help_text="Round-robin order between tenants at an endpoint that serves several."
     )
     occurred_at = models.DateTimeField()
     expires_at = models.DateTimeField(null=True)
     last_error = models.CharField(max_length=32, default="")
     dead_letter = models.TextField(
-        null=True, help_text="Where and why its event was given up before, as JSON; null: it was not."
+        null=True, help_text="For a dead letter, where and why the original delivery failed, as JSON."
     )
     batch = models.UUIDField(
-        null=True, help_text="The claim that put it into an object with others: they are repeated together."
+        null=True, help_text="The lease that batched it for object storage. A batch is retried together."
     )
     first_delivered_at = models.DateTimeField(null=True)
     created_at = models.DateTimeField()
     started_at = models.DateTimeField(
-        null=True, help_text="Start of its schedule: the event's recording, or a replay. Null = created_at."
+        null=True, help_text="Start of the retry schedule (emit or replay time). Null means created_at."
     )
     finished_at = models.DateTimeField(null=True)
     previously_failed_at = models.DateTimeField(
@@ -94,9 +101,10 @@ class Delivery(models.Model):
                 name="webhooks_delivery_batch",
                 condition=Q(state="pending", batch__isnull=False),
             ),
-            # None names a lease: then a claim changes no index, and PostgreSQL writes it into the same page.
+            # No index includes a lease column, so PostgreSQL can claim a delivery with a heap-only tuple
+            # update.
             models.Index(fields=["event"], name="webhooks_delivery_event"),
-            # Few rows, so it costs little: dead ones are looked for among millions that were delivered.
+            # A small partial index that finds failed deliveries among millions of successful ones.
             models.Index(
                 fields=["endpoint", "event"],
                 name="webhooks_delivery_dead",
@@ -120,12 +128,12 @@ class Delivery(models.Model):
 
     @property
     def public_id(self) -> str:
-        """The `dlv_` id, derived from the key and the creation time."""
+        """The `dlv_` ID, derived from the primary key and the creation time."""
         return delivery_id(self.id, self.created_at)
 
 
 class Attempt(ReadableJson):
-    """What was sent and what came back. Replies come from strangers: escape them wherever they are shown."""
+    """A request and its response. Responses are untrusted input, so always escape them for display."""
 
     readers = {"reply_headers": stored.pairs}
 
@@ -163,7 +171,7 @@ class Attempt(ReadableJson):
     detail = models.CharField(max_length=64, default="")
     http_status = models.PositiveSmallIntegerField(null=True)
     duration_ms = models.PositiveIntegerField()
-    url = models.CharField(max_length=2048, help_text="Without its query.")
+    url = models.CharField(max_length=2048, help_text="The URL without its query string.")
     target_ip = models.CharField(max_length=45, null=True)
     body_sha256 = models.BinaryField(null=True)
     signature = models.TextField(default="")
@@ -185,17 +193,17 @@ class Attempt(ReadableJson):
 
     @property
     def public_id(self) -> str:
-        """The `att_` id, as sent in the header `webhook-delivery-id`."""
+        """The `att_` ID, as sent in the `webhook-delivery-id` header."""
         return format_id("att", self.id.int)
 
 
 class Receipt(models.Model):
-    """A receipt that came before any attempt of its delivery was recorded with a 2xx."""
+    """A receipt that arrived before a 2xx response was recorded for its delivery."""
 
     delivery_id = models.BigIntegerField(primary_key=True)
     attempt_id = models.UUIDField()
     body_sha256 = models.BinaryField()
-    signed_at = models.BigIntegerField(help_text="In seconds since 1970, as it was signed.")
+    signed_at = models.BigIntegerField(help_text="The signed timestamp, as Unix time.")
     signature = models.CharField(max_length=64)
     received_at = models.DateTimeField()
 
@@ -204,7 +212,10 @@ class Receipt(models.Model):
 
 
 class Evidence(models.Model):
-    """An entry of a delivery's chain (`core.evidence`); it outlives attempt, delivery and payload."""
+    """An entry in a delivery's hash chain (`core.evidence`).
+
+    It outlives the attempt, delivery and payload.
+    """
 
     id = models.BigAutoField(primary_key=True)
     delivery_id = models.BigIntegerField()
@@ -212,7 +223,7 @@ class Evidence(models.Model):
     number = models.PositiveIntegerField()
     entry = models.TextField()
     salt = models.BinaryField(
-        null=True, help_text="Goes with the payload: with it one could guess what it was."
+        null=True, help_text="Erased with the payload, because it could be used to confirm a guess."
     )
     hash = models.BinaryField()
     created_at = models.DateTimeField()

@@ -1,4 +1,4 @@
-"""Endpoint: where a consumer wants events. What the delivery path writes is in EndpointState."""
+"""Models for an endpoint's configuration, runtime state and signing keys."""
 
 from django.db import models
 from django.db.models import Q
@@ -10,7 +10,7 @@ from .by_hand import ReadableJson
 
 
 class Endpoint(ReadableJson):
-    """A receiver of one tenant, one partner, or (neither set) the platform."""
+    """A destination for events. It belongs to a tenant, a partner or, if neither is set, the platform."""
 
     readers = {
         "events": stored.texts,
@@ -22,7 +22,7 @@ class Endpoint(ReadableJson):
         "authentication": stored.authentication,
     }
 
-    # What people call its tenant or partner, once `tenancy.name_owners` has said so.
+    # The display name of the tenant or partner, set by `tenancy.name_owners`.
     owner_name = ""
 
     class Environment(models.TextChoices):
@@ -47,7 +47,7 @@ class Endpoint(ReadableJson):
         max_length=128,
         null=True,
         editable=False,
-        help_text="The partner that chose where this tenant's events go; null: the tenant or the operator.",
+        help_text="The partner that chose the destination. Null if the tenant or an operator chose it.",
     )
     kind = models.CharField(max_length=16, default="https", editable=False)
     url = models.CharField(max_length=2048)
@@ -57,38 +57,37 @@ class Endpoint(ReadableJson):
     identity_ids = models.JSONField(null=True, blank=True)
     policy = models.CharField(max_length=64, default="standard")
     policy_overrides = models.JSONField(default=dict, blank=True)
-    headers = models.JSONField(default=list, blank=True, help_text="Values marked secret are sealed.")
+    headers = models.JSONField(default=list, blank=True, help_text="Secret values are stored encrypted.")
     max_in_flight = models.PositiveSmallIntegerField(default=100)
     ordering = models.CharField(
         max_length=8, choices=Ordering, default=Ordering.NONE, db_default=Ordering.NONE.value
     )
     rate_limit = models.JSONField(
-        null=True, blank=True, help_text='{"per_second": n, "burst": n}; null = none.'
+        null=True, blank=True, help_text='{"per_second": n, "burst": n}, or null for no limit.'
     )
     formats = models.JSONField(
         null=True,
         editable=False,
-        help_text="The forms that its events had, the newest first, each with its beginning; null: always an "
-        "envelope.",
+        help_text="Payload formats with their start times, newest first. Null means the default envelope.",
     )
-    expires_at = models.DateTimeField(null=True, help_text="It is disabled then, unless it is renewed.")
+    expires_at = models.DateTimeField(null=True, help_text="When the webhook is disabled automatically.")
     receipts = models.BooleanField(
-        null=True, help_text="An event counts as delivered only once its receiver has signed for it."
+        null=True, help_text="Count an event as delivered only after the receiver sends a signed receipt."
     )
     authentication = models.JSONField(
-        null=True, help_text="Client certificate, OAuth client and authorities; secrets are sealed."
+        null=True, help_text="Client certificate, CA certificates, OAuth or login. Secrets are encrypted."
     )
     dead_letter_to = models.CharField(
-        max_length=30, null=True, help_text="The webhook that gets the events that are given up at this one."
+        max_length=30, null=True, help_text="The webhook that receives this one's permanently failed events."
     )
     environment = models.CharField(max_length=8, choices=Environment, default=Environment.LIVE)
     revision = models.PositiveIntegerField(
-        default=1, editable=False, help_text="Rises with every change; keys caches."
+        default=1, editable=False, help_text="Incremented on every change to invalidate caches."
     )
     snapshots = models.JSONField(
         null=True,
         editable=False,
-        help_text="By outbox database, the transactions that had ended when it was made: it gets later ones.",
+        help_text="Each outbox's transaction snapshot at creation. Only later events are sent.",
     )
     deleted_at = models.DateTimeField(null=True, editable=False)
     created_at = models.DateTimeField(editable=False)
@@ -133,53 +132,56 @@ class Endpoint(ReadableJson):
 
     @property
     def scope(self) -> str:
-        """`tenant`, `partner` or `platform`."""
+        """The type of owner: `tenant`, `partner` or `platform`."""
         if self.tenant_id is not None:
             return "tenant"
         return "partner" if self.partner_id is not None else "platform"
 
     @property
     def format(self) -> str:
-        """The form that new events are sent in."""
+        """The payload format for new events."""
         return self.formats[0]["format"] if self.formats else "envelope"
 
     @property
     def source(self) -> str:
-        """The CloudEvents attribute of new events."""
+        """The CloudEvents `source` attribute for new events."""
         return self.formats[0]["source"] if self.formats else ""
 
     @property
     def payload_mode(self) -> str:
-        """Which data of new events is sent: `thin`, `fat` or a `snapshot`."""
+        """How much data is sent for new events: `thin`, `fat` or `snapshot`."""
         return self.formats[0]["payload_mode"] if self.formats else "thin"
 
     @property
     def fields(self) -> list[str]:
-        """The paths that a snapshot consists of."""
+        """The field paths included in `snapshot` mode."""
         return self.formats[0]["fields"] if self.formats else []
 
     @property
     def acknowledged_fields(self) -> list[str]:
-        """The personal fields that its owner asked for, each behind its event type."""
+        """The personal fields that the owner has opted in to, each as `event_type:path`."""
         return self.formats[0]["acknowledged_fields"] if self.formats else []
 
 
-# Endpoints that have failed and never succeeded at their URL: nobody has shown that it wants anything.
+# Endpoints that have failed and have never succeeded at their current URL. The receiver may not want events.
 UNPROVEN = models.Q(last_success_at=None) & (models.Q(retried__gt=0) | models.Q(failed__gt=0))
 
-# Endpoints whose receivers failed last. A test that succeeded since tells people that it works again; what
-# is decided by failures in a row (the breaker, disabling) goes by events alone.
+# Endpoints whose latest attempt failed. A later successful test clears this status in the UI and in alerts.
+# The circuit breaker and automatic disabling ignore tests.
 FAILING = models.Q(state__consecutive_failures__gt=0) & ~models.Q(
     state__tested_at__gt=models.F("state__last_failure_at")
 )
 
 
-# Of these, the ones of which nobody is to hear until they have worked and fail again.
+# Failing endpoints that are muted until they recover and then fail again.
 IGNORED = FAILING & models.Q(state__ignored_at__gte=models.F("state__first_failure_at"))
 
 
 class EndpointState(models.Model):
-    """Gates and health of one endpoint; locking this row serialises everyone who claims its deliveries."""
+    """An endpoint's scheduling and health state, written by the delivery pipeline.
+
+    Workers lock this row before they claim any of the endpoint's deliveries.
+    """
 
     class DisabledReason(models.TextChoices):
         MANUAL = "manual"
@@ -204,62 +206,75 @@ class EndpointState(models.Model):
     disabled_at = models.DateTimeField(null=True)
     paused_at = models.DateTimeField(null=True)
     held_from = models.DateTimeField(
-        null=True, help_text="When a delivery was first held back by the present pause or suspension."
+        null=True, help_text="When the current pause or suspension first held a delivery."
     )
     held_spans = models.JSONField(
         null=True,
-        help_text="Earlier ones, in seconds since 1970: they do not count towards a policy's window.",
+        help_text="Earlier holds as Unix times. They do not count toward the retry window.",
     )
-    hold_until = models.DateTimeField(null=True, help_text="The receiver asked for silence until then.")
-    window = models.PositiveSmallIntegerField(default=4, help_text="Requests it may have in flight now.")
+    hold_until = models.DateTimeField(
+        null=True, help_text="The receiver asked for no requests until this time."
+    )
+    window = models.PositiveSmallIntegerField(default=4, help_text="The current concurrency limit.")
     consecutive_failures = models.PositiveIntegerField(default=0)
     first_failure_at = models.DateTimeField(null=True)
     last_failure_at = models.DateTimeField(null=True)
     last_success_at = models.DateTimeField(null=True)
-    tested_at = models.DateTimeField(null=True, help_text="When the last test began that succeeded.")
+    tested_at = models.DateTimeField(null=True, help_text="When the last successful test started.")
     ignored_at = models.DateTimeField(
-        null=True, help_text="Nobody is to be shown what began to fail before that."
+        null=True, help_text="Failures that started before this time are not reported."
     )
     generation = models.PositiveIntegerField(default=1)
-    failing_from = models.DateTimeField(null=True, help_text="Where the count towards disabling starts.")
-    warnings = models.PositiveSmallIntegerField(
-        default=0, db_default=0, help_text="Warnings given about the present run of failures."
+    failing_from = models.DateTimeField(
+        null=True, help_text="Start of the failure period for automatic disabling."
     )
-    warn_at = models.DateTimeField(null=True, help_text="The next such warning is due then.")
+    warnings = models.PositiveSmallIntegerField(
+        default=0, db_default=0, help_text="Warnings issued during the current series of failures."
+    )
+    warn_at = models.DateTimeField(null=True, help_text="When the next failure warning is due.")
     health_warning = models.CharField(max_length=32, default="", db_default="", help_text="An error code.")
     last_error = models.CharField(max_length=32, default="", db_default="")
-    latency_ms = models.PositiveIntegerField(null=True, help_text="Smoothed time of the answers.")
+    latency_ms = models.PositiveIntegerField(null=True, help_text="Moving average of the response time.")
     breaker = models.CharField(
         max_length=9, choices=Breaker, default=Breaker.CLOSED, db_default=Breaker.CLOSED.value
     )
-    breaker_at = models.DateTimeField(null=True, help_text="Its last change.")
-    breaker_error = models.CharField(max_length=32, default="", db_default="", help_text="Why it opened.")
-    breaker_successes = models.PositiveSmallIntegerField(
-        default=0, db_default=0, help_text="In a row, in the breaker's present state."
+    breaker_at = models.DateTimeField(null=True, help_text="When the circuit breaker last changed state.")
+    breaker_error = models.CharField(
+        max_length=32, default="", db_default="", help_text="The error that opened the circuit breaker."
     )
-    probe_at = models.DateTimeField(null=True, help_text="No probe before.")
-    probe_token = models.UUIDField(null=True, help_text="The lease whose outcome moves the breaker.")
-    probe_until = models.DateTimeField(null=True, help_text="A probe that has not reported by then is lost.")
-    tokens = models.FloatField(null=True, help_text="Of the rate limit; null = a full burst.")
+    breaker_successes = models.PositiveSmallIntegerField(
+        default=0, db_default=0, help_text="Consecutive successes in the circuit breaker's current state."
+    )
+    probe_at = models.DateTimeField(null=True, help_text="The earliest time for the next probe.")
+    probe_token = models.UUIDField(null=True, help_text="The lease token of the current probe.")
+    probe_until = models.DateTimeField(null=True, help_text="When the current probe is considered lost.")
+    tokens = models.FloatField(null=True, help_text="Remaining rate limit tokens. Null means a full burst.")
     tokens_at = models.DateTimeField(null=True)
     owner = models.CharField(
-        max_length=64, default="", db_default="", help_text="The node that claimed last, if it is ordered."
+        max_length=64,
+        default="",
+        db_default="",
+        help_text="For an ordered endpoint, the node that claimed it last.",
     )
-    owner_until = models.DateTimeField(null=True, help_text="End of that claim.")
+    owner_until = models.DateTimeField(null=True, help_text="When that node's claim expires.")
     delivered = models.BigIntegerField(default=0, db_default=0)
-    retried = models.BigIntegerField(default=0, db_default=0, help_text="Failed attempts that are repeated.")
-    failed = models.BigIntegerField(default=0, db_default=0, help_text="Failed attempts that ended theirs.")
+    retried = models.BigIntegerField(
+        default=0, db_default=0, help_text="Failed attempts for which a retry was scheduled."
+    )
+    failed = models.BigIntegerField(
+        default=0, db_default=0, help_text="Failed attempts that were not retried."
+    )
     dead_lettered = models.BigIntegerField(
-        default=0, db_default=0, help_text="Deliveries that ended otherwise than delivered."
+        default=0, db_default=0, help_text="Deliveries that finished without being delivered."
     )
     claims = models.JSONField(
-        null=True, help_text="Requests in flight: by the claim's token, until when it holds and how many."
+        null=True, help_text="The expiry time and number of in-flight requests for each lease token."
     )
     due_at = models.DateTimeField(
-        null=True, help_text="No free delivery is due before that; null = none waits for a moment."
+        null=True, help_text="No unleased delivery is due before this time. Null if none is scheduled."
     )
     next_at = models.DateTimeField(
-        null=True, help_text="The alarm: when a worker should look here next; null = not before a change."
+        null=True, help_text="When a worker should next poll this endpoint. Null if it is idle."
     )
 
     class Meta:
@@ -280,32 +295,32 @@ class EndpointState(models.Model):
 
     @property
     def paused(self) -> bool:
-        """Whether somebody holds its deliveries."""
+        """Whether the endpoint is paused."""
         return self.paused_at is not None
 
     @property
     def is_failing(self) -> bool:
-        """Whether the newest that is known of its receiver is a failure; its endpoint is one of FAILING."""
+        """Whether the latest attempt failed and no test has succeeded since. Matches the FAILING filter."""
         tested, failed = self.tested_at, self.last_failure_at
         works_again = tested is not None and failed is not None and tested > failed
         return self.consecutive_failures > 0 and not works_again
 
     @property
     def is_ignored(self) -> bool:
-        """Whether nobody is to hear of its failures until it has worked again; the row is one of IGNORED."""
+        """Whether the endpoint's failures are muted until it recovers. Matches the IGNORED filter."""
         since, began = self.ignored_at, self.first_failure_at
         return self.is_failing and since is not None and began is not None and since >= began
 
     @property
     def health(self) -> HealthFacts:
-        """The facts that disabling is decided by."""
+        """The failure history that determines whether the endpoint is disabled automatically."""
         return HealthFacts(
             self.consecutive_failures, self.first_failure_at, self.last_failure_at, self.failing_from
         )
 
     @property
     def circuit(self) -> BreakerFacts:
-        """The facts that the breaker is moved by."""
+        """The state of the circuit breaker."""
         return BreakerFacts(
             self.breaker, self.breaker_at, self.breaker_error, self.breaker_successes, self.probe_at
         )
@@ -317,15 +332,15 @@ class EndpointState(models.Model):
 
     @property
     def is_unproven(self) -> bool:
-        """Whether the row is one of UNPROVEN."""
+        """Whether the endpoint has failed without ever succeeding. Matches the UNPROVEN filter."""
         return self.last_success_at is None and self.retried + self.failed > 0
 
 
 class EndpointSecret(models.Model):
-    """One key of an endpoint. `expires_at` is set while an older key still signs during an overlap.
+    """A signing key of an endpoint.
 
-    `scheme` names the schemes that it signs by, separated by spaces. `public_key` is what receivers verify
-    with, if it is one of a pair.
+    `expires_at` is set on a replaced key, which keeps signing until the rotation overlap ends. `scheme` is a
+    space-separated list of signature schemes. `public_key` is set only for asymmetric keys.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,4 +1,4 @@
-"""Index of events: what fan-out and replay read; the body stays in the outbox that holds it."""
+"""Models for the outbox and for the event index that fan-out and replay read."""
 
 from typing import Any, Final
 
@@ -6,13 +6,16 @@ from django.db import models
 from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
 
-# Stands in `outbox_alias` for the event that a copy repeats: the copy's body is put together from its bytes.
-# Workers of 0.1.0 take it for an outbox that does not answer, and leave such a delivery to newer ones.
+# The `outbox_alias` of a replay copy, whose body is built from the original event's body. Version 0.1.0
+# workers treat it as an unreachable outbox and leave the delivery to newer workers.
 ORIGINAL: Final = ""
 
 
 class Event(models.Model):
-    """One event as the delivery database knows it. `body` is set only for events the sender itself makes."""
+    """An event in the delivery database.
+
+    `body` is set only for operational events. The body of an emitted event stays in its outbox entry.
+    """
 
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=64, unique=True)
@@ -34,9 +37,9 @@ class Event(models.Model):
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")
     replay_of = models.BigIntegerField(
         null=True,
-        help_text="Key of the event that this one repeats at one endpoint, with its own id.",
+        help_text="For a replay copy, the primary key of the original event.",
     )
-    replay = models.TextField(null=True, help_text="The member that its body has besides the original's.")
+    replay = models.TextField(null=True, help_text="The `replay` field that is added to a copy's body.")
     fanned_out_at = models.DateTimeField(null=True)
     fan_out_cursor = models.BigIntegerField(
         default=0, help_text="Last endpoint reached by an unfinished fan-out."
@@ -50,14 +53,14 @@ class Event(models.Model):
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
             ),
-            # For people who look for an order; events without a subject cost nothing here.
+            # Supports searches by subject, such as an order number.
             models.Index(
                 fields=["subject", "id"], name="webhooks_event_by_subject", condition=Q(subject__isnull=False)
             ),
             models.Index(
                 fields=["replay_of"], name="webhooks_event_copies", condition=Q(replay_of__isnull=False)
             ),
-            # For keys that see tests alone; the many live events are not in them and cost nothing here.
+            # Partial indexes for API keys that are restricted to the test environment.
             models.Index(
                 fields=["tenant_id", "occurred_at", "id"],
                 name="webhooks_test_by_tenant",
@@ -71,7 +74,7 @@ class Event(models.Model):
             models.Index(
                 fields=["id"], name="webhooks_event_unfanned", condition=Q(fanned_out_at__isnull=True)
             ),
-            # Without those of which there may be very many.
+            # The same index without `webhook.attempt_exhausted` events, which can be very numerous.
             models.Index(
                 fields=["id"],
                 name="webhooks_event_unfanned_few",
@@ -84,9 +87,10 @@ class Event(models.Model):
 
 
 class OwnerSequence(models.Model):
-    """Last sequence number given to an owner's events; bumped by one upsert in the caller's transaction.
+    """The last sequence number assigned to an owner's events, incremented by an upsert.
 
-    An owner belongs to its tenant ('' for none): tenants that use the same names cause each other no gaps.
+    Counters are per tenant ('' for none), so tenants that use the same owner IDs do not cause each other
+    gaps.
     """
 
     pk = models.CompositePrimaryKey("tenant_id", "kind", "owner_id")
@@ -100,7 +104,7 @@ class OwnerSequence(models.Model):
 
 
 class ReceivedEvent(models.Model):
-    """An event of another sender that was handled here (`webhooks_app.inbound.verification`)."""
+    """The ID of a handled incoming webhook, kept for deduplication by `webhooks_app.inbound.verification`."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.CharField(max_length=64, default="")
@@ -118,7 +122,7 @@ class ReceivedEvent(models.Model):
 
 
 class TransactionId(Func):
-    """The number of the present transaction; SQLite has none, and needs none."""
+    """The ID of the current transaction. It is NULL on SQLite, where primary keys follow commit order."""
 
     template = "txid_current()"
     output_field = models.BigIntegerField()
@@ -129,7 +133,7 @@ class TransactionId(Func):
 
 
 class OutboxEntry(models.Model):
-    """A committed fact waiting to be fanned out; `body` is the exact envelope every attempt sends."""
+    """An emitted event, stored in the caller's transaction. `body` is the envelope used for every attempt."""
 
     id = models.BigAutoField(primary_key=True)
     event_id = models.CharField(max_length=64, unique=True)

@@ -1,4 +1,4 @@
-"""Events that providers such as Stripe have sent to us (`webhooks_app.inbound`)."""
+"""The model for events received from providers such as Stripe (`webhooks_app.inbound`)."""
 
 from django.db import models
 from django.db.models import Q
@@ -6,10 +6,10 @@ from django.db.models.functions import Now
 
 
 class InboundEvent(models.Model):
-    """One verified event of a provider, and how far its handlers are.
+    """A verified event from a provider, with its processing state.
 
-    It is written before the provider gets its answer. While a worker has claimed it, `next_at` is when that
-    claim lapses.
+    The row is saved before the response is sent to the provider. While a worker holds a claim on the event,
+    `next_at` is the time at which the claim expires.
     """
 
     class State(models.TextChoices):
@@ -19,18 +19,18 @@ class InboundEvent(models.Model):
         FAILED = "failed"
 
     id = models.BigAutoField(primary_key=True)
-    provider = models.CharField(max_length=64, help_text="As in the URL.")
-    # Never null: to a unique constraint no null is like another.
+    provider = models.CharField(max_length=64, help_text="The provider's name in the URL.")
+    # Not nullable, because the unique constraint would treat NULL values as distinct.
     tenant_id = models.CharField(max_length=128, default="")
-    event_id = models.CharField(max_length=256, help_text="The provider's, or else a digest of the body.")
+    event_id = models.CharField(max_length=256, help_text="The provider's event ID, or a hash of the body.")
     # Distinguishes events to which the provider gives the same ID. Null where the ID is sufficient.
     fingerprint = models.CharField(max_length=32, null=True)
     type = models.CharField(max_length=128)
-    body = models.BinaryField(null=True, help_text="As it came; null once it is erased.")
+    body = models.BinaryField(null=True, help_text="The raw request body. Null after an erasure.")
     headers = models.JSONField(default=dict)
     state = models.CharField(max_length=16, choices=State, default=State.PENDING)
     attempts = models.PositiveIntegerField(default=0)
-    repeats = models.PositiveIntegerField(default=0, help_text="How often it came again.")
+    repeats = models.PositiveIntegerField(default=0, help_text="The number of duplicates received.")
     next_at = models.DateTimeField(null=True, db_default=Now())
     claim = models.UUIDField(null=True)
     error = models.CharField(max_length=200, default="")
@@ -46,7 +46,7 @@ class InboundEvent(models.Model):
         indexes = [
             models.Index(fields=["next_at"], name="webhooks_inbound_due", condition=Q(state="pending")),
             models.Index(fields=["received_at"], name="webhooks_inbound_age"),
-            # For the erasure of a tenant's data; hosts without tenants pay nothing for it.
+            # Used to erase a tenant's data. The index stays empty in projects without tenants.
             models.Index(
                 fields=["tenant_id", "id"], name="webhooks_inbound_tenant", condition=~Q(tenant_id="")
             ),

@@ -1,7 +1,4 @@
-"""Job: recovery in the background, resumable after a crash, with its progress.
-
-Alert: what operators were told of.
-"""
+"""Models for background jobs, named locks, token buckets and alerts."""
 
 from django.db import models
 
@@ -11,7 +8,7 @@ from .endpoint import Endpoint
 
 
 class Job(ReadableJson):
-    """What was asked for, by whom, and how far it is; `cursor` is the last key done."""
+    """A background job that can resume after a crash. `cursor` is the last primary key that it processed."""
 
     readers = {"params": stored.members}
 
@@ -42,12 +39,14 @@ class Job(ReadableJson):
     actor_kind = models.CharField(max_length=32)
     actor_id = models.CharField(max_length=150)
     request_id = models.CharField(max_length=64, default="")
-    total = models.PositiveIntegerField(null=True, help_text="Counted before the first is queued.")
+    total = models.PositiveIntegerField(
+        null=True, help_text="The number of rows, counted when the job was created."
+    )
     done = models.PositiveIntegerField(default=0)
     skipped = models.PositiveIntegerField(default=0)
     cursor = models.BigIntegerField(default=0)
     error = models.CharField(max_length=200, default="")
-    claimed_until = models.DateTimeField(null=True, help_text="A worker is at it until then.")
+    claimed_until = models.DateTimeField(null=True, help_text="When the current worker's claim expires.")
     cancel_requested_at = models.DateTimeField(null=True)
     created_at = models.DateTimeField()
     started_at = models.DateTimeField(null=True)
@@ -67,7 +66,7 @@ class Job(ReadableJson):
 
 
 class PipelineLock(models.Model):
-    """A named row to lock; a row lock, unlike a session lock, survives transaction poolers."""
+    """A named row to lock. Unlike session locks, row locks work behind transaction poolers."""
 
     name = models.CharField(primary_key=True, max_length=80)
     value = models.BigIntegerField(default=0)
@@ -77,11 +76,14 @@ class PipelineLock(models.Model):
 
 
 class RateBucket(models.Model):
-    """`tokens` were left at `updated_at`, and grow since.
+    """A token bucket that held `tokens` at `updated_at` and has been refilling since.
 
-    `key` says what for: `tenant:…` and `host:…` are for deliveries, `unproven:…` for those of endpoints that
-    have never succeeded, `waiting:…` for the seconds that requests to the API may wait, `storage:…` for the
-    bytes that may be written for an owner.
+    The prefix of `key` identifies what it limits:
+
+    - `tenant:` and `host:`: deliveries.
+    - `unproven:`: deliveries to endpoints that have never succeeded.
+    - `waiting:`: the seconds that API requests spend on slow operations.
+    - `storage:`: the bytes written for a tenant or partner.
     """
 
     key = models.CharField(primary_key=True, max_length=300)
@@ -93,9 +95,9 @@ class RateBucket(models.Model):
 
 
 class Alert(models.Model):
-    """What operators are told of at one place, such as `mail`: why somebody's webhooks fail or lose events.
+    """An alert about an owner's failing endpoints or lost events, for one channel (`place`), such as `mail`.
 
-    It goes when there is nothing more to tell.
+    The row is deleted when there is nothing left to report.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -104,10 +106,12 @@ class Alert(models.Model):
     partner_id = models.CharField(max_length=128, null=True)
     cause = models.CharField(max_length=80)
     since = models.DateTimeField()
-    failing_at = models.DateTimeField(null=True, help_text="Last seen then; null = it only loses events.")
-    lost = models.PositiveIntegerField(default=0, help_text="Events given up that are not told of yet.")
+    failing_at = models.DateTimeField(
+        null=True, help_text="When a failure was last seen. Null if the alert is only about lost events."
+    )
+    lost = models.PositiveIntegerField(default=0, help_text="Permanently failed events not yet reported.")
     told_at = models.DateTimeField(null=True)
-    claimed_until = models.DateTimeField(null=True, help_text="A worker is telling it until then.")
+    claimed_until = models.DateTimeField(null=True, help_text="When the sending worker's claim expires.")
 
     def __str__(self) -> str:
         return f"{self.cause} ({self.place})"

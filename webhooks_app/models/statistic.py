@@ -1,7 +1,4 @@
-"""Statistic: what became of attempts, counted as they are recorded, so that nobody has to read them all.
-
-Total: the same since the beginning, for whoever must not see a number fall when old rows go.
-"""
+"""Counters that are updated as attempts are recorded, so that reports do not have to scan the attempts."""
 
 from functools import reduce
 from operator import add
@@ -11,12 +8,14 @@ from django.db.models import Case, F, Sum, When
 
 
 class Statistic(models.Model):
-    """How many attempts at an endpoint had one outcome within a minute, and later within an hour.
+    """The number of attempts with one outcome, per endpoint and minute.
 
-    Minutes that are over have rows of all endpoints together, too, without event types and errors.
+    Older minutes are merged into hours.
+
+    Completed minutes also have summary rows for all endpoints, without event types or errors.
     """
 
-    # What these rows have as their endpoint.
+    # The `endpoint_id` of the summary rows.
     TOGETHER = 0
     # The `latency` of rows for deliveries that finished without a request. Their `count` is 0.
     NO_REQUEST = -1
@@ -42,9 +41,9 @@ class Statistic(models.Model):
     at = models.DateTimeField(help_text="The beginning of the minute or hour.")
     event_type = models.CharField(max_length=128)
     outcome = models.CharField(max_length=9, choices=Outcome)
-    error = models.CharField(max_length=32, help_text="Its code; empty for a success.")
-    http_status = models.PositiveSmallIntegerField(help_text="0 without a reply.")
-    latency = models.SmallIntegerField(help_text="Step of `core.histogram`.")
+    error = models.CharField(max_length=32, help_text="The error code. Empty for a success.")
+    http_status = models.PositiveSmallIntegerField(help_text="0 if there was no response.")
+    latency = models.SmallIntegerField(help_text="The latency bucket (see `core.histogram`).")
     count = models.BigIntegerField()
     failed_permanent = models.BigIntegerField(db_default=0)
     exhausted = models.BigIntegerField(db_default=0)
@@ -86,7 +85,10 @@ def statistic_sums() -> dict[str, Sum]:
 
 
 class Total(models.Model):
-    """How much of something there has been, up to a moment that `pipeline.totals` keeps beside it."""
+    """An all-time counter that does not decrease when old rows are pruned.
+
+    `pipeline.totals` records the time up to which it has been updated.
+    """
 
     pk = models.CompositePrimaryKey("name", "label")
     name = models.CharField(max_length=16)

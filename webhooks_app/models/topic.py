@@ -1,4 +1,4 @@
-"""Topics of brokers that events are read from (`webhooks_app.topics`)."""
+"""Models for consuming events from broker topics (`webhooks_app.topics`)."""
 
 from django.db import models
 from django.db.models import Q
@@ -8,10 +8,10 @@ from .by_hand import ReadableJson
 
 
 class TopicSubscription(ReadableJson):
-    """A topic, whose events these are, and how far they are read.
+    """A subscription to a broker topic, with its tenant mapping and read positions.
 
-    One worker at a time reads it: it has the `claim` until `next_at`, and prolongs it. When nobody has one,
-    `next_at` is from when on somebody may.
+    One worker at a time consumes the topic. It holds `claim` until `next_at` and renews it periodically. If
+    there is no claim, `next_at` is the earliest time at which a worker can take one.
     """
 
     readers = {"authentication": stored.authentication, "positions": stored.members}
@@ -27,29 +27,35 @@ class TopicSubscription(ReadableJson):
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=30, unique=True, editable=False)
     url = models.CharField(max_length=2048)
-    authentication = models.JSONField(null=True, help_text="Login and certificates; secrets are sealed.")
+    authentication = models.JSONField(null=True, help_text="Login and certificates. Secrets are encrypted.")
     start = models.CharField(max_length=8, choices=Start, default=Start.LATEST)
     event_type = models.CharField(
-        max_length=128, null=True, help_text="Of records that are no CloudEvents; null: they are refused."
+        max_length=128,
+        null=True,
+        help_text="The type for records that are not CloudEvents. If null, they are rejected.",
     )
-    tenant_id = models.CharField(max_length=128, null=True, help_text="Whose all of its events are.")
+    tenant_id = models.CharField(
+        max_length=128, null=True, help_text="The tenant of all events in the topic."
+    )
     tenant_attribute = models.CharField(
         max_length=20, null=True, help_text="The attribute of a CloudEvent that names its tenant."
     )
     environment = models.CharField(max_length=8, choices=Environment, default=Environment.LIVE)
     enabled = models.BooleanField(default=True)
-    positions = models.JSONField(default=dict, help_text="By partition, the last record that was read.")
+    positions = models.JSONField(default=dict, help_text="The last record read from each partition.")
     owner = models.CharField(
-        max_length=64, default="", help_text="The worker that reads it, or was the last."
+        max_length=64, default="", help_text="The worker that most recently claimed the topic."
     )
     claim = models.UUIDField(null=True)
     next_at = models.DateTimeField()
     events = models.BigIntegerField(default=0, help_text="Records that became events.")
-    repeats = models.BigIntegerField(default=0, help_text="Records that were events already.")
+    repeats = models.BigIntegerField(default=0, help_text="Duplicate records that were skipped.")
     refused = models.BigIntegerField(default=0)
-    lag = models.BigIntegerField(null=True, help_text="Records that wait in the topic; null: unknown.")
+    lag = models.BigIntegerField(null=True, help_text="Unread records in the topic. Null if unknown.")
     last_event_at = models.DateTimeField(null=True)
-    error = models.CharField(max_length=80, default="", help_text="Why it is not read at present.")
+    error = models.CharField(
+        max_length=80, default="", help_text="The error that currently prevents reading the topic."
+    )
     created_at = models.DateTimeField()
     updated_at = models.DateTimeField()
 
@@ -66,14 +72,14 @@ class TopicSubscription(ReadableJson):
 
 
 class RefusedRecord(models.Model):
-    """A record of a topic that could not become an event, and why."""
+    """A topic record that could not be converted to an event, with the reason."""
 
     id = models.BigAutoField(primary_key=True)
     subscription = models.ForeignKey(TopicSubscription, on_delete=models.CASCADE, related_name="records")
-    record_id = models.CharField(max_length=256, help_text="Its partition and offset, or its own id.")
+    record_id = models.CharField(max_length=256, help_text="The record's ID, or its partition and offset.")
     reason = models.CharField(max_length=200)
-    body = models.BinaryField(help_text="Its beginning.")
-    size = models.PositiveIntegerField(help_text="Bytes that the whole body had.")
+    body = models.BinaryField(help_text="The first bytes of the body.")
+    size = models.PositiveIntegerField(help_text="The size of the full body in bytes.")
     refused_at = models.DateTimeField()
 
     class Meta:

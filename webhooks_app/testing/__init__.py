@@ -1,4 +1,4 @@
-"""For the tests of projects that emit events: what was emitted, as plain values, and nothing is sent."""
+"""Test helpers that capture emitted events instead of sending them."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -20,7 +20,7 @@ __all__ = ["CapturedEvent", "CapturedEvents", "captured_events"]
 
 @dataclass(frozen=True, slots=True)
 class CapturedEvent:
-    """One event, with the values that receivers would get and those that choose the receivers."""
+    """A captured event, with its payload and routing attributes."""
 
     id: str
     type: str
@@ -36,31 +36,34 @@ class CapturedEvent:
 
 
 class CapturedEvents(Sequence[CapturedEvent]):
-    """The events emitted so far, in order; those of a transaction that was rolled back are gone."""
+    """The events emitted so far, in order. Events from rolled-back transactions are excluded."""
 
     def __init__(self) -> None:
         self._ids: dict[str, list[str]] = {}
-        self._places: dict[str, int] = {}
+        self._positions: dict[str, int] = {}
         self._final: list[CapturedEvent] | None = None
 
     def note(self, alias: str, refs: Sequence[EventRef]) -> None:
-        """Remember events that were written to an outbox."""
+        """Track events that were written to an outbox."""
         for ref in refs:
             if ref.created:
                 self._ids.setdefault(alias, []).append(ref.id)
-                self._places[ref.id] = len(self._places)
+                self._positions[ref.id] = len(self._positions)
 
     def finish(self) -> None:
-        """Keep what is there, and keep it from being sent later."""
+        """Freeze the list and mark its events as dispatched, so that they are never sent."""
         self._final = self._read()
         for alias, ids in self._ids.items():
             OutboxEntry.objects.using(alias).filter(event_id__in=ids).update(dispatched_at=Now())
 
     def _read(self) -> list[CapturedEvent]:
-        found: dict[str, OutboxEntry] = {}
+        entries: dict[str, OutboxEntry] = {}
         for alias, ids in self._ids.items():
-            found |= OutboxEntry.objects.using(alias).in_bulk(ids, field_name="event_id")
-        return [_captured(row) for row in sorted(found.values(), key=lambda row: self._places[row.event_id])]
+            entries |= OutboxEntry.objects.using(alias).in_bulk(ids, field_name="event_id")
+        return [
+            _build_captured_event(row)
+            for row in sorted(entries.values(), key=lambda row: self._positions[row.event_id])
+        ]
 
     def _events(self) -> list[CapturedEvent]:
         return self._read() if self._final is None else self._final
@@ -82,7 +85,7 @@ class CapturedEvents(Sequence[CapturedEvent]):
         return repr(self._events())
 
 
-def _captured(row: OutboxEntry) -> CapturedEvent:
+def _build_captured_event(row: OutboxEntry) -> CapturedEvent:
     owner = None if row.owner_kind is None or row.owner_id is None else (row.owner_kind, row.owner_id)
     return CapturedEvent(
         id=row.event_id,
@@ -101,14 +104,14 @@ def _captured(row: OutboxEntry) -> CapturedEvent:
 
 @contextmanager
 def captured_events() -> Iterator[CapturedEvents]:
-    """Give the events that are emitted within the block; none of them is sent, then or later."""
+    """Capture the events emitted inside the block. They are never sent, even after the block ends."""
     captured = CapturedEvents()
 
-    def noted(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+    def append_and_capture(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
         refs = append(alias, drafts, settings)
         captured.note(alias, refs)
         return refs
 
-    with mock.patch.object(events, "append", noted), mock.patch.object(events, "publisher"):
+    with mock.patch.object(events, "append", append_and_capture), mock.patch.object(events, "publisher"):
         yield captured
     captured.finish()

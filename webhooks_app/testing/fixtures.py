@@ -1,4 +1,4 @@
-"""`captured_events` for pytest: `pytest_plugins = ["webhooks_app.testing.fixtures"]` in your conftest.py."""
+"""Pytest fixtures. Add `pytest_plugins = ["webhooks_app.testing.fixtures"]` to your conftest.py."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -8,10 +8,12 @@ import pytest
 if TYPE_CHECKING:
     from . import CapturedEvents
 
+__all__ = ["webhook_events"]
+
 
 @pytest.fixture
 def webhook_events(db: None) -> "Iterator[CapturedEvents]":
-    """Give the events that the test emits; none is sent."""
+    """Capture the events that the test emits, instead of sending them."""
     # pytest reads this file before Django is set up.
     from . import captured_events
 

@@ -1,4 +1,4 @@
-"""Actor: on whose behalf an action runs, and what that caller may do."""
+"""The caller on whose behalf an action runs, and permission checks."""
 
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
@@ -16,30 +16,34 @@ WEBHOOKS_MANAGE = "webhooks:manage"
 PERMISSIONS = (EVENTS_WRITE, WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE)
 SCOPES = ("platform", "partner", "tenant")
 ENVIRONMENTS = (None, "live", "test")
-# As the columns of the audit are.
+# The lengths of the corresponding audit log columns.
 MAX_KIND, MAX_ID = 16, 128
 
-# Who has one of these has the permission, too.
+# Maps a permission to the other permissions that include it.
 _IMPLIED_BY: Final[Mapping[str, AbstractSet[str]]] = {
     WEBHOOKS_READ: {WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE},
     WEBHOOKS_REPLAY: {WEBHOOKS_MANAGE},
     WEBHOOKS_SECRETS: {WEBHOOKS_MANAGE},
 }
-_OPERATORS = frozenset({"staff", "command", "system"})
+_OPERATOR_KINDS = frozenset({"staff", "command", "system"})
 
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """Somebody who acts.
+    """The caller of an action, with its scope and permissions.
 
-    ``kind``         ``key``, ``staff``, ``command`` or ``system`` (a host's resolver may add its own);
-                     goes into the audit, so at most 16 characters
-    ``id``           who it is within the kind; goes into the audit, so at most 128 characters
-    ``scope``        what is visible: ``platform`` all, ``partner`` its tenants' too, ``tenant`` its own
-    ``scope_id``     the partner or tenant; None for the platform
-    ``environment``  ``live`` or ``test`` when the actor is bound to one; None = both
-    ``permissions``  names such as ``webhooks:manage``; of staff also Django's, ``webhooks_app.view_event``
-    ``request_id``   of the request being served, for the audit
+    Attributes:
+        kind: `key`, `staff`, `command`, `system` or a value from your ACTOR_RESOLVER. It is stored in the
+            audit log and can have up to 16 characters.
+        id: Identifies the caller within its kind. It is stored in the audit log and can have up to 128
+            characters.
+        scope: `platform` sees everything, `partner` sees its own and its tenants' objects, and `tenant` sees
+            only its own.
+        scope_id: The ID of the partner or tenant. None for the platform.
+        environment: Restricts the actor to `live` or `test`. None allows both.
+        permissions: Names such as `webhooks:manage`. Staff actors also have Django permissions, such as
+            `webhooks_app.view_event`.
+        request_id: The ID of the current request, for the audit log.
     """
 
     kind: str
@@ -51,7 +55,9 @@ class Actor:
     request_id: str = ""
 
     def __post_init__(self) -> None:
-        """Raise InvalidActor for what the audit cannot hold, or would see or do more than was meant."""
+        """Raise InvalidActor for values that the audit log cannot store or that would grant unintended
+        access.
+        """
         object.__setattr__(self, "id", id_text(self.id))
         object.__setattr__(self, "scope_id", id_text(self.scope_id))
         _check_text("kind", self.kind, MAX_KIND)
@@ -59,7 +65,7 @@ class Actor:
         self._check_scope()
         if self.environment not in ENVIRONMENTS:
             raise InvalidActor(f"environment must be live, test or None, not {self.environment!r:.40}")
-        # A text would hold every permission whose name is a part of it.
+        # With a string, `in` would match every permission that is a substring of it.
         if not isinstance(self.permissions, AbstractSet) or not all(
             isinstance(each, str) for each in self.permissions
         ):
@@ -75,25 +81,25 @@ class Actor:
             raise InvalidActor("scope_id must be None when the scope is platform")
 
     def may(self, permission: str) -> bool:
-        """Whether the actor has ``permission``; managing webhooks includes all else but writing events."""
+        """Return whether the actor has `permission`. `webhooks:manage` includes read, replay and secrets."""
         return not self.permissions.isdisjoint({permission, *_IMPLIED_BY.get(permission, ())})
 
     @property
     def is_operator(self) -> bool:
-        """Whether this is the operator (staff, a command, the system) and not a customer's key."""
-        return self.kind in _OPERATORS and self.scope == "platform"
+        """Whether this is a staff user, a command or the system, with platform scope."""
+        return self.kind in _OPERATOR_KINDS and self.scope == "platform"
 
 
 def operator(kind: str, actor_id: str, *, request_id: str = "") -> Actor:
-    """Return an actor of the operator's: sees all and may do everything."""
+    """Return an operator actor with platform scope and all permissions."""
     return Actor(kind, actor_id, "platform", permissions=frozenset(PERMISSIONS), request_id=request_id)
 
 
-def _check_text(name: str, value: object, most: int) -> None:
-    """Raise InvalidActor for what is no text of 1 to `most` characters that every database can hold."""
-    if not isinstance(value, str) or not 1 <= len(value) <= most:
-        told = f"{len(value)} characters" if isinstance(value, str) else f"a {type(value).__name__}"
-        raise InvalidActor(f"{name} must be a string of 1 to {most} characters, not {told}")
+def _check_text(name: str, value: object, max_length: int) -> None:
+    """Raise InvalidActor unless the value is a nonempty string that every database can store."""
+    if not isinstance(value, str) or not 1 <= len(value) <= max_length:
+        actual = f"{len(value)} characters" if isinstance(value, str) else f"a {type(value).__name__}"
+        raise InvalidActor(f"{name} must be a string of 1 to {max_length} characters, not {actual}")
     if "\x00" in value or any("\ud800" <= character <= "\udfff" for character in value):
         raise InvalidActor(f"{name} must not contain NUL characters or unpaired surrogates")
 
@@ -109,7 +115,10 @@ def require(actor: Actor, permission: str) -> None:
 
 
 def require_operator(actor: Actor) -> None:
-    """Raise PermissionDenied unless the actor is the operator: keys neither make keys nor run maintenance."""
+    """Raise PermissionDenied unless the actor is an operator.
+
+    API keys cannot create keys or run maintenance.
+    """
     if not actor.is_operator:
         raise PermissionDenied("only the operator may do this", fix="Use the admin or a management command.")
 
@@ -122,38 +131,40 @@ CHANGE_INBOUND: Final = "change_inboundevent"
 READING: Final = frozenset(
     {"view_attempt", "view_auditentry", "view_delivery", "view_endpoint", VIEW_EVENT, "view_job"}
 )
-# All that a key with a permission may do through the API, as Django's permissions.
-_OPENED: Final[Mapping[str, Collection[str]]] = {
+# The Django permissions that correspond to each API permission.
+_DJANGO_PERMISSIONS: Final[Mapping[str, Collection[str]]] = {
     EVENTS_WRITE: {"add_event"},
     WEBHOOKS_READ: READING,
     WEBHOOKS_REPLAY: READING | {"change_endpoint"},
     WEBHOOKS_SECRETS: READING | {"change_endpoint"},
     WEBHOOKS_MANAGE: READING | {"add_endpoint", "change_endpoint", "delete_endpoint"},
 }
-_KNOWN: Final = frozenset({CHANGE_JOB, CHANGE_INBOUND}).union(*_OPENED.values())
+_STAFF_PERMISSIONS: Final = frozenset({CHANGE_JOB, CHANGE_INBOUND}).union(*_DJANGO_PERMISSIONS.values())
 
 
 def staff_actor(user: Any, *, request_id: str = "") -> Actor:
-    """Return a member of Django's staff as the operator, with those of Django's permissions that he holds."""
-    held = {f"{APP}.{name}" for name in _KNOWN if _holds(user, name)}
-    return Actor("staff", str(user.pk), "platform", permissions={*PERMISSIONS, *held}, request_id=request_id)
+    """Return an operator actor for a staff user, including the user's Django permissions."""
+    granted = {f"{APP}.{name}" for name in _STAFF_PERMISSIONS if _has_permission(user, name)}
+    return Actor(
+        "staff", str(user.pk), "platform", permissions={*PERMISSIONS, *granted}, request_id=request_id
+    )
 
 
 def opened_by(permission: str) -> Collection[str]:
-    """Return Django's permissions that a permission of a key stands for.
+    """Return the Django permissions that correspond to an API permission.
 
-    One that a sensitive event type asks for lets its holder read events.
+    A custom permission for a sensitive event type corresponds to `view_event`.
     """
-    return _OPENED.get(permission, {VIEW_EVENT})
+    return _DJANGO_PERMISSIONS.get(permission, {VIEW_EVENT})
 
 
 def missing(actor: Actor, names: Collection[str]) -> list[str]:
-    """Return which of these permissions of Django's a member of the staff lacks; nobody else needs any."""
+    """Return the Django permissions in `names` that a staff actor lacks. Other actors need none."""
     return sorted({f"{APP}.{name}" for name in names} - actor.permissions) if actor.kind == "staff" else []
 
 
 def require_django(actor: Actor, names: Collection[str]) -> None:
-    """Raise PermissionDenied when a member of the staff lacks one of these permissions of Django's."""
+    """Raise PermissionDenied if a staff actor lacks any of these Django permissions."""
     if lacking := missing(actor, names):
         raise PermissionDenied(
             f"this action requires the Django permission {' and '.join(lacking)}",
@@ -162,7 +173,7 @@ def require_django(actor: Actor, names: Collection[str]) -> None:
         )
 
 
-def _holds(user: Any, name: str) -> bool:
-    """Whether the user has one of Django's permissions; as in the admin, changing includes viewing."""
+def _has_permission(user: Any, name: str) -> bool:
+    """Return whether the user has a Django permission. As in the admin, `change` includes `view`."""
     includes = {name, name.replace("view_", "change_", 1)}
     return any(user.has_perm(f"{APP}.{each}") for each in includes)

@@ -1,4 +1,4 @@
-"""Keys of the REST API: made by the operator, shown once, stored as a hash, revoked for good."""
+"""Create, revoke and authenticate REST API keys. Only a hash of each key is stored."""
 
 import hashlib
 import re
@@ -26,7 +26,7 @@ from .visible import get_api_key
 LINK_PREFIX = "ptl"
 TOKEN_BYTES = 32
 MAX_PERMISSIONS = 50
-# Written at most this often: a busy key must not cost a write per request.
+# Update `last_used_at` at most this often, to avoid a write on every request.
 USE_NEWS = timedelta(minutes=1)
 
 _PERMISSION = re.compile(r"[a-z][a-z0-9_]*:[a-z][a-z0-9_]*")
@@ -35,7 +35,7 @@ _KEY = re.compile(r"key_[0-9A-Z]{26}_[A-Za-z0-9_-]{43}")
 
 @dataclass(frozen=True, slots=True)
 class CreatedKey:
-    """A new API key; `key` is the bearer token, which can never be read again."""
+    """A new API key. `key` is the bearer token, which cannot be retrieved again."""
 
     api_key: ApiKey
     key: str = field(repr=False)
@@ -51,25 +51,24 @@ def create_api_key(
     name: str = "",
     expires_at: datetime | None = None,
 ) -> CreatedKey:
-    """Make a key for a tenant, a partner or the platform.
+    """Create an API key for a tenant, a partner or the platform.
 
     Args:
-        permissions: `events:write`, `webhooks:read`, `webhooks:manage` and any that event types ask for;
-            none by default.
-        expires_at: aware; None = never.
+        permissions: API permissions such as `events:write` or `webhooks:manage`, and any that sensitive event
+            types require. The default is none.
+        expires_at: An aware datetime, or None for a key that never expires.
 
     Raises:
-        InvalidRequest: naming every value that is refused.
-        PermissionDenied: the actor is not the operator, for keys do not make keys; or a member of the staff
-            who may not do all that the key could.
+        InvalidRequest: One or more values are invalid.
+        PermissionDenied: The actor is not an operator, or is a staff user with less access than the key.
     """
     require_operator(actor)
     faults = Faults()
-    faults.check(_scope, scope, scope_id)
-    granted = faults.check(_permissions, permissions)
+    faults.check(_validate_scope, scope, scope_id)
+    granted = faults.check(_clean_permissions, permissions)
     faults.check(fields.environment, environment)
-    faults.check(_name, name)
-    faults.check(_expires_at, expires_at)
+    faults.check(_validate_name, name)
+    faults.check(_validate_expiry, expires_at)
     faults.finish()
     require_django(actor, {name for permission in granted or () for name in opened_by(permission)})
     alias, public_id = conf.current().DATABASE, new_id("key")
@@ -97,8 +96,8 @@ def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
     """Permanently revoke a key and the portal links that it created. Revoking it again has no effect.
 
     Raises:
-        NotFound: `api_key_not_found`.
-        PermissionDenied: the actor is not the operator.
+        NotFound: The key does not exist or is outside the actor's scope.
+        PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
     alias = conf.current().DATABASE
@@ -117,9 +116,9 @@ def revoke_api_key(actor: Actor, public_id: str) -> ApiKey:
 
 
 def authenticate(key: str, *, request_id: str = "") -> Actor | None:
-    """Return who a bearer token stands for; None when it is unknown, revoked or expired.
+    """Return the actor for a bearer token, or None if the token is unknown, revoked or expired.
 
-    The look-up is by the hash of a random token, so its time tells nothing about other tokens.
+    The lookup uses the hash of a random token, so its timing reveals nothing about other tokens.
     """
     if not _KEY.fullmatch(key):
         return None
@@ -169,11 +168,11 @@ def key_actor(row: ApiKey, *, request_id: str = "") -> Actor:
 
 
 def digest(key: str) -> str:
-    """Return what is stored of a key."""
+    """Return the SHA-256 hash that is stored for a token."""
     return hashlib.sha256(key.encode()).hexdigest()
 
 
-def _scope(scope: object, scope_id: object) -> None:
+def _validate_scope(scope: object, scope_id: object) -> None:
     if scope not in SCOPES:
         raise Fault("scope", f"must be one of {', '.join(SCOPES)}")
     if scope == "platform" and scope_id is not None:
@@ -182,19 +181,19 @@ def _scope(scope: object, scope_id: object) -> None:
         fields.text("scope_id", scope_id, at_most=MAX_ID)
 
 
-def _permissions(given: object) -> list[str]:
-    if not isinstance(given, list | tuple | set | frozenset) or len(given) > MAX_PERMISSIONS:
+def _clean_permissions(permissions: object) -> list[str]:
+    if not isinstance(permissions, list | tuple | set | frozenset) or len(permissions) > MAX_PERMISSIONS:
         raise Fault("permissions", f"must be a list of at most {MAX_PERMISSIONS} names")
-    for name in given:
+    for name in permissions:
         if not isinstance(name, str) or len(name) > MAX_ID or not _PERMISSION.fullmatch(name):
             raise Fault("permissions", "must contain names such as webhooks:manage")
-    return sorted(set(given))
+    return sorted(set(permissions))
 
 
-def _name(name: object) -> None:
+def _validate_name(name: object) -> None:
     fields.text("name", name, at_least=0, at_most=100)
 
 
-def _expires_at(moment: object) -> None:
-    if moment is not None and (not isinstance(moment, datetime) or moment.utcoffset() is None):
+def _validate_expiry(value: object) -> None:
+    if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
         raise Fault("expires_at", "must be a date and time with a time zone")

@@ -1,4 +1,4 @@
-"""Audit: one row per action, in the action's own transaction."""
+"""Write audit entries in an action's transaction, and lock the rows that the action changes."""
 
 import json
 from collections.abc import Callable, Iterator, Mapping
@@ -28,8 +28,8 @@ from .actor import Actor
 from .quotas import charge
 from .visible import not_found, visible_endpoints
 
-_NOTHING: Mapping[str, Any] = {}
-# Entries are kept for long, and a customer's list of patterns alone may have 13 kB.
+_NO_DETAILS: Mapping[str, Any] = {}
+# Long values are truncated because entries are long-lived, and a list of event patterns can reach 13 kB.
 MAX_VALUE: Final = 500
 
 
@@ -41,20 +41,20 @@ def record(
     action: str,
     target: Target = None,
     *,
-    details: Mapping[str, Any] = _NOTHING,
+    details: Mapping[str, Any] = _NO_DETAILS,
     now: datetime | None = None,
 ) -> AuditEntry:
-    """Write down who did what to whom.
+    """Create an audit entry.
 
     Args:
-        action: noun and past participle, `webhook.updated`.
-        target: the row acted upon, or the id of a tenant; None for maintenance of the whole installation.
-        details: ids, names and settings as JSON; never payloads, secrets, header values, or more of a URL
-            than its host, which is all of it that is certainly no secret. Of a customer's long value the
-            beginning is kept.
-        now: the database's time; asked for when left out.
+        action: A noun and a past participle, such as `webhook.updated`.
+        target: The affected object or a tenant ID. None for maintenance of the whole installation.
+        details: JSON-compatible IDs, names and settings. Never include payloads, secrets, header values or
+            any part of a URL except its host. Long values are truncated unless the actor is an operator.
+        now: The database time. It is queried if omitted.
 
-    Raises QuotaExceeded when customers' keys have written far too much.
+    Raises:
+        QuotaExceeded: The actor has used up its storage quota and the overdraft.
     """
     alias = conf.current().DATABASE
     charge(actor, ROW, overdraw=True)
@@ -64,24 +64,24 @@ def record(
         actor_kind=actor.kind,
         actor_id=actor.id,
         request_id=actor.request_id,
-        details=dict(details) if actor.is_operator else {name: _short(details[name]) for name in details},
+        details=dict(details) if actor.is_operator else {name: _truncate(details[name]) for name in details},
         created_at=now or transactions.db_now(alias),
-        **_target(target),
+        **_build_target_fields(target),
     )
 
 
-def _short(value: Any) -> Any:
+def _truncate(value: Any) -> Any:
     text = json.dumps(value, ensure_ascii=False)
     return value if len(text) <= MAX_VALUE else f"{text[:MAX_VALUE]}…"
 
 
-def _target(target: Target) -> dict[str, Any]:
+def _build_target_fields(target: Target) -> dict[str, Any]:
     if target is None:
         return {"target_type": "installation", "target_id": ""}
     if isinstance(target, Tenant | Partner):
         kind = "tenant" if isinstance(target, Tenant) else "partner"
         return {"target_type": kind, "target_id": target.pk, f"{kind}_id": target.pk}
-    if isinstance(target, TopicSubscription):  # the operator's, whosever its events are
+    if isinstance(target, TopicSubscription):  # Subscriptions belong to the operator, not to a tenant.
         return {"target_type": "subscription", "target_id": target.public_id}
     if isinstance(target, str):
         return {"target_type": "tenant", "target_id": target, "tenant_id": target}
@@ -100,40 +100,41 @@ Check = Callable[[Endpoint, EndpointState], None]
 def locked(
     actor: Actor, endpoint: Endpoint, check: Check | None = None
 ) -> Iterator[tuple[Endpoint, EndpointState]]:
-    """Open a transaction and yield the endpoint and its state as they are now, both locked.
+    """Start a transaction, lock the endpoint and its state, and yield their current rows.
 
     Args:
-        check: called with both first; raises to leave them as they are.
+        check: Called first with both rows. It can raise an exception to abort the action.
 
-    Raises NotFound when it was deleted meanwhile, or was never the actor's to see.
+    Raises:
+        NotFound: The endpoint is deleted or outside the actor's scope.
     """
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        fresh = lock_endpoint(actor, endpoint)
-        state = lock_state(alias, fresh.pk)
+        current = lock_endpoint(actor, endpoint)
+        state = lock_state(alias, current.pk)
         if check is not None:
-            check(fresh, state)
-        yield fresh, state
+            check(current, state)
+        yield current, state
 
 
 def lock_endpoint(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """Lock the endpoint and return it as it is now. Raises NotFound like `locked`."""
-    fresh = visible_endpoints(actor).select_for_update(no_key=True).filter(pk=endpoint.pk).first()
-    if fresh is None:
+    """Lock the endpoint and return its current row. Raise NotFound if it is deleted or out of scope."""
+    current = visible_endpoints(actor).select_for_update(no_key=True).filter(pk=endpoint.pk).first()
+    if current is None:
         raise not_found("webhook_not_found")
-    return fresh
+    return current
 
 
 def lock_state(alias: str, endpoint_id: int) -> EndpointState:
-    """Lock the state row of an endpoint; needed before any open delivery of it is touched."""
+    """Lock an endpoint's state row. Do this before changing any of its pending deliveries."""
     return EndpointState.objects.using(alias).select_for_update(no_key=True).get(pk=endpoint_id)
 
 
 def lock_limit(alias: str, scope: str, scope_id: str | None) -> None:
-    """Let one transaction at a time add endpoints to a scope, so that two cannot both take the last place."""
+    """Serialize endpoint creation within a scope, so that concurrent requests cannot exceed MAX_ENDPOINTS."""
     name = f"endpoints:{scope}"
     if scope_id is not None:
-        # The column is shorter than an id may be.
+        # Hash the ID because it can be longer than the `name` column.
         name += ":" + sha256(scope_id.encode()).hexdigest()[:40]
     locks = PipelineLock.objects.using(alias)
     locks.bulk_create([PipelineLock(name=name)], ignore_conflicts=True)

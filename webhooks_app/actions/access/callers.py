@@ -1,4 +1,4 @@
-"""Who is calling, as the host says; what tells callers apart; and how often each may call."""
+"""Identify callers through ACTOR_RESOLVER and apply the API rate limits."""
 
 import hashlib
 import json
@@ -20,48 +20,45 @@ from .actor import Actor
 logger = logging.getLogger("webhooks_app.api")
 
 MINUTE: Final = 60
-# So long after a failure the cache is left alone, and the log: a request must not wait for it each time.
+# After a cache error, skip the cache for this long, so that not every request waits and logs a warning.
 PAUSE: Final = 10.0
-# Tests replace it.
+# Tests replace this clock.
 now_seconds = time.time
 
 
 def resolved_actor(request: HttpRequest) -> Actor | None:
-    """Return who calls, as the host's own resolver says; None without one, and for whom it does not know.
+    """Return the actor from ACTOR_RESOLVER, or None if it is not set or does not recognize the caller.
 
-    It may have gone by a cookie: hold the request to Django's CSRF rules. Raises ConfigurationError when it
-    cannot be asked or says what cannot be.
+    The resolver may rely on a cookie, so apply Django's CSRF check to the request. Raise ConfigurationError
+    if the resolver cannot be imported or returns an invalid value.
     """
-    dotted = conf.current().ACTOR_RESOLVER
-    if dotted is None:
+    dotted_path = conf.current().ACTOR_RESOLVER
+    if dotted_path is None:
         return None
-    where = f'WEBHOOKS["ACTOR_RESOLVER"] ({dotted})'
+    setting = f'WEBHOOKS["ACTOR_RESOLVER"] ({dotted_path})'
     try:
-        resolve: Callable[[HttpRequest], object] = import_string(dotted)
+        resolve: Callable[[HttpRequest], object] = import_string(dotted_path)
     except ImportError as error:
-        raise ConfigurationError(f"{where} cannot be imported: {error}") from error
+        raise ConfigurationError(f"{setting} cannot be imported: {error}") from error
     try:
         actor = resolve(request)
     except InvalidActor as error:
-        raise InvalidActor(f"{where}: {error}") from error
+        raise InvalidActor(f"{setting}: {error}") from error
     if actor is not None and not isinstance(actor, Actor):
         kind = type(actor).__name__
-        raise InvalidActor(f"{where} returned a {kind}; it must return a webhooks_app.Actor or None")
+        raise InvalidActor(f"{setting} returned a {kind}; it must return a webhooks_app.Actor or None")
     return actor
 
 
 def caller_mark(actor: Actor) -> str:
-    """Return what tells callers apart, hashed: cursors, idempotency keys and rate limits are bound to it."""
-    who = [actor.kind, actor.id, actor.scope, actor.scope_id, actor.environment]
-    return hashlib.sha256(json.dumps(who).encode()).hexdigest()
+    """Return a hash that identifies the caller. It scopes cursors, idempotency keys and rate limits."""
+    identity = [actor.kind, actor.id, actor.scope, actor.scope_id, actor.environment]
+    return hashlib.sha256(json.dumps(identity).encode()).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A caller's nearest limit after a request, as the headers `RateLimit-…` tell it.
-
-    ``is_reached`` says that the request is one too many.
-    """
+    """The state of one rate limit after a request. `is_reached` means that the request must be rejected."""
 
     bucket: str
     most: int
@@ -71,31 +68,31 @@ class Limit:
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """What programs are told."""
-        told = {"Limit": self.most, "Remaining": max(self.left, 0), "Reset": self.reset}
-        more = {"Retry-After": str(self.reset)} if self.is_reached else {}
-        return {**{f"RateLimit-{name}": str(value) for name, value in told.items()}, **more}
+        """The `RateLimit-*` response headers, plus `Retry-After` if the limit is reached."""
+        values = {"Limit": self.most, "Remaining": max(self.left, 0), "Reset": self.reset}
+        retry_headers = {"Retry-After": str(self.reset)} if self.is_reached else {}
+        return {**{f"RateLimit-{name}": str(value) for name, value in values.items()}, **retry_headers}
 
 
 class _Cache:
-    """Counts by the minute in Django's default cache, and leaves it alone for a while after it has failed.
+    """Per-minute request counters in Django's default cache, which is skipped for a while after an error.
 
-    DRF's own throttles keep a list of times for each caller, which two requests at once overwrite. Here the
-    cache counts. LocMemCache, Django's default, counts for each process; Redis and Memcached for all of them.
+    DRF's throttles store a list of timestamps that concurrent requests can overwrite, so this class uses
+    `incr()` instead. LocMemCache counts per process. Redis and Memcached count across processes.
     """
 
     away_until = -math.inf
 
     @classmethod
     def add(cls, key: str, weight: int) -> int | None:
-        """Count, and return how many there were in this minute; None without a cache."""
+        """Increment a counter and return its value, or None if the cache is unavailable."""
         if time.monotonic() < cls.away_until:
             return None
         try:
             try:
                 return int(cache.incr(key, weight))
             except ValueError:
-                # Nobody has asked in this minute yet, or somebody is the first at this moment.
+                # The counter does not exist yet. A concurrent request may create it first.
                 return weight if cache.add(key, weight, 2 * MINUTE) else int(cache.incr(key, weight))
         except Exception:
             cls.away_until = time.monotonic() + PAUSE
@@ -107,9 +104,10 @@ class _Cache:
 
 
 def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit | None:
-    """Count a caller's requests, those for a costly operation also apart; return the nearest limit, if any.
+    """Count a request and return the rate limit that is closest to being reached, if any.
 
-    Without a cache every request is allowed.
+    An expensive `operation` is also counted separately. If the cache is unavailable, all requests are
+    allowed.
     """
     now = now_seconds()
     minute, reset = int(now // MINUTE), math.ceil(MINUTE - now % MINUTE)
@@ -119,15 +117,15 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit 
     buckets.append(("key", caller))
     if actor.scope_id is not None:
         buckets.append((actor.scope, actor.scope_id))
-    for bucket, who in buckets:
+    for bucket, identity in buckets:
         if bucket not in limits:
             continue
-        mark = hashlib.sha256(who.encode("utf-8", "surrogatepass")).hexdigest()[:32]
-        total = _Cache.add(f"webhooks:{bucket}:{mark}:{minute}", weight)
+        digest = hashlib.sha256(identity.encode("utf-8", "surrogatepass")).hexdigest()[:32]
+        total = _Cache.add(f"webhooks:{bucket}:{digest}:{minute}", weight)
         if total is None:
             return None
         most, left = limits[bucket], limits[bucket] - total
-        # What is left need not suffice, or a large body could never pass a low limit.
+        # Allow the request if any capacity remained. Otherwise a large body could never pass a low limit.
         if left + weight <= 0:
             return Limit(bucket, most, left, reset, is_reached=True)
         counted.append(Limit(bucket, most, left, reset))

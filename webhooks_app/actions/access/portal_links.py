@@ -35,7 +35,7 @@ LONGEST: Final = 3600
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A new link; its `token` can never be read again."""
+    """A new portal link. Its `token` cannot be retrieved again."""
 
     row: ApiKey
     token: str = field(repr=False)
@@ -49,17 +49,18 @@ def create_link(
     permissions: Sequence[str] = (WEBHOOKS_READ,),
     expires_in: int = LONGEST,
 ) -> Link:
-    """Make a link for a tenant or a partner; without either, for the actor's own.
+    """Create a portal link for a tenant or partner. The default is the actor's own scope.
 
     Args:
-        permissions: some of those that the actor has, but `events:write`.
-        expires_in: the lifetime of the link and its session in seconds, at most an hour. It is shortened if
+        permissions: A subset of the actor's permissions, excluding `events:write`.
+        expires_in: The lifetime of the link and its session in seconds, at most an hour. It is shortened if
             the actor's API key expires sooner.
 
     Raises:
-        InvalidRequest: naming every value that is refused.
-        NotFound: for somebody else's tenant or partner.
-        PermissionDenied: without `webhooks:manage`, or without Django's permissions for what it opens.
+        InvalidRequest: One or more values are invalid.
+        NotFound: The tenant or partner is outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`, or is a staff user with less access than the
+            link.
     """
     require(actor, WEBHOOKS_MANAGE)
     faults = Faults()
@@ -99,23 +100,23 @@ def create_link(
 def _check_permissions(actor: Actor, permissions: object) -> None:
     if not isinstance(permissions, list | tuple) or not permissions:
         raise Fault("permissions", 'must be a list such as ["webhooks:manage"]')
-    for place, name in enumerate(permissions):
+    for index, name in enumerate(permissions):
         if not isinstance(name, str) or name == EVENTS_WRITE or not (actor.may(name) or actor.is_operator):
-            raise Fault(f"permissions/{place}", "must be a permission that you have, other than events:write")
+            raise Fault(f"permissions/{index}", "must be a permission that you have, other than events:write")
 
 
 def revoke_link(actor: Actor, public_id: str) -> None:
-    """End a link, and what it opened, at once.
+    """Revoke a link and end its session immediately.
 
     Raises:
-        NotFound: `portal_link_not_found`, also for somebody else's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The link does not exist or is outside the actor's scope (`portal_link_not_found`).
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
     rows = ApiKey.objects.using(alias).filter(public_id__startswith=f"{PREFIX}_")
     row = rows.filter(public_id=public_id).first() if parse_id(PREFIX, public_id) is not None else None
-    if row is None or not _may_see(actor, row):
+    if row is None or not _is_in_scope(actor, row):
         raise NotFound("there is no such link", code="portal_link_not_found")
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
@@ -123,8 +124,8 @@ def revoke_link(actor: Actor, public_id: str) -> None:
             audit.record(actor, "portal_link.revoked", row, now=now)
 
 
-def _may_see(actor: Actor, row: ApiKey) -> bool:
-    """Whether the actor could make such a link."""
+def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
+    """Return whether the link's owner and environment are within the actor's scope."""
     if actor.environment not in (None, row.environment):
         return False
     try:
@@ -143,7 +144,7 @@ def _find_valid_link(credential: str) -> ApiKey | None:
     # The key is checked on every use, because it can be deleted, or revoked while it is creating the link.
     if parse_id("key", link.creator_id) is not None:
         key = active_keys(now).filter(public_id=link.creator_id).first()
-        if key is None or not _may_see(key_actor(key), link):
+        if key is None or not _is_in_scope(key_actor(key), link):
             return None
     if link.creator_kind == "staff" and not _is_active_user(link.creator_id):
         return None
@@ -176,5 +177,5 @@ def session_actor(secret: str) -> Actor | None:
     row = _find_valid_link(f"session:{secret}")
     if row is None:
         return None
-    owner, may = (row.scope, row.scope_id), frozenset(row.permissions)
-    return Actor("portal", row.public_id, *owner, environment=row.environment, permissions=may)
+    owner, permissions = (row.scope, row.scope_id), frozenset(row.permissions)
+    return Actor("portal", row.public_id, *owner, environment=row.environment, permissions=permissions)

@@ -1,10 +1,9 @@
-"""Storage quotas: how many bytes customers may put into the database within a retention.
+"""Limits on the storage and the request time that tenants and partners can use.
 
-Each tenant and each partner has a token bucket in the table of the rate buckets. It holds what may still be
-written, and refills over RETENTION_DAYS: what was written a retention ago is gone by then. Their keys pay
-here: for events with their envelope, for all else by the row: deliveries, changes, and Idempotency-Keys. For
-retries and long replies `pipeline.storage` charges whose webhook it is. The operator's keys, its staff and
-the host's own `emit` have no quota.
+The storage quota is a token bucket per tenant or partner. It refills over RETENTION_DAYS, because older data
+has been pruned by then. API callers are charged here: the envelope size for an event, and a fixed size for
+each delivery, audit entry and idempotency key. The delivery pipeline charges retries and long responses to
+the endpoint's owner. Platform keys, staff users and direct calls to `emit()` have no quota.
 """
 
 import logging
@@ -36,87 +35,94 @@ from .loops import check_not_read
 logger = logging.getLogger("webhooks_app.api")
 
 OVERDRAFT: Final = 0.05
-# More than an owner's keys write in changes, at the API's rate limits, while a request waits for a receiver.
+# More bytes than an owner's other changes can use, within the API rate limits, during one request to a
+# receiver.
 AHEAD: Final = 1_024 * ROW
 WARN_AT: Final = 0.8
-# A row of the same table remembers a warning; prune removes it after a day, and with it the silence.
-_WARNED: Final = "warned:"
+# A bucket with this prefix records that a warning was logged. Pruning deletes it after a day, which allows
+# the next warning.
+_WARNED_PREFIX: Final = "warned:"
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """Bytes that may be written for a tenant or partner in a retention, and how many of them are left."""
+    """The storage quota of a tenant or partner and its remainder, in bytes."""
 
     limit: int
     left: int
 
     @property
     def used(self) -> float:
-        """The share that is used; above 1 when it is overdrawn."""
+        """The fraction of the quota that is used. It exceeds 1 if the quota is overdrawn."""
         return 1 - self.left / self.limit
 
 
 def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
-    """Take bytes from the quota of the actor's tenant or partner; None: it has no quota.
+    """Deduct `size` bytes from the actor's storage quota. Return the quota, or None if there is none.
 
-    Call it late in the transaction that writes them, for all others of the same owner wait for its end.
+    Call this late in the transaction that writes the data, because it blocks the owner's other writes until
+    the transaction ends.
 
     Args:
-        overdraw: a little more may be written than there is room for: whoever has used it up with events can
-            still change, pause and delete webhooks.
+        overdraw: Allow a small overdraft, so that an owner whose events have used up the quota can still
+            update, pause and delete endpoints.
 
-    Raises QuotaExceeded when they do not fit; the caller's transaction must not commit then.
+    Raises:
+        QuotaExceeded: The quota is insufficient. The caller must roll back its transaction.
     """
     settings, rate = conf.current(), storage_rate()
     if actor.scope_id is None or rate is None or not size:
         return None
     limit = int(rate.burst)
-    least = -OVERDRAFT * limit if overdraw else 0.0
-    left, now = _take(key_of(actor.scope, actor.scope_id), rate, size, least)
-    if left < least:
+    minimum = -OVERDRAFT * limit if overdraw else 0.0
+    left, now = _deduct_tokens(key_of(actor.scope, actor.scope_id), rate, size, minimum)
+    if left < minimum:
         raise QuotaExceeded(
             f"the {actor.scope}'s storage quota is {limit:,} bytes per {settings.RETENTION_DAYS} days, and "
             f"{size:,} more bytes would exceed it",
-            retry_after=math.ceil((least - left) / rate.per_second),
+            retry_after=math.ceil((minimum - left) / rate.per_second),
         )
     quota = Quota(limit, int(left))
     if quota.used >= WARN_AT:
-        _warn(actor, quota, now)
+        _log_quota_warning(actor, quota, now)
     return quota
 
 
-def _take(key: str, rate: Rate, amount: float, least: float = 0.0) -> tuple[float, datetime]:
-    """Take so much from a bucket if `least` is left in it then; return what is or would be left, and when."""
+def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) -> tuple[float, datetime]:
+    """Deduct `amount` from a bucket, unless the balance would fall below `minimum`.
+
+    Return the resulting balance, whether or not it was saved, and the current time.
+    """
     now = transactions.db_now(conf.current().DATABASE)
     full = {"tokens": rate.burst, "updated_at": now}
-    row, _ = _buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full)
-    # Whoever held the row may have read the clock later than this.
+    row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full)
+    # The previous lock holder may have read the clock after this transaction did.
     now = max(now, row.updated_at)
     left = available(rate, row.tokens, row.updated_at, now) - amount
-    if left >= least:
-        _buckets().filter(pk=key).update(tokens=left, updated_at=now)
+    if left >= minimum:
+        _get_buckets().filter(pk=key).update(tokens=left, updated_at=now)
     return left, now
 
 
 def check_room(actor: Actor) -> None:
-    """Refuse now what would be refused once it was sent, and take nothing yet. Raises like `charge`."""
+    """Raise QuotaExceeded before sending a request whose result could not be stored. Nothing is charged."""
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         charge(actor, AHEAD, overdraw=True)
         transaction.set_rollback(True, using=alias)
 
 
-def _warn(actor: Actor, quota: Quota, now: datetime) -> None:
-    """Tell the log once a day."""
-    alias, key = conf.current().DATABASE, _WARNED + key_of(actor.scope, str(actor.scope_id))
-    if _buckets().get_or_create(pk=key, defaults={"tokens": 0, "updated_at": now})[1]:
+def _log_quota_warning(actor: Actor, quota: Quota, now: datetime) -> None:
+    """Log a quota warning, at most once a day for each owner."""
+    alias, key = conf.current().DATABASE, _WARNED_PREFIX + key_of(actor.scope, str(actor.scope_id))
+    if _get_buckets().get_or_create(pk=key, defaults={"tokens": 0, "updated_at": now})[1]:
         text = "%s %r has used %d %% of its storage quota (TENANT_STORAGE_BYTES)"
-        tell = partial(logger.warning, text, actor.scope, actor.scope_id, quota.used * 100)
-        transaction.on_commit(tell, using=alias, robust=True)
+        log_warning = partial(logger.warning, text, actor.scope, actor.scope_id, quota.used * 100)
+        transaction.on_commit(log_warning, using=alias, robust=True)
 
 
 def quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
-    """Return the quotas of those tenants or partners for whom anything was written lately."""
+    """Return the quotas of these tenants or partners. Those without recent writes are omitted."""
     alias, rate = conf.current().DATABASE, storage_rate()
     if rate is None:
         return {}
@@ -127,36 +133,37 @@ def quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
 
 
 def owner_of(actor: Actor) -> str | None:
-    """Return whose share a caller uses: all keys of a tenant or partner have one; None = the operator."""
+    """Return the budget key that all callers of a tenant or partner share, or None for an operator."""
     if actor.is_operator:
         return None
     return f"{actor.kind}:{actor.id}" if actor.scope_id is None else f"{actor.scope}:{actor.scope_id}"
 
 
 class Places:
-    """Some places of one kind; `full` tells those who get none why."""
+    """A per-process concurrency limit. One owner can use at most half of the slots, rounded up."""
 
-    def __init__(self, full: str) -> None:
-        self._full = full
-        # The owner of each that is taken. A forked child has none of its parent's threads.
+    def __init__(self, message: str) -> None:
+        self._message = message
+        # The owner of each occupied slot. A forked child clears the list because it inherits no threads.
         self._taken: list[str] = []
         os.register_at_fork(after_in_child=self._taken.clear)
 
     @contextmanager
-    def take(self, actor: Actor, most: int) -> Iterator[None]:
-        """Hold one of `most` places. Raises TooManyRequests (`process`)."""
+    def take(self, actor: Actor, limit: int) -> Iterator[None]:
+        """Hold one of `limit` slots. Raise TooManyRequests (`process`) if none is available."""
         owner = owner_of(actor) or f"{actor.kind}:{actor.id}"
-        # First in, then counted: that needs no lock, though of two who want the last place none may get it.
+        # Appending before counting needs no lock, but two requests for the last slot may both be rejected.
         self._taken.append(owner)
         try:
-            if len(self._taken) > most or self._taken.count(owner) > (most + 1) // 2:
-                raise TooManyRequests(self._full, limit="process", retry_after=1)
+            if len(self._taken) > limit or self._taken.count(owner) > (limit + 1) // 2:
+                raise TooManyRequests(self._message, limit="process", retry_after=1)
             yield
         finally:
             self._taken.remove(owner)
 
 
-# In seconds of waiting: three receivers that hang use it up, and half a thread may wait for ever.
+# Seconds of waiting for each owner. The burst covers three receiver timeouts, and the refill rate equals half
+# of one thread.
 BUDGET = Rate(per_second=0.5, burst=35.0)
 
 _places = Places("too many requests are waiting for a receiver, a DNS server or the database")
@@ -164,46 +171,44 @@ _places = Places("too many requests are waiting for a receiver, a DNS server or 
 
 @contextmanager
 def waiting(actor: Actor, seconds: float) -> Iterator[None]:
-    """Do inside what may take long, such as waiting for somebody else's machine, but at most so many seconds.
+    """Apply the concurrency limit and the time budget to a slow operation that takes up to `seconds`.
 
-    Call it outside of a transaction.
-
-    Raises TooManyRequests (`process`, `waiting`) when too many wait already.
+    Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
     """
     if actor.is_operator and actor.kind == "system":
         # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
         yield
         return
-    with _places.take(actor, conf.current().MAX_WAITING_REQUESTS), _budget(actor, seconds):
+    with _places.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
         yield
 
 
-# Seconds: what a search may take, which reads up to millions of rows.
+# The statement timeout for searches, which can scan millions of rows.
 LONGEST_SEARCH: Final = 10.0
 
 
 @contextmanager
 def searching(actor: Actor, path: str) -> Iterator[None]:
-    """Ask inside what the database may read very much for; charged like waiting for somebody else.
+    """Run expensive queries with a statement timeout, under the limits of `waiting()`.
 
-    Call it outside of a transaction.
-
-    Raises InvalidRequest at `path` when it takes too long, and TooManyRequests like `waiting`.
+    Use this outside a transaction. Raise InvalidRequest for the field `path` if a query times out.
     """
     with waiting(actor, LONGEST_SEARCH):
         try:
             with transactions.stopped_after(conf.current().DATABASE, LONGEST_SEARCH):
                 yield
         except transactions.TookTooLong:
-            told = "covers too many events to search in time; narrow the selection"
-            raise InvalidRequest([(path, told)]) from None
+            message = "covers too many events to search in time; narrow the selection"
+            raise InvalidRequest([(path, message)]) from None
 
 
 def checked_url(actor: Actor, url: object) -> Target:
-    """Check an endpoint's URL, which asks its name servers.
+    """Validate an endpoint URL, which includes a DNS lookup.
 
-    Raises InvalidRequest like `check_endpoint_url`, Fault like `check_not_read`, and TooManyRequests like
-    `waiting`.
+    Raises:
+        InvalidRequest: The URL is invalid or blocked.
+        Fault: The URL points to a topic that a subscription consumes.
+        TooManyRequests: Too many slow operations are in progress.
     """
     with waiting(actor, net_options().dns_timeout):
         target = check_endpoint_url(url, by_customer=actor.scope != "platform")
@@ -212,14 +217,14 @@ def checked_url(actor: Actor, url: object) -> Target:
 
 
 @contextmanager
-def _budget(actor: Actor, seconds: float) -> Iterator[None]:
+def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
     owner = owner_of(actor)
     if owner is None:
         yield
         return
     key = f"waiting:{owner}"
     with transaction.atomic(using=conf.current().DATABASE):
-        left, _ = _take(key, BUDGET, seconds)
+        left, _ = _deduct_tokens(key, BUDGET, seconds)
     if left < 0:
         raise TooManyRequests(
             "your recent requests spent too much time waiting for receivers, DNS servers or the database",
@@ -230,12 +235,12 @@ def _budget(actor: Actor, seconds: float) -> Iterator[None]:
     try:
         yield
     finally:
-        # Less than nothing when it took longer than it may: then that is paid for as well.
+        # This is negative if the operation overran, so the extra time is charged too.
         unused = seconds - (monotonic() - started)
-        # It refills by itself: that is no reason to fail after what was done.
+        # The bucket refills anyway, so a failed refund must not fail the completed operation.
         with suppress(Error):
-            _buckets().filter(pk=key).update(tokens=F("tokens") + unused)
+            _get_buckets().filter(pk=key).update(tokens=F("tokens") + unused)
 
 
-def _buckets() -> QuerySet[RateBucket]:
+def _get_buckets() -> QuerySet[RateBucket]:
     return RateBucket.objects.using(conf.current().DATABASE)

@@ -1,4 +1,4 @@
-"""Cancel: open deliveries end unsent; they can be replayed like any other that ended."""
+"""Cancel pending deliveries. Like other finished deliveries, they can be replayed later."""
 
 import time
 from collections.abc import Collection
@@ -26,40 +26,36 @@ BATCH = 500
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """How deliveries end: their state, and the error code that says why; "" leaves the last one."""
+    """The final state and error code for a delivery. An empty `error` keeps the previous code."""
 
     state: State
     error: str = ""
 
 
 def end_open(alias: str, endpoint_id: int, end: End, *, only: Collection[int] | None = None) -> int:
-    """End up to 500 open deliveries of an endpoint in one transaction, those with a live lease excepted.
+    """Finish up to 500 of an endpoint's pending deliveries in one transaction, and return the count.
 
-    Args:
-        only: keys of the deliveries meant; None = any.
-
-    Returns:
-        How many were ended.
+    Deliveries with an active lease are skipped. `only` restricts the selection to these primary keys.
     """
-    chosen = Q() if only is None else Q(pk__in=only)
+    selection = Q() if only is None else Q(pk__in=only)
     with transaction.atomic(using=alias):
         lock_state(alias, endpoint_id)
         now = transactions.db_now(alias)
-        batch = open_rows(alias, endpoint_id).filter(chosen, unleased(now)).values_list("pk", flat=True)
+        batch = open_rows(alias, endpoint_id).filter(selection, unleased(now)).values_list("pk", flat=True)
         return end_rows(alias, list(batch[:BATCH]), end, now)
 
 
 def open_rows(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
-    """Return the open deliveries of an endpoint, in the order in which an index has them.
+    """Return an endpoint's pending deliveries in index order.
 
-    For the first few in another order, or in none, databases may read the whole table.
+    With a different order or none, a query with LIMIT may scan the whole table.
     """
     rows = Delivery.objects.using(alias).filter(endpoint_id=endpoint_id, state=PENDING)
     return rows.order_by("priority", "due_at", "id")
 
 
 def end_rows(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
-    """End open deliveries that nobody sends, and return how many; their endpoints' state rows are locked."""
+    """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
     with reading(alias) as tx:
         ended, _ = end_unsent(tx, keys, now, state=end.state, error=end.error)
     publisher.wake_on_commit(alias)
@@ -68,17 +64,17 @@ def end_rows(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
 
 
 def unleased(now: datetime) -> Q:
-    """Return the condition that nobody is sending the delivery at `now`."""
+    """Return a filter for deliveries that have no active lease at `now`."""
     return Q(lease_until__isnull=True) | Q(lease_until__lt=now)
 
 
 def is_leased(row: Delivery, now: datetime) -> bool:
-    """Whether somebody is sending the delivery at `now`."""
+    """Return whether the delivery has an active lease at `now`."""
     return row.lease_until is not None and row.lease_until >= now
 
 
 def in_flight() -> Conflict:
-    """Return the error for a delivery that somebody is sending."""
+    """Return the error for a delivery that is currently being sent."""
     return Conflict(
         "the delivery is currently being sent",
         code="delivery_in_flight",
@@ -87,22 +83,22 @@ def in_flight() -> Conflict:
 
 
 END = End(CANCELLED)
-# A caller waits for this; it cancels some ten thousands.
+# The caller waits for the result. This is enough time to cancel tens of thousands of deliveries.
 PATIENCE = 5.0
 
 
 def cancel(actor: Actor, delivery: Delivery) -> Delivery:
-    """End one open delivery as `cancelled`.
+    """Cancel one pending delivery.
 
     Raises:
-        Conflict: `delivery_in_flight` while a request of it runs, `delivery_ended` when it is not open.
-        NotFound: `delivery_not_found`.
-        PermissionDenied: without `webhooks:manage`.
+        Conflict: The delivery is being sent (`delivery_in_flight`) or has finished (`delivery_ended`).
+        NotFound: The delivery does not exist or is outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
     endpoint = get_delivery(actor, delivery.public_id).endpoint
-    with locked(actor, endpoint) as (fresh, _):
+    with locked(actor, endpoint) as (current, _):
         row = get_delivery(actor, delivery.public_id)
         now = transactions.db_now(alias)
         if row.state != PENDING:
@@ -114,34 +110,34 @@ def cancel(actor: Actor, delivery: Delivery) -> Delivery:
         if is_leased(row, now):
             raise in_flight()
         end_rows(alias, [row.pk], END, now)
-        audit.record(actor, "delivery.cancelled", fresh, details={"delivery": row.public_id}, now=now)
+        audit.record(actor, "delivery.cancelled", current, details={"delivery": row.public_id}, now=now)
     return get_delivery(actor, delivery.public_id)
 
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """How many deliveries were cancelled, and whether none is left but those that are being sent."""
+    """The number of canceled deliveries. `finished` is true if only in-flight deliveries remain."""
 
     count: int
     finished: bool
 
 
 def cancel_open(actor: Actor, endpoint: Endpoint, *, max_seconds: float = PATIENCE) -> Cancelled:
-    """End the endpoint's open deliveries as `cancelled`, in batches; those that are being sent excepted.
+    """Cancel an endpoint's pending deliveries in batches, except those in flight.
 
-    Repeat it when it is not finished: it goes on where it stopped.
+    If the result is not `finished`, call the function again to continue.
 
     Raises:
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
-    with locked(actor, endpoint) as (fresh, _):
-        audit.record(actor, "webhook.deliveries_cancelled", fresh)
-    until, count = time.monotonic() + max_seconds, 0
+    with locked(actor, endpoint) as (current, _):
+        audit.record(actor, "webhook.deliveries_cancelled", current)
+    deadline, count = time.monotonic() + max_seconds, 0
     while True:
         ended = end_open(alias, endpoint.pk, END)
         count += ended
-        if ended < BATCH or time.monotonic() > until:
+        if ended < BATCH or time.monotonic() > deadline:
             return Cancelled(count, finished=ended < BATCH)

@@ -1,4 +1,4 @@
-"""Which events an endpoint may be given today: of its scope and filters, alive, within the retention."""
+"""Decide which stored events an endpoint can receive, based on its scope and filters and their age."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -12,7 +12,7 @@ from ...tenancy import Retention, retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
 
-# What judging an event and queueing it takes; a body is never among it.
+# The columns needed to check and queue an event. The body is never loaded.
 COLUMNS = (
     "type",
     "tenant_id",
@@ -29,17 +29,17 @@ COLUMNS = (
 
 
 def asking_partner(actor: Actor) -> str | None:
-    """Return the partner whose key asks; None: somebody else does."""
+    """Return the actor's partner ID, or None if the actor is not a partner."""
     return actor.scope_id if actor.scope == "partner" else None
 
 
 class Eligible:
-    """The events that one endpoint may be given at `now`.
+    """The events that an endpoint can receive at `now`.
 
     Args:
-        partner_id: of the partner that asks (`asking_partner`): it is told nothing of a tenant's events
-            from before the tenant was its own, not even how many they are.
-        kept: the retention, where it was read already.
+        partner_id: The requesting partner, if any. Events from before it owned the tenant are excluded, even
+            from counts.
+        periods: The retention periods, if they are already loaded.
     """
 
     def __init__(
@@ -49,62 +49,62 @@ class Eligible:
         now: datetime,
         *,
         partner_id: str | None = None,
-        kept: Retention | None = None,
+        periods: Retention | None = None,
     ) -> None:
         self._partner_id = partner_id
         self._alias = alias
         self._endpoint = endpoint
         self.now = now
         self._subscription = subscription_of(endpoint)
-        self._kept = kept or retention(alias)
+        self._retention = periods or retention(alias)
 
     @property
     def since(self) -> datetime:
-        """The moment before which no event can be eligible."""
-        return self._kept.cutoff(self.now, self._endpoint.tenant_id)
+        """The retention cutoff. Earlier events are never eligible."""
+        return self._retention.cutoff(self.now, self._endpoint.tenant_id)
 
     def rows(self) -> QuerySet[Event]:
-        """Return the events that may be eligible; narrowed down in SQL, for `takes` to decide."""
-        return self.wanted().filter(Q(expires_at__isnull=True) | Q(expires_at__gt=self.now))
+        """Return the unexpired candidate events. SQL only prefilters them, so check each with `accepts()`."""
+        return self.select_matching().filter(Q(expires_at__isnull=True) | Q(expires_at__gt=self.now))
 
-    def wanted(self) -> QuerySet[Event]:
-        """Return the events of the endpoint's scope and filters whatever their age, for `wants` to decide."""
+    def select_matching(self) -> QuerySet[Event]:
+        """Return candidate events of any age. SQL only prefilters them, so check each with `matches()`."""
         endpoint = self._endpoint
-        rows = self.owned().filter(environment=endpoint.environment)
+        rows = self.select_in_scope().filter(environment=endpoint.environment)
         if endpoint.identity_ids is not None:
             rows = rows.filter(identity_id__in=endpoint.identity_ids)
         if self._partner_id is not None:
             rows = rows.filter(partner_id=self._partner_id)
-        return rows.filter(_types(endpoint.events)).exclude(type__in=NEVER_FANNED_OUT)
+        return rows.filter(_build_type_filter(endpoint.events)).exclude(type__in=NEVER_FANNED_OUT)
 
-    def owned(self) -> QuerySet[Event]:
-        """Return the events of the endpoint's scope: of its tenant, of its partner's tenants, or all."""
+    def select_in_scope(self) -> QuerySet[Event]:
+        """Return all events in the endpoint's scope."""
         endpoint = self._endpoint
         partner_id = endpoint.partner_id or endpoint.chosen_by_partner
         owned = {"tenant_id": endpoint.tenant_id, "partner_id": partner_id}
         owner = {name: value for name, value in owned.items() if value is not None}
         return Event.objects.using(self._alias).filter(**owner)
 
-    def wants(self, event: Event) -> bool:
-        """Whether the event is of the endpoint's scope and filters, whatever its age."""
-        is_told = self._partner_id in (None, event.partner_id)
-        return is_told and wants(self._subscription, _facts(event))
+    def matches(self, event: Event) -> bool:
+        """Return whether the event matches the endpoint's scope and filters, regardless of its age."""
+        is_visible = self._partner_id in (None, event.partner_id)
+        return is_visible and wants(self._subscription, _build_event_facts(event))
 
-    def is_alive(self, event: Event) -> bool:
-        """Whether the event is neither expired nor past its retention."""
+    def is_available(self, event: Event) -> bool:
+        """Return whether the event is neither expired nor past its retention period."""
         has_expired = event.expires_at is not None and event.expires_at <= self.now
-        return not has_expired and self.keeps(event)
+        return not has_expired and self.is_retained(event)
 
-    def keeps(self, event: Event) -> bool:
-        """Whether the event is within its retention, at this endpoint."""
-        return event.occurred_at > self._kept.cutoff(self.now, event.tenant_id, self._endpoint.tenant_id)
+    def is_retained(self, event: Event) -> bool:
+        """Return whether the event is within the retention periods of its own tenant and the endpoint's."""
+        return event.occurred_at > self._retention.cutoff(self.now, event.tenant_id, self._endpoint.tenant_id)
 
-    def takes(self, event: Event) -> bool:
-        """Whether the endpoint may be given this event."""
-        return self.is_alive(event) and self.wants(event)
+    def accepts(self, event: Event) -> bool:
+        """Return whether the event can be sent to the endpoint."""
+        return self.is_available(event) and self.matches(event)
 
 
-def _types(patterns: Sequence[str]) -> Q:
+def _build_type_filter(patterns: Sequence[str]) -> Q:
     wanted = Q(type__in=patterns)
     for pattern in patterns:
         if pattern == "*":
@@ -115,7 +115,7 @@ def _types(patterns: Sequence[str]) -> Q:
 
 
 def subscription_of(endpoint: Endpoint) -> Subscription:
-    """Return what the endpoint is for, as matching takes it."""
+    """Return the endpoint's scope and filters in the form used for event matching."""
     identities = endpoint.identity_ids
     return Subscription(
         scope=endpoint.scope,  # type: ignore[arg-type]
@@ -129,7 +129,7 @@ def subscription_of(endpoint: Endpoint) -> Subscription:
     )
 
 
-def _facts(event: Event) -> EventFacts:
+def _build_event_facts(event: Event) -> EventFacts:
     return EventFacts(
         type=event.type,
         tenant_id=event.tenant_id,
@@ -137,18 +137,18 @@ def _facts(event: Event) -> EventFacts:
         identity_id=event.identity_id,
         environment=event.environment,
         about=str(event.about_endpoint_id or ""),
-        # An operational event names the tenant only when the tenant may hear of it.
+        # An operational event has a tenant ID only if that tenant may be notified.
         notify_tenant=event.tenant_id is not None,
     )
 
 
-def has_payload(of: str = "") -> Q:
-    """Return the condition that an event has its payload; `of` leads to the event, such as `event__`."""
-    return Q(**{f"{of}body__isnull": False}) | Q(**{f"{of}outbox_alias__isnull": False})
+def has_payload(prefix: str = "") -> Q:
+    """Return a filter for events that still have a payload. `prefix` is a lookup path such as `event__`."""
+    return Q(**{f"{prefix}body__isnull": False}) | Q(**{f"{prefix}outbox_alias__isnull": False})
 
 
 def is_bare(event: Event) -> bool:
-    """Whether the event's payload is gone."""
+    """Return whether the event's payload has been erased or pruned."""
     return event.body is None and event.outbox_alias is None
 
 
@@ -157,19 +157,20 @@ MAX_MATCHES = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """One endpoint. ``reason`` says why it would not get the event; None = it would."""
+    """An endpoint and the reason why it would not receive an event. `reason` is None if it would."""
 
     endpoint: Endpoint
     reason: str | None
 
 
 def match_event(actor: Actor, event: EventFacts) -> list[Match]:
-    """Tell, for the actor's endpoints of the event's tenant, its partner and the platform, who would get it.
+    """Report which of the actor's endpoints would receive an event.
 
-    Reasons: `environment`, `scope` (the type is not for it), `event_type`, `identity`, `disabled`. A paused
-    endpoint gets its events later. At most 1,000 endpoints, the oldest first.
+    The result covers up to 1,000 endpoints of the event's tenant, its partner and the platform, oldest first.
+    The possible reasons are `scope`, `environment`, `event_type`, `identity` and `disabled`. A paused
+    endpoint counts as a match because it receives the event later.
 
-    Raises PermissionDenied without `webhooks:read`.
+    Raise PermissionDenied if the actor lacks `webhooks:read`.
     """
     require(actor, WEBHOOKS_READ)
     owner = Q(tenant_id__isnull=True, partner_id__isnull=True)
@@ -178,21 +179,25 @@ def match_event(actor: Actor, event: EventFacts) -> list[Match]:
     if event.partner_id is not None:
         owner |= Q(partner_id=event.partner_id)
     rows = visible_endpoints(actor).filter(owner).select_related("state").order_by("pk")
-    return [Match(each, _reason(each, event)) for each in rows[:MAX_MATCHES]]
+    return [Match(each, _find_mismatch(each, event)) for each in rows[:MAX_MATCHES]]
 
 
-def _reason(endpoint: Endpoint, event: EventFacts) -> str | None:
-    sub = subscription_of(endpoint)
-    refused = next((name for name, wider in _widened(sub, event) if not wants(wider, event)), None)
-    if refused is None and not endpoint.state.enabled:
+def _find_mismatch(endpoint: Endpoint, event: EventFacts) -> str | None:
+    subscription = subscription_of(endpoint)
+    mismatch = next(
+        (name for name, wider in _apply_filters_in_turn(subscription, event) if not wants(wider, event)), None
+    )
+    if mismatch is None and not endpoint.state.enabled:
         return "disabled"
-    return refused
+    return mismatch
 
 
-def _widened(sub: Subscription, event: EventFacts) -> Iterator[tuple[str, Subscription]]:
-    """Yield the subscription with one more of its conditions in force each time, and that one's name."""
-    everything = replace(sub, environment=event.environment, events=(EVERYTHING,), identity_ids=None)
+def _apply_filters_in_turn(
+    subscription: Subscription, event: EventFacts
+) -> Iterator[tuple[str, Subscription]]:
+    """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""
+    everything = replace(subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None)
     yield "scope", everything
-    yield "environment", replace(everything, environment=sub.environment)
-    yield "event_type", replace(everything, environment=sub.environment, events=sub.events)
-    yield "identity", sub
+    yield "environment", replace(everything, environment=subscription.environment)
+    yield "event_type", replace(everything, environment=subscription.environment, events=subscription.events)
+    yield "identity", subscription

@@ -1,4 +1,4 @@
-"""Missed: what an endpoint lacks, newest first, in pages that cost little however many events there are."""
+"""List the events that an endpoint missed, newest first, with a bounded cost per page."""
 
 import re
 from collections.abc import Collection, Sequence
@@ -22,21 +22,21 @@ from ..endpoints.fields import Faults
 from .eligible import Eligible, asking_partner
 from .replay_selection import check_window
 
-# What recovery takes up again. Of the expired ones only those whose time is not over after all; what somebody
-# cancelled stays cancelled.
+# The states that recovery retries. Expired deliveries are retried only if the event itself is still valid.
+# Canceled deliveries stay canceled.
 RECOVERED = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDED, EXPIRED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Window:
-    """Events that occurred from `since` on and before `until`; None = whenever."""
+    """A range of `occurred_at` from `since` (inclusive) to `until` (exclusive, or None for no end)."""
 
     since: datetime
     until: datetime | None = None
 
     @classmethod
     def within(cls, eligible: Eligible, since: datetime | None, until: datetime | None) -> "Window":
-        """Return the part of a window that events of the endpoint may lie in; None = as far as it goes."""
+        """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         return cls(since=max(since or eligible.since, eligible.since), until=until)
 
 
@@ -49,12 +49,14 @@ def lacking(
     between: tuple[int, int] | None = None,
     due_after: datetime | None = None,
 ) -> QuerySet[Event]:
-    """Return those of `rows` that the endpoint lacks, with `delivery_key` (None: it never had a delivery).
+    """Filter `rows` to the events that the endpoint missed.
+
+    Each event is annotated with the primary key of its delivery, or None if it never had one.
 
     Args:
-        states: in which a delivery counts as dead; one that was delivered before never does.
-        between: keys of events, the first excluded: bounds the statement's work.
-        due_after: take those as well that failed, and wait for a retry after this moment.
+        states: The delivery states that count as missed. A delivery that once succeeded never counts.
+        between: An (exclusive, inclusive) range of event primary keys that limits the scan.
+        due_after: Also include failed deliveries whose next retry is after this time.
     """
     dead = Q(state__in=[str(state) for state in states], first_delivered_at__isnull=True)
     if due_after is not None:
@@ -64,27 +66,29 @@ def lacking(
     rows = rows.filter(occurred_at__gte=window.since)
     if window.until is not None:
         rows = rows.filter(occurred_at__lt=window.until)
-    # Asked event by event: joined, planners that expect one delivery compare each event with all there are.
-    # An endpoint that is not registered yet has no key, and no deliveries.
-    here = Delivery.objects.using(rows.db).filter(endpoint=endpoint.pk or 0, event=OuterRef("pk"))
-    never = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
-    rows = rows.alias(lacks=Coalesce(Subquery(here.values_list(_whether(dead))[:1]), _whether(never)))
-    return rows.filter(lacks=1).annotate(delivery_key=Subquery(here.values("pk")[:1])).defer("body")
+    # Use a subquery. With a join, a planner that expects one delivery compares every event with all
+    # deliveries. An unsaved endpoint has no primary key and no deliveries.
+    deliveries = Delivery.objects.using(rows.db).filter(endpoint=endpoint.pk or 0, event=OuterRef("pk"))
+    is_original = Q(replay_of__isnull=True, fanned_out_at__isnull=False)
+    rows = rows.alias(
+        lacks=Coalesce(Subquery(deliveries.values_list(_as_integer(dead))[:1]), _as_integer(is_original))
+    )
+    return rows.filter(lacks=1).annotate(delivery_key=Subquery(deliveries.values("pk")[:1])).defer("body")
 
 
-def _whether(condition: Q) -> Case:
+def _as_integer(condition: Q) -> Case:
     return Case(When(condition, then=Value(1)), default=Value(0))
 
 
 def delivery_key(event: Event) -> int | None:
-    """Return the key of the dead delivery of an event that `lacking` found; None: it never had one."""
+    """Return the delivery's primary key for an event from `lacking()`, or None if it has no delivery."""
     key: int | None = event.delivery_key  # type: ignore[attr-defined]
     return key
 
 
-# Events that one call looks at: some tenths of a second, whatever it finds.
+# These limit the events scanned per call, so that a call takes less than a second.
 STRETCH, STRETCHES = 5_000, 10
-# More than an event's time may be ahead of its recording.
+# A safe upper bound on how far `occurred_at` can be ahead of `recorded_at`.
 SLACK = timedelta(days=1)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -93,7 +97,7 @@ _CURSOR = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})")
 
 @dataclass(frozen=True, slots=True)
 class Missed:
-    """An event that an endpoint lacks, and its dead delivery; None: it never had one."""
+    """A missed event and its failed delivery, which is None if the event was never queued."""
 
     event: Event
     delivery: Delivery | None
@@ -101,24 +105,24 @@ class Missed:
 
 @dataclass(frozen=True, slots=True)
 class MissedPage:
-    """Some of them, newest first; `cursor` goes on behind it, None at the end. A page may be empty."""
+    """A page of missed events, newest first. It can be empty. `cursor` is None on the last page."""
 
     rows: Sequence[Missed]
     cursor: str | None
 
 
-class _Place(NamedTuple):
-    """Between two events of a list: behind the one of this time and key."""
+class _Position(NamedTuple):
+    """The position after the event with this timestamp and primary key."""
 
-    moment: datetime
+    occurred_at: datetime
     key: int
 
     @classmethod
-    def of(cls, event: Event) -> "_Place":
+    def from_event(cls, event: Event) -> "_Position":
         return cls(event.occurred_at, event.pk)
 
     def as_text(self) -> str:
-        return f"{(self.moment - _EPOCH) // timedelta(microseconds=1)}.{self.key}"
+        return f"{(self.occurred_at - _EPOCH) // timedelta(microseconds=1)}.{self.key}"
 
 
 def missed(
@@ -130,98 +134,105 @@ def missed(
     cursor: str | None = None,
     limit: int = 25,
 ) -> MissedPage:
-    """Return events whose delivery to the endpoint died, and those it may have today and never had.
+    """Return events whose delivery failed permanently, and matching events that were never queued.
 
-    Those from before it was created are among them, and none that is past its retention, removed or not. A
-    call looks at some ten thousands of events at most and returns what it found.
+    This includes events from before the endpoint was created. Events past their retention period are excluded
+    even if they have not been pruned yet. One call scans at most 50,000 events.
 
     Args:
-        since, until: a window of `occurred_at`, `until` excluded; default: the whole retention.
-        cursor: of the page before.
-        limit: rows of a page at most.
+        since, until: A range of `occurred_at`, excluding `until`. The default is the retention period.
+        cursor: The cursor from the previous page.
+        limit: The maximum page size.
 
     Raises:
-        InvalidRequest: bad values.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:read`.
-        TooManyRequests: too many searches run already.
+        InvalidRequest: The time range or the cursor is invalid.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:read`.
+        TooManyRequests: Too many searches are in progress.
     """
     require(actor, WEBHOOKS_READ)
     faults = Faults()
     check_window(since, until, faults)
     faults.finish()
     alias = conf.current().DATABASE
-    fresh = get_endpoint(actor, endpoint.public_id)
-    eligible = Eligible(alias, fresh, transactions.db_now(alias), partner_id=asking_partner(actor))
-    window, place = Window.within(eligible, since, until), _read(cursor)
+    current = get_endpoint(actor, endpoint.public_id)
+    eligible = Eligible(alias, current, transactions.db_now(alias), partner_id=asking_partner(actor))
+    window, position = Window.within(eligible, since, until), _parse_cursor(cursor)
     with searching(actor, "since"):
-        found, behind = _Search(fresh, eligible, window).page(place, limit)
+        found, next_position = _Search(current, eligible, window).page(position, limit)
     keys = {event.pk: key for event in found if (key := delivery_key(event)) is not None}
     dead = Delivery.objects.using(alias).in_bulk(list(keys.values()))
     rows = [Missed(event, dead.get(keys.get(event.pk, 0))) for event in found]
-    return MissedPage(rows, behind and behind.as_text())
+    return MissedPage(rows, next_position and next_position.as_text())
 
 
-def _read(cursor: str | None) -> _Place | None:
+def _parse_cursor(cursor: str | None) -> _Position | None:
     if cursor is None:
         return None
     match = _CURSOR.fullmatch(cursor)
     try:
         if match:
-            return _Place(_EPOCH + timedelta(microseconds=int(match[1])), int(match[2]))
+            return _Position(_EPOCH + timedelta(microseconds=int(match[1])), int(match[2]))
     except OverflowError:
         pass
     raise InvalidRequest([("cursor", "must be a cursor returned by a previous page")])
 
 
 class _Search:
-    """Goes through the events of an endpoint's scope in stretches and collects what it lacks."""
+    """Scans the events in an endpoint's scope in chunks and collects those that it missed."""
 
     def __init__(self, endpoint: Endpoint, eligible: Eligible, window: Window) -> None:
         self._eligible = eligible
-        # As an index of the scope has them. The platform has all events: in the order of their recording.
+        # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
         self._keys = ("pk",) if endpoint.scope == "platform" else ("occurred_at", "pk")
         self._window = window
-        self._all = eligible.owned()
+        self._all = eligible.select_in_scope()
         if endpoint.scope != "platform":
-            # A tenant's events of the other environment are none of its business, their number included.
-            self._all = self._all.filter(self._within(), environment=endpoint.environment)
-        self._lacking = lacking(eligible.wanted(), endpoint, window, states=DEAD)
+            # Exclude the other environment, so that paging does not reveal how many events it has.
+            self._all = self._all.filter(self._build_time_filter(), environment=endpoint.environment)
+        self._missed = lacking(eligible.select_matching(), endpoint, window, states=DEAD)
 
-    def page(self, place: _Place | None, limit: int) -> tuple[list[Event], _Place | None]:
-        """Return at most so many events behind a place (None: the beginning), and where the next ones are."""
+    def page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
+        """Return up to `limit` events after `position` (None for the start), and the next position."""
         page: list[Event] = []
         for _ in range(STRETCHES):
-            end, is_last = self._end(place)
-            room = limit - len(page)
-            found = list(self._newest(self._lacking, place, end)[:room])
-            page += [event for event in found if self._eligible.keeps(event) and self._eligible.wants(event)]
-            if len(found) == room:
-                place = _Place.of(found[-1])
+            end, is_last = self._find_chunk_end(position)
+            remaining = limit - len(page)
+            found = list(self._select_range(self._missed, position, end)[:remaining])
+            page += [
+                event
+                for event in found
+                if self._eligible.is_retained(event) and self._eligible.matches(event)
+            ]
+            if len(found) == remaining:
+                position = _Position.from_event(found[-1])
                 if len(page) == limit:
                     break
             elif is_last:
                 return page, None
             else:
-                place = end
-        return page, place
+                position = end
+        return page, position
 
-    def _end(self, place: _Place | None) -> tuple[_Place | None, bool]:
-        """Return the end of the stretch behind a place (None: of the table), and whether it is the last.
+    def _find_chunk_end(self, position: _Position | None) -> tuple[_Position | None, bool]:
+        """Return the end of the next chunk (None at the end of the table), and whether it is the last chunk.
 
-        What was recorded long before the window has not occurred in it.
+        The scan stops at events recorded well before the time range, because they cannot have occurred in it.
         """
-        ends = self._newest(self._all, place, None)[STRETCH - 1 : STRETCH]
+        ends = self._select_range(self._all, position, None)[STRETCH - 1 : STRETCH]
         found = ends.values_list("occurred_at", "pk", "recorded_at").first()
         if found is None:
             return None, True
-        return _Place(*found[:2]), found[2] < self._window.since - SLACK
+        occurred_at, pk, recorded_at = found
+        return _Position(occurred_at, pk), recorded_at < self._window.since - SLACK
 
-    def _newest(self, rows: QuerySet[Event], place: _Place | None, end: _Place | None) -> QuerySet[Event]:
-        """Return the rows behind a place, the event at the end included, newest first."""
-        last, lowest = (each and each[-len(self._keys) :] for each in (place, end))
+    def _select_range(
+        self, rows: QuerySet[Event], position: _Position | None, end: _Position | None
+    ) -> QuerySet[Event]:
+        """Return the rows after `position`, up to and including `end`, newest first."""
+        last, lowest = (each and each[-len(self._keys) :] for each in (position, end))
         return rows.filter(between(self._keys, last, lowest)).order_by(*(f"-{key}" for key in self._keys))
 
-    def _within(self) -> Q:
+    def _build_time_filter(self) -> Q:
         within = Q(occurred_at__gte=self._window.since)
         return within if self._window.until is None else within & Q(occurred_at__lt=self._window.until)

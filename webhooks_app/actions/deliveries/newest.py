@@ -1,7 +1,7 @@
-"""The newest deliveries of some webhooks, page by page, without reading a whole table.
+"""Paginate the newest deliveries of a set of endpoints without scanning the whole table.
 
-One index has each webhook's deliveries by event, another one all deliveries by event. With a few webhooks the
-newest of each are looked at and put together; with very many the index of all is walked.
+For a few endpoints, each one's newest deliveries are read from the (endpoint, event) index and merged. For
+many endpoints, the event index is scanned instead.
 """
 
 from collections.abc import Collection
@@ -15,16 +15,16 @@ from ...db.keyset import Part, look_at_each, look_at_most
 from ...models import Delivery, Endpoint
 from ..access.visible import MERGED
 
-# As the index says it, so that the database sees that they are the same.
+# This must match the partial index's condition exactly, or the database will not use the index.
 IS_DEAD: Final = f"t.state IN ({', '.join(repr(state.value) for state in sorted(DEAD))})"
 
 
 def newest_of(endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filtered: bool = False) -> Part:
-    """Return the part that a page of these webhooks' deliveries looks at, by event and key.
+    """Return the scan bounds for pages of these endpoints' deliveries, ordered by event and primary key.
 
     Args:
-        is_dead: only failed ones are wanted, of which an index of their own has the newest.
-        is_filtered: the page leaves some out, so more are looked at.
+        is_dead: Select only permanently failed deliveries, which have their own index.
+        is_filtered: Scan more rows because the page has additional filters.
     """
     ids, keys = list(endpoints.order_by().values_list("pk", flat=True)[: MERGED + 1]), ("event_id", "pk")
     if len(ids) > MERGED:
@@ -33,6 +33,6 @@ def newest_of(endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filter
 
 
 def look_at_newest(endpoint_ids: Collection[int], *keys: str, is_dead: bool, is_filtered: bool) -> Part:
-    """Return the same for a few webhooks, by other keys of a delivery."""
+    """Return the scan bounds for the deliveries of a few endpoints, ordered by `keys`."""
     only = IS_DEAD if is_dead else ""
     return look_at_each(Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=only)

@@ -1,4 +1,4 @@
-"""Receipts: a receiver signs for an event, and only then it counts as delivered."""
+"""Accept signed receipts. If an endpoint uses receipts, an event is delivered only once one arrives."""
 
 from uuid import UUID
 
@@ -21,19 +21,18 @@ from ...pipeline.work import Ended
 
 
 def accept_receipt(receipt: Receipt, signature: str) -> str:
-    """Take a receiver's receipt, which its signature proves, and return the delivery's id.
-
-    One that is repeated changes nothing.
+    """Verify and record a receipt, and return the delivery's ID. A duplicate receipt has no effect.
 
     Raises:
-        NotFound: `webhook_not_found` also for one that wants no receipts; `delivery_not_found`.
-        PermissionDenied: `invalid_receipt`: none of the webhook's secrets has signed it. Nothing changed.
-        Conflict: `receipt_late`: the delivery has ended; `receipt_mismatch`: the receiver
-            has another body than was sent, which ends the delivery.
+        NotFound: The endpoint does not exist or does not use receipts (`webhook_not_found`), or the delivery
+            does not exist (`delivery_not_found`).
+        PermissionDenied: The signature matches none of the endpoint's secrets (`invalid_receipt`).
+        Conflict: The delivery has already finished (`receipt_late`), or the hash does not match the body that
+            was sent (`receipt_mismatch`). A mismatch fails the delivery permanently.
     """
     alias = conf.current().DATABASE
-    wanting = Endpoint.objects.using(alias).filter(deleted_at=None, receipts=True)
-    endpoint = wanting.filter(public_id=receipt.endpoint_id).only("public_id").first()
+    endpoints = Endpoint.objects.using(alias).filter(deleted_at=None, receipts=True)
+    endpoint = endpoints.filter(public_id=receipt.endpoint_id).only("public_id").first()
     if endpoint is None:
         raise NotFound("the webhook does not exist or does not use receipts", code="webhook_not_found")
     _check_signature(alias, endpoint, receipt, signature)

@@ -1,4 +1,4 @@
-"""Replay: events of the past become due at an endpoint again, whatever became of them before."""
+"""Queue past events for an endpoint again, regardless of their earlier outcome."""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
@@ -9,7 +9,6 @@ from django.db import transaction
 
 from ... import conf
 from ...core.ids import EVENT_ID
-from ...core.policies import Policy
 from ...core.states import PENDING
 from ...db import transactions
 from ...db.transactions import reading
@@ -29,13 +28,13 @@ from .cancel import in_flight, is_leased
 from .eligible import Eligible, asking_partner
 from .replay_selection import NEW, STATUSES, Marker, Request, checked, make_copies, open_copies, select
 
-# What may be said, for the API's description.
+# The reasons for skipping an event, as listed in the OpenAPI schema.
 REASONS = ("event_not_found", "not_subscribed", "event_unavailable", "is_copy", "delivery_in_flight")
 
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """An id that was asked for and not queued. `reason` is one of REASONS."""
+    """A requested event that was not queued. `reason` is one of `REASONS`."""
 
     event_id: str
     reason: str
@@ -44,41 +43,48 @@ class LeftOut:
 def left_out(
     actor: Actor, endpoint: Endpoint, request: Request, *, found: Mapping[int, str], busy: Collection[int]
 ) -> Sequence[LeftOut]:
-    """Explain each id that was asked for and not queued, in the order of the request.
+    """Return the reason for each requested event that was not queued, in request order.
 
     Args:
-        found: the ids that were selected, by their keys.
-        busy: the keys of those that are being sent.
+        found: The public IDs of the selected events, by primary key.
+        busy: The primary keys of the events that are in flight.
     """
-    sent = {found[key] for key in busy if key in found}
-    missing = [name for name in request.event_ids or () if name in sent or name not in found.values()]
+    in_flight_ids = {found[key] for key in busy if key in found}
+    missing = [
+        name for name in request.event_ids or () if name in in_flight_ids or name not in found.values()
+    ]
     if not missing:
         return ()
     alias = conf.current().DATABASE
     eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
-    known = visible_events(actor).filter(public_id__in=[name for name in missing if EVENT_ID.fullmatch(name)])
-    events = {event.public_id: event for event in known.defer("body")}
+    existing = visible_events(actor).filter(
+        public_id__in=[name for name in missing if EVENT_ID.fullmatch(name)]
+    )
+    events = {event.public_id: event for event in existing.defer("body")}
     return [
-        LeftOut(name, "delivery_in_flight" if name in sent else _reason(events.get(name), eligible))
+        LeftOut(
+            name,
+            "delivery_in_flight" if name in in_flight_ids else _find_skip_reason(events.get(name), eligible),
+        )
         for name in missing
     ]
 
 
-def _reason(event: Event | None, eligible: Eligible) -> str:
+def _find_skip_reason(event: Event | None, eligible: Eligible) -> str:
     if event is None:
         return "event_not_found"
     if event.replay_of is not None:
         return "is_copy"
-    return "event_unavailable" if eligible.wants(event) else "not_subscribed"
+    return "event_unavailable" if eligible.matches(event) else "not_subscribed"
 
 
-# So many compete with the retries; more go behind everything else.
+# Replays up to this size have retry priority. Larger ones have bulk priority, which is the lowest.
 FEW = 100
 
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """How many deliveries were queued, and the ids that were left out."""
+    """The number of queued deliveries, and the requested events that were skipped."""
 
     queued: int
     skipped: Sequence[LeftOut]
@@ -95,67 +101,70 @@ def replay(
     to: Endpoint | None = None,
     webhook_id: str | None = None,
 ) -> Replayed:
-    """Make events due at the endpoint now and tell how many, and which of the ids were left out and why.
+    """Queue events for immediate delivery, and return how many were queued and which were skipped.
 
-    Deliveries begin their schedule anew, ended and open ones; events the endpoint never had get their first.
-    Only events that the endpoint's scope, filters and retention admit are taken, and none that is being sent
-    just now.
+    Existing deliveries restart their retry schedule, whether they are pending or finished. Events without a
+    delivery get a new one. Events that are in flight or outside the endpoint's scope, filters or retention
+    period are skipped.
 
     Args:
-        event_ids: at most 100 ids; or
-        since, until: a window of `occurred_at`, `until` excluded, that selects at most 1,000 events;
-        status: of the window only what is `dead` here (ended, never delivered), `failed` (open, last attempt
-            failed) or `succeeded` (delivered before).
-        to: another endpoint of the same environment that gets them; its scope, filters and policy count.
-        webhook_id: `same`, or `new`: copies under ids of their own that carry a member `replay`; default:
-            the policy's choice.
+        event_ids: Up to 100 event IDs.
+        since, until: Instead of IDs, a range of `occurred_at` with up to 1,000 events, excluding `until`.
+        status: Restricts the range to deliveries that are `dead` (finished and never delivered), `failed`
+            (pending after a failed attempt) or `succeeded` (delivered at least once).
+        to: Another endpoint in the same environment to send to. Its scope, filters and policy apply.
+        webhook_id: `same` keeps the event IDs. `new` sends copies with new IDs and a `replay` field. By
+            default, the policy decides.
 
     Raises:
-        InvalidRequest: neither or both ways to choose, bad values, or too many events.
-        TooManyRequests: too many searches run already.
-        Conflict: `webhook_disabled`; `breaker_open` where the policy refuses replays meanwhile;
-            `delivery_in_flight` when a single id is meant and is being sent.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:replay`, or what sensitive event types take besides.
-        QuotaExceeded: the caller's keys have written too much.
+        InvalidRequest: A value is invalid, too many events match, or not exactly one of `event_ids` and
+            `since` is set.
+        TooManyRequests: Too many searches are in progress.
+        Conflict: The endpoint is disabled (`webhook_disabled`), its policy forbids replays while the circuit
+            breaker is open (`breaker_open`), or the only requested event is being sent
+            (`delivery_in_flight`).
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:replay` or a sensitive event type's permission.
+        QuotaExceeded: The storage quota is used up.
     """
     require(actor, WEBHOOKS_REPLAY)
     request = checked(event_ids=event_ids, since=since, until=until, status=status, webhook_id=webhook_id)
-    # A window may lie among millions, and select a thousand: few look for so many and write them at once.
+    # A time range can scan millions of events and write a thousand, so limit how many run concurrently.
     with searching(actor, "since") if request.event_ids is None else nullcontext():
-        found = _found(actor, endpoint, to, request)
-        return _replay(actor, endpoint, to, request, found=found)
+        found = _find_events(actor, endpoint, to, request)
+        return _queue_replay(actor, endpoint, to, request, found=found)
 
 
-def _replay(
+def _queue_replay(
     actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: Request, *, found: Sequence[Event]
 ) -> Replayed:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        target = _target(actor, endpoint, to)
+        target = _lock_target(actor, endpoint, to)
         require_for_events(actor, target.events)
-        # Copying may take a while; only what follows keeps the path from this endpoint.
-        events = _selected(actor, target, request, found)
-        _check_open(target, lock_state(alias, target.pk))
-        chosen = _chosen(alias, target, events, request, seen_at=endpoint.pk)
-        skipped = left_out(actor, target, request, found=events.names, busy=chosen.busy)
-        details = _details(request, chosen.count, endpoint if to else None)
+        # Copying can be slow, so do it before locking the state row, which blocks the endpoint's deliveries.
+        events = _prepare_events(actor, target, request, found)
+        _check_replay_allowed(target, lock_state(alias, target.pk))
+        plan = _plan_replay(alias, target, events, request, source_id=endpoint.pk)
+        skipped = left_out(actor, target, request, found=events.names, busy=plan.busy)
+        details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
-        charge(actor, ROW * chosen.count)
-        chosen.queue(alias, target)  # last: places in lanes are given out one transaction after another
-    return Replayed(chosen.count, skipped)
+        charge(actor, ROW * plan.count)
+        # Queue last, because assigning positions in ordering groups takes a global lock.
+        plan.queue(alias, target)
+    return Replayed(plan.count, skipped)
 
 
-def _found(actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: Request) -> Sequence[Event]:
-    """Return the events that are meant; nothing is locked meanwhile."""
+def _find_events(actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: Request) -> Sequence[Event]:
+    """Return the events that match the request, without taking any locks."""
     alias, target = conf.current().DATABASE, get_endpoint(actor, (to or endpoint).public_id)
     eligible = Eligible(alias, target, transactions.db_now(alias), partner_id=asking_partner(actor))
-    return select(alias, eligible, request, seen_at=endpoint.pk)
+    return select(alias, eligible, request, source_id=endpoint.pk)
 
 
-def _target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:
-    """Return the endpoint that gets the events, locked; the other one is only looked at."""
+def _lock_target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:
+    """Lock and return the endpoint that receives the events. A separate source endpoint is not locked."""
     if to is None:
         return lock_endpoint(actor, endpoint)
     source = get_endpoint(actor, endpoint.public_id)
@@ -165,9 +174,9 @@ def _target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:
     return target
 
 
-def _check_open(endpoint: Endpoint, state: EndpointState) -> None:
+def _check_replay_allowed(endpoint: Endpoint, state: EndpointState) -> None:
     check_enabled(state)
-    if state.breaker != EndpointState.Breaker.CLOSED and not _policy(endpoint).replay_while_open:
+    if state.breaker != EndpointState.Breaker.CLOSED and not policy_of(endpoint).replay_while_open:
         raise Conflict(
             "the webhook's circuit breaker is open",
             code="breaker_open",
@@ -175,38 +184,36 @@ def _check_open(endpoint: Endpoint, state: EndpointState) -> None:
         )
 
 
-def _policy(endpoint: Endpoint) -> Policy:
-    return policy_of(endpoint)
-
-
 @dataclass(frozen=True, slots=True)
-class _Selected:
-    """The events to queue, or copies of them; `names` are the ids that were asked for, by their keys."""
+class _Selection:
+    """The events or copies to queue. `names` maps their primary keys to the requested public IDs."""
 
     events: Sequence[Event]
     names: Mapping[int, str]
     are_copies: bool
 
 
-def _selected(actor: Actor, target: Endpoint, request: Request, found: Sequence[Event]) -> _Selected:
+def _prepare_events(actor: Actor, target: Endpoint, request: Request, found: Sequence[Event]) -> _Selection:
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    # The endpoint may have changed since they were looked for.
+    # Check again, because the endpoint may have changed since the search.
     eligible = Eligible(alias, target, now, partner_id=asking_partner(actor))
-    events = [event for event in found if eligible.takes(event)]
-    if (request.webhook_id or _policy(target).replay_id) != NEW:
-        return _Selected(events, {event.pk: event.public_id for event in events}, are_copies=False)
-    # Who presses the button twice means the same copies.
-    known = open_copies(alias, target, events)
-    rest = [event for event in events if event.pk not in known]
-    copies = known | make_copies(alias, rest, Marker(now, actor.request_id or None))
-    made = {copies[event.pk]: event.public_id for event in events if event.pk in copies}
-    return _Selected(list(made), {copy.pk: name for copy, name in made.items()}, are_copies=True)
+    events = [event for event in found if eligible.accepts(event)]
+    if (request.webhook_id or policy_of(target).replay_id) != NEW:
+        return _Selection(events, {event.pk: event.public_id for event in events}, are_copies=False)
+    # Reuse pending copies, so that submitting a replay twice does not duplicate them.
+    existing = open_copies(alias, target, events)
+    uncopied = [event for event in events if event.pk not in existing]
+    copies = existing | make_copies(alias, uncopied, Marker(now, actor.request_id or None))
+    original_ids = {copies[event.pk]: event.public_id for event in events if event.pk in copies}
+    return _Selection(
+        list(original_ids), {copy.pk: name for copy, name in original_ids.items()}, are_copies=True
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class _Chosen:
-    """What nobody sends just now: open deliveries to restart, and places to queue; `busy` are the others."""
+class _ReplayPlan:
+    """The deliveries to restart (`waiting`) and to queue (`places`), and the events in flight (`busy`)."""
 
     now: datetime
     waiting: Sequence[Waiting]
@@ -215,53 +222,55 @@ class _Chosen:
 
     @property
     def count(self) -> int:
-        """How many are queued."""
+        """The number of deliveries to restart or queue."""
         return len(self.waiting) + len(self.places)
 
     def queue(self, alias: str, target: Endpoint) -> None:
-        """Make them due."""
+        """Make the deliveries due now."""
         priority = requeue.RETRY if self.count <= FEW else requeue.BULK
         with reading(alias) as tx:
             requeue.restart(tx, target.pk, self.waiting, self.now)
             requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, delivered_too=True)
 
 
-def _chosen(alias: str, target: Endpoint, selected: _Selected, request: Request, *, seen_at: int) -> _Chosen:
+def _plan_replay(
+    alias: str, target: Endpoint, selected: _Selection, request: Request, *, source_id: int
+) -> _ReplayPlan:
     now = transactions.db_now(alias)
-    known = _known(alias, target, selected.events)
+    existing = _load_deliveries(alias, target, selected.events)
     events = selected.events
-    if request.status and seen_at == target.pk and not selected.are_copies:
-        # The status may have changed while the lock was waited for.
-        still = _still(alias, known.values(), request.status)
-        events = [event for event in events if event.pk in still]
-    busy = {key for key, row in known.items() if is_leased(row, now)}
-    free = [event for event in events if event.pk not in busy]
-    if events and not free and request.event_ids is not None and len(request.event_ids) == 1:
+    if request.status and source_id == target.pk and not selected.are_copies:
+        # The status may have changed while this transaction waited for the lock.
+        matching_ids = _filter_by_status(alias, existing.values(), request.status)
+        events = [event for event in events if event.pk in matching_ids]
+    busy = {key for key, row in existing.items() if is_leased(row, now)}
+    available = [event for event in events if event.pk not in busy]
+    if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
         raise in_flight()
     places: list[Place] = []
     waiting: list[Waiting] = []
-    for event in free:
-        row = known.get(event.pk)
+    for event in available:
+        row = existing.get(event.pk)
         if row is not None and row.state == PENDING:
             waiting.append(Waiting(row.pk, row.lane))
         elif row is None or not selected.are_copies:
             places.append(Place.of(event, target.ordering, row.pk if row else None))
-    return _Chosen(now, waiting, places, busy)
+    return _ReplayPlan(now, waiting, places, busy)
 
 
-def _known(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Delivery]:
+def _load_deliveries(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Delivery]:
     rows = Delivery.objects.using(alias).filter(
         endpoint=endpoint, event_id__in=[event.pk for event in events]
     )
     return {row.event_id: row for row in rows}
 
 
-def _still(alias: str, rows: Collection[Delivery], status: str) -> set[int]:
-    chosen = Delivery.objects.using(alias).filter(STATUSES[status], pk__in=[row.pk for row in rows])
-    return set(chosen.values_list("event_id", flat=True))
+def _filter_by_status(alias: str, rows: Collection[Delivery], status: str) -> set[int]:
+    deliveries = Delivery.objects.using(alias).filter(STATUSES[status], pk__in=[row.pk for row in rows])
+    return set(deliveries.values_list("event_id", flat=True))
 
 
-def _details(request: Request, queued: int, source: Endpoint | None) -> dict[str, object]:
+def _build_audit_details(request: Request, queued: int, source: Endpoint | None) -> dict[str, object]:
     details: dict[str, object] = {"queued": queued}
     if source is not None:
         details["from"] = source.public_id
@@ -270,5 +279,5 @@ def _details(request: Request, queued: int, source: Endpoint | None) -> dict[str
     if request.event_ids is not None:
         return {**details, "asked": len(request.event_ids)}
     window = {"since": request.since, "until": request.until}
-    shown = {name: moment.isoformat() for name, moment in window.items() if moment is not None}
-    return {**details, "status": request.status, **shown}
+    timestamps = {name: value.isoformat() for name, value in window.items() if value is not None}
+    return {**details, "status": request.status, **timestamps}

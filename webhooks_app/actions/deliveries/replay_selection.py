@@ -1,4 +1,4 @@
-"""Which events a replay means: those asked for that the endpoint would be given today."""
+"""Validate a replay request, select its events and create replay copies."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ MAX_IDS = 100
 MAX_EVENTS = 1_000
 SAME, NEW = "same", "new"
 
-# What has become of the events' deliveries at a webhook; events without one have no status.
+# Delivery filters for the `status` argument. An event without a delivery matches none of them.
 STATUSES = {
     "dead": Q(state__in=[str(state) for state in DEAD], first_delivered_at__isnull=True),
     "failed": Q(state=PENDING, attempts__gt=0) & ~Q(last_error=""),
@@ -30,9 +30,9 @@ STATUSES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What to replay: events by their ids, or those that occurred from `since` on and before `until`.
+    """The events to replay, selected by ID or by the range from `since` to `until` (exclusive).
 
-    `webhook_id`: `same` or `new`; None = as the endpoint's policy says.
+    `webhook_id` is `same`, `new`, or None to follow the endpoint's policy.
     """
 
     event_ids: tuple[str, ...] | None = None
@@ -50,7 +50,7 @@ def checked(
     status: str | None,
     webhook_id: str | None,
 ) -> Request:
-    """Return the request. Raises InvalidRequest unless it is a list of ids, or a window."""
+    """Return a validated request. Raise InvalidRequest unless it has either event IDs or a time range."""
     faults = Faults()
     if (event_ids is None) == (since is None):
         faults.add("event_ids", "provide either event_ids or since (optionally with until and status)")
@@ -80,7 +80,7 @@ def _check_ids(event_ids: object, faults: Faults) -> None:
 
 
 def check_window(since: object, until: object, faults: Faults) -> None:
-    """Note the faults of a window of time; either end may be None."""
+    """Validate a time range and collect any errors. Either bound can be None."""
     for path, value in (("since", since), ("until", until)):
         if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
             faults.add(path, "must be a date and time with a time zone")
@@ -89,44 +89,46 @@ def check_window(since: object, until: object, faults: Faults) -> None:
         faults.add("until", "must be later than since")
 
 
-def select(alias: str, eligible: Eligible, request: Request, *, seen_at: int) -> list[Event]:
-    """Return the events, in their order, that match the request and the endpoint's subscription.
+def select(alias: str, eligible: Eligible, request: Request, *, source_id: int) -> list[Event]:
+    """Return the events that match the request and the endpoint's subscription, in recording order.
 
-    What is left out in silence: other owners' events, those out of the filters, tests, events that are
-    expired, erased or past their retention (counted from `occurred_at`), copies that an earlier replay made,
-    and ids that nobody knows.
+    The result silently omits unknown IDs, test sends, copies from earlier replays, events outside the
+    endpoint's scope or filters, and events that are expired, erased or past their retention period.
 
     Args:
-        seen_at: key of the endpoint at whose deliveries `status` looks.
+        source_id: The primary key of the endpoint whose deliveries `status` refers to.
 
-    Raises InvalidRequest for more than 1,000 events.
+    Raises:
+        InvalidRequest: More than 1,000 events match.
     """
-    rows = eligible.rows().filter(has_payload(), _asked_for(alias, request, seen_at), replay_of__isnull=True)
-    found: list[Event] = []
+    rows = eligible.rows().filter(
+        has_payload(), _build_request_filter(alias, request, source_id), replay_of__isnull=True
+    )
+    events: list[Event] = []
     for event in rows.order_by("id").defer("body").iterator(chunk_size=MAX_EVENTS + 1):
-        if eligible.takes(event):
-            found.append(event)
-        if len(found) > MAX_EVENTS:
+        if eligible.accepts(event):
+            events.append(event)
+        if len(events) > MAX_EVENTS:
             raise InvalidRequest(
                 [("since", f"selects more than {MAX_EVENTS} events; choose a narrower window")]
             )
-    return found
+    return events
 
 
-def _asked_for(alias: str, request: Request, seen_at: int) -> Q:
+def _build_request_filter(alias: str, request: Request, source_id: int) -> Q:
     if request.event_ids is not None:
-        # Text that is no id is an error to some databases, not an empty result.
+        # Drop malformed IDs, because some characters would cause a database error.
         return Q(public_id__in=[text for text in request.event_ids if EVENT_ID.fullmatch(text)])
-    asked = Q(occurred_at__gte=request.since)
+    condition = Q(occurred_at__gte=request.since)
     if request.until is not None:
-        asked &= Q(occurred_at__lt=request.until)
+        condition &= Q(occurred_at__lt=request.until)
     if request.status is not None:
-        deliveries = Delivery.objects.using(alias).filter(STATUSES[request.status], endpoint_id=seen_at)
-        asked &= Q(Exists(deliveries.filter(event_id=OuterRef("pk"))))
-    return asked
+        deliveries = Delivery.objects.using(alias).filter(STATUSES[request.status], endpoint_id=source_id)
+        condition &= Q(Exists(deliveries.filter(event_id=OuterRef("pk"))))
+    return condition
 
 
-_KEPT = (
+_COPIED_FIELDS = (
     "type",
     "tenant_id",
     "partner_id",
@@ -144,16 +146,16 @@ _KEPT = (
 
 @dataclass(frozen=True, slots=True)
 class Marker:
-    """When and by which request an event is replayed; goes into the copy's member `replay`."""
+    """The time and request ID of a replay, stored in each copy's `replay` field."""
 
     replayed_at: datetime
     request_id: str | None
 
 
 def open_copies(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Event]:
-    """Return copies of these events, by the original's key, whose delivery to the endpoint is still open.
+    """Return the copies of these events that are pending at the endpoint, by the original's primary key.
 
-    Among the open deliveries: of the copies that were ever made, by whomever, there may be very many.
+    The query starts from pending deliveries because an event can have very many copies in total.
     """
     rows = Delivery.objects.using(alias).filter(
         endpoint=endpoint, state=PENDING, event__replay_of__in=[event.pk for event in events]
@@ -163,23 +165,23 @@ def open_copies(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict
 
 
 def make_copies(alias: str, events: Sequence[Event], marker: Marker) -> dict[int, Event]:
-    """Write a copy of each event and return them by the original's key.
+    """Create a copy of each event and return the copies by the original's primary key.
 
-    A copy is never fanned out: it is bound to the endpoint whose delivery the caller makes. Where the
-    original's body is gone, or goes before the copy is sent, that delivery ends as `event_unavailable`.
+    Copies are never fanned out, so the caller must create their deliveries. If the original's body is removed
+    before a copy is sent, the delivery fails with `event_unavailable`.
     """
-    copies = Event.objects.using(alias).bulk_create([_copy(event, marker) for event in events])
+    copies = Event.objects.using(alias).bulk_create([_build_copy(event, marker) for event in events])
     return {event.pk: copy for event, copy in zip(events, copies, strict=True)}
 
 
-def _copy(event: Event, marker: Marker) -> Event:
+def _build_copy(event: Event, marker: Marker) -> Event:
     replay = {
         "original_event_id": event.public_id,
         "replayed_at": timestamp(marker.replayed_at),
         "request_id": marker.request_id,
     }
     return Event(
-        **{name: getattr(event, name) for name in _KEPT},
+        **{name: getattr(event, name) for name in _COPIED_FIELDS},
         public_id=new_id("evt"),
         recorded_at=marker.replayed_at,
         fanned_out_at=marker.replayed_at,

@@ -1,4 +1,4 @@
-"""What is allowed, but may be a slip: whoever asked for it is told in a sentence."""
+"""Warnings about endpoint settings that are valid but probably a mistake."""
 
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
@@ -14,12 +14,12 @@ from ...models import Endpoint, Event, Tenant
 from ...tenancy import host
 from .pasted import padded_id_warning
 
-# Unknown event types that are told of: to look for similar ones takes time.
+# Limit the warnings of each kind, because searching for similar event type names is slow.
 MOST = 5
 
 
 def about(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
-    """Return what may be a slip in a new endpoint; at most three short queries."""
+    """Return all warnings for a new endpoint, using at most three small queries."""
     return (
         *about_events(endpoint.events),
         *about_ids("tenant", [endpoint.tenant_id]),
@@ -42,40 +42,40 @@ def about_ids(kind: str, ids: Sequence[str | None] | None) -> list[str]:
 
 
 def about_events(patterns: Sequence[str]) -> list[str]:
-    """Doubt a subscription to nothing, to everything, and to types that the host's catalogue lacks."""
-    told = []
+    """Return warnings about subscribing to no events, all events or unregistered event types."""
+    warnings = []
     if not patterns:
-        told = [say("It has no event types, so it receives nothing.")]
+        warnings = [say("No event types are selected, so this webhook receives no events.")]
     elif EVERYTHING in patterns:
-        told = [say("It receives all event types, including those that are added later.")]
-    return [*told, *_unknown_types(patterns)]
+        warnings = [say("This webhook receives all event types, including any added later.")]
+    return [*warnings, *_find_unknown_types(patterns)]
 
 
-def _unknown_types(patterns: Sequence[str]) -> list[str]:
+def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
     registered = [each.name for each in event_types()]
     if not registered:
         return []
     known = [*registered, *OPERATIONAL]
-    told: list[str] = []
+    warnings: list[str] = []
     for pattern in patterns:
-        if len(told) == MOST:
+        if len(warnings) == MOST:
             break
         is_prefix = pattern.endswith(WILDCARDS)
         if pattern == EVERYTHING or pattern in known:
             continue
         if is_prefix and any(name.startswith(pattern[:-1]) for name in known):
             continue
-        near = get_close_matches(pattern[:-2] if is_prefix else pattern, registered, n=1)
-        told.append(
-            say('No known event type is "{pattern}". Did you mean "{near}"?', pattern=pattern, near=near[0])
-            if near
-            else say('No known event type is "{pattern}".', pattern=pattern)
+        similar = get_close_matches(pattern[:-2] if is_prefix else pattern, registered, n=1)
+        warnings.append(
+            say('Unknown event type "{pattern}". Did you mean "{near}"?', pattern=pattern, near=similar[0])
+            if similar
+            else say('Unknown event type "{pattern}".', pattern=pattern)
         )
-    return told
+    return warnings
 
 
 def about_tenant(alias: str, tenant_id: str | None) -> Iterator[str]:
-    """Doubt a tenant that neither the table nor any event knows; a table that is not kept knows nothing."""
+    """Yield a warning if no tenant or event has this ID. Skip the check if the Tenant table is not in use."""
     tenants = Tenant.objects.using(alias)
     if tenant_id is None or host() is not None or not tenants.exists():
         return
@@ -85,6 +85,6 @@ def about_tenant(alias: str, tenant_id: str | None) -> Iterator[str]:
 
 
 def about_secret(key: Key | None) -> Iterator[str]:
-    """Doubt a secret that is made of letters, as people choose them."""
+    """Yield a warning if the secret is ASCII text, which suggests that it is not random."""
     if isinstance(key, Secret) and key.raw.isascii():
         yield "The secret looks like text, which can be guessed. Use random bytes."

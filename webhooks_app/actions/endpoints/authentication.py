@@ -1,7 +1,6 @@
-"""How a webhook and its receiver know each other beyond signatures.
+"""Validate an endpoint's client certificate, CA certificates, OAuth client and broker login.
 
-Some receivers want a client certificate or an access token, and some have certificates of an authority of
-their own. The private key and the client secret are sealed; nobody can read them again.
+Private keys, client secrets and passwords are stored encrypted and are never returned to users.
 """
 
 from collections.abc import Collection, Mapping
@@ -26,38 +25,42 @@ NAME: Final = "authentication"
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
 MAX_PEM: Final = 16_384
 MAX_TEXT: Final = 1_000
-# Longer ones cost much at each handshake. A key of 4,096 bits has 3,300 characters.
+# Larger keys make every TLS handshake expensive. A 4,096-bit key has about 3,300 characters in PEM format.
 MIN_RSA_BITS, MAX_RSA_BITS, MAX_KEY = 2_048, 4_096, 3_500
-_NOT_SENT: Final = "the stored {} is not used for another host"
-# What lets somebody in wherever it is sent: its part, and the member that is secret.
-_SENT: Final = {"oauth": "client_secret", "login": "password"}
+_HOST_CHANGED_MESSAGE: Final = "the stored {} is not used for another host"
+# The sections whose credentials a receiving host could reuse, with the name of each secret field.
+_SECRET_FIELDS: Final = {"oauth": "client_secret", "login": "password"}
 
 Stored = Mapping[str, Any]
 
 
-def authentication(public_id: str, given: object, stored: Stored | None) -> dict[str, Any] | None:
-    """Check what a request says and return what to store; None for nothing.
+def authentication(public_id: str, data: object, stored: Stored | None) -> dict[str, Any] | None:
+    """Validate the `authentication` field and return the value to store, or None if it is empty.
 
-    A secret that is left out stays as it is stored. Raises Fault; the message never holds a secret.
+    An omitted secret keeps its stored value. Raise Fault for invalid input. Messages never contain a secret.
     """
-    if given is None:
+    if data is None:
         return None
-    parts, kept = _members(NAME, given, optional=PARTS), stored or {}
-    found: dict[str, Any] = {}
+    parts, existing = _clean_object(NAME, data, optional=PARTS), stored or {}
+    result: dict[str, Any] = {}
     if parts.get("client_certificate") is not None:
-        before = kept.get("client_certificate", {})
-        found["client_certificate"] = _client_certificate(public_id, parts["client_certificate"], before)
+        previous = existing.get("client_certificate", {})
+        result["client_certificate"] = _clean_client_certificate(
+            public_id, parts["client_certificate"], previous
+        )
     if parts.get("ca_certificates") is not None:
-        found["ca_certificates"] = _pem(_certificates(f"{NAME}/ca_certificates", parts["ca_certificates"]))
+        result["ca_certificates"] = _serialize_certificates(
+            _parse_certificates(f"{NAME}/ca_certificates", parts["ca_certificates"])
+        )
     if parts.get("oauth") is not None:
-        found["oauth"] = _oauth(public_id, parts["oauth"], kept.get("oauth", {}))
+        result["oauth"] = _clean_oauth(public_id, parts["oauth"], existing.get("oauth", {}))
     if parts.get("login") is not None:
-        found["login"] = _login(public_id, parts["login"], kept.get("login", {}))
-    return found or None
+        result["login"] = _clean_login(public_id, parts["login"], existing.get("login", {}))
+    return result or None
 
 
 def readable(stored: Stored | None) -> dict[str, Any] | None:
-    """Return what people may read of it."""
+    """Return the stored authentication settings without their secrets."""
     if stored is None:
         return None
     return {
@@ -69,23 +72,23 @@ def readable(stored: Stored | None) -> dict[str, Any] | None:
 
 
 def resealed(public_id: str, stored: Stored | None) -> dict[str, Any] | None:
-    """Return what is stored with its secrets sealed anew. Raises SealingError."""
+    """Return the stored settings with their secrets re-encrypted. Raise SealingError if decryption fails."""
     if stored is None:
         return None
-    found = dict(stored)
+    result = dict(stored)
     for part, name in CREDENTIALS.items():
-        if part in found:
-            value = open_credential(public_id, name, found[part]["sealed"])
-            found[part] = {**found[part], "sealed": seal_credential(public_id, name, value)}
-    return found
+        if part in result:
+            value = open_credential(public_id, name, result[part]["sealed"])
+            result[part] = {**result[part], "sealed": seal_credential(public_id, name, value)}
+    return result
 
 
-def check_token_url(actor: Actor, given: object) -> None:
-    """Check the token URL of a request, if it has one; this waits for name servers, so it comes before locks.
+def check_token_url(actor: Actor, data: object) -> None:
+    """Validate the OAuth token URL, if there is one. This waits for DNS, so call it before taking locks.
 
-    Raises InvalidRequest, and TooManyRequests as `checked_url` does.
+    Raise InvalidRequest for an invalid URL, or TooManyRequests if too many lookups are in progress.
     """
-    oauth = given.get("oauth") if isinstance(given, Mapping) else None
+    oauth = data.get("oauth") if isinstance(data, Mapping) else None
     if not isinstance(oauth, Mapping) or "token_url" not in oauth:
         return
     try:
@@ -99,31 +102,31 @@ def check_token_url(actor: Actor, given: object) -> None:
 
 
 def check_fits(url: str, stored: Stored | None) -> None:
-    """Refuse a login for a web server. Raises Fault."""
+    """Raise Fault if an HTTP endpoint has a broker login."""
     if (stored or {}).get("login") and broker_of(url) is None:
         raise Fault(f"{NAME}/login", "is only for brokers; for HTTP, use a secret Authorization header")
 
 
 def check_given_anew(changes: Mapping[str, Any], stored: Stored | None) -> None:
-    """Refuse to give another host a stored password, or what the stored client secret gets.
+    """Raise Fault if a stored password or client secret would be kept when the URL's origin changes.
 
-    Raises Fault where the endpoint moves to another origin and such a secret would stay.
+    Otherwise the new host would receive the password or an access token.
     """
-    for part, secret in _SENT.items():
+    for part, secret in _SECRET_FIELDS.items():
         if not (stored or {}).get(part):
             continue
-        told = _NOT_SENT.format(secret.replace("_", " "))
+        message = _HOST_CHANGED_MESSAGE.format(secret.replace("_", " "))
         if NAME not in changes:
-            raise Fault(NAME, f"{told}; also send {NAME}, either with {secret} or without {part}")
-        given = changes[NAME].get(part) if isinstance(changes[NAME], Mapping) else None
-        if isinstance(given, Mapping) and secret not in given:
-            raise Fault(f"{NAME}/{part}/{secret}", f"is required: {told}")
+            raise Fault(NAME, f"{message}; also send {NAME}, either with {secret} or without {part}")
+        data = changes[NAME].get(part) if isinstance(changes[NAME], Mapping) else None
+        if isinstance(data, Mapping) and secret not in data:
+            raise Fault(f"{NAME}/{part}/{secret}", f"is required: {message}")
 
 
-def _members(
+def _clean_object(
     path: str, value: object, *, required: Collection[str] = (), optional: Collection[str] = ()
 ) -> Stored:
-    """Return an object that has these members and no others."""
+    """Validate that the value is a mapping with all required keys and no unknown ones, and return it."""
     if not isinstance(value, Mapping):
         raise Fault(path, "must be an object, or null")
     for name in value.keys() - {*required, *optional}:
@@ -134,40 +137,44 @@ def _members(
     return value
 
 
-def _client_certificate(public_id: str, given: object, kept: Stored) -> dict[str, Any]:
+def _clean_client_certificate(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     path = f"{NAME}/client_certificate"
-    given = _members(path, given, required=("certificate",), optional=("key", "expires_at"))
-    chain = _certificates(f"{path}/certificate", given["certificate"])
-    if "key" in given:
-        key = _private_key(f"{path}/key", given["key"])
+    data = _clean_object(path, data, required=("certificate",), optional=("key", "expires_at"))
+    chain = _parse_certificates(f"{path}/certificate", data["certificate"])
+    if "key" in data:
+        key = _clean_private_key(f"{path}/key", data["key"])
     else:
-        key = _kept_key(public_id, f"{path}/key", kept)
+        key = _decrypt_stored_key(public_id, f"{path}/key", existing)
     public = chain[0].public_key()
     if load_pem_private_key(key.encode(), None).public_key() != public:
         raise Fault(f"{path}/certificate", "must start with the certificate that matches the private key")
     if isinstance(public, RSAPublicKey) and not MIN_RSA_BITS <= public.key_size <= MAX_RSA_BITS:
         raise Fault(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
-    end = chain[0].not_valid_after_utc
-    if end <= transactions.db_now(conf.current().DATABASE):
+    expires_at = chain[0].not_valid_after_utc
+    if expires_at <= transactions.db_now(conf.current().DATABASE):
         raise Fault(f"{path}/certificate", "has expired")
-    sealed = seal_credential(public_id, "key", key) if "key" in given else kept["sealed"]
-    return {"certificate": _pem(chain), "expires_at": end.isoformat(), "sealed": sealed}
+    encrypted = seal_credential(public_id, "key", key) if "key" in data else existing["sealed"]
+    return {
+        "certificate": _serialize_certificates(chain),
+        "expires_at": expires_at.isoformat(),
+        "sealed": encrypted,
+    }
 
 
-def _kept_key(public_id: str, path: str, kept: Stored) -> str:
-    """Return the stored key, for a renewed certificate that belongs to it."""
-    if "sealed" not in kept:
+def _decrypt_stored_key(public_id: str, path: str, existing: Stored) -> str:
+    """Decrypt the stored private key, to check it against a renewed certificate."""
+    if "sealed" not in existing:
         raise Fault(path, "is required: none is stored")
     try:
-        return open_credential(public_id, "key", kept["sealed"])
+        return open_credential(public_id, "key", existing["sealed"])
     except SealingError:
         raise Fault(path, "is required: the stored key can no longer be decrypted") from None
 
 
-def _private_key(path: str, given: object) -> str:
+def _clean_private_key(path: str, data: object) -> str:
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import (
         Encoding,
@@ -177,7 +184,7 @@ def _private_key(path: str, given: object) -> str:
     )
 
     try:
-        key = load_pem_private_key(_bytes(path, given, at_most=MAX_KEY), None)
+        key = load_pem_private_key(_encode_pem(path, data, max_length=MAX_KEY), None)
     except TypeError:
         raise Fault(path, "must not be encrypted with a passphrase; it is encrypted at rest") from None
     except (ValueError, UnsupportedAlgorithm):
@@ -185,68 +192,68 @@ def _private_key(path: str, given: object) -> str:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def _certificates(path: str, given: object) -> list["Certificate"]:
+def _parse_certificates(path: str, data: object) -> list["Certificate"]:
     from cryptography.x509 import load_pem_x509_certificates
 
     try:
-        return load_pem_x509_certificates(_bytes(path, given))
+        return load_pem_x509_certificates(_encode_pem(path, data))
     except ValueError:
         raise Fault(path, "must be certificates as PEM text: -----BEGIN CERTIFICATE-----") from None
 
 
-def _pem(certificates: Collection["Certificate"]) -> str:
+def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
 
 
-def _oauth(public_id: str, given: object, kept: Stored) -> dict[str, Any]:
+def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
     path = f"{NAME}/oauth"
     optional = ("client_secret", "scope", "audience")
-    given = _members(path, given, required=("token_url", "client_id"), optional=optional)
-    url = _text(f"{path}/token_url", given["token_url"], at_most=2_048)
-    found = {"token_url": url, "client_id": _text(f"{path}/client_id", given["client_id"])}
+    data = _clean_object(path, data, required=("token_url", "client_id"), optional=optional)
+    url = _clean_text(f"{path}/token_url", data["token_url"], max_length=2_048)
+    result = {"token_url": url, "client_id": _clean_text(f"{path}/client_id", data["client_id"])}
     for name in ("scope", "audience"):
-        if given.get(name) is not None:
-            found[name] = _text(f"{path}/{name}", given[name])
-    if "client_secret" in given:
-        secret = _text(f"{path}/client_secret", given["client_secret"])
-        found["sealed"] = seal_credential(public_id, "client_secret", secret)
-    elif "sealed" not in kept:
+        if data.get(name) is not None:
+            result[name] = _clean_text(f"{path}/{name}", data[name])
+    if "client_secret" in data:
+        secret = _clean_text(f"{path}/client_secret", data["client_secret"])
+        result["sealed"] = seal_credential(public_id, "client_secret", secret)
+    elif "sealed" not in existing:
         raise Fault(f"{path}/client_secret", "is required: none is stored")
-    elif url != kept["token_url"]:  # at the same host another path may be another customer's
+    elif url != existing["token_url"]:  # On a shared host, another path can belong to another customer.
         raise Fault(f"{path}/client_secret", "is required: the stored one is not sent to another token_url")
     else:
-        found["sealed"] = kept["sealed"]
-    return found
+        result["sealed"] = existing["sealed"]
+    return result
 
 
-def _login(public_id: str, given: object, kept: Stored) -> dict[str, Any]:
+def _clean_login(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
     path = f"{NAME}/login"
-    given = _members(path, given, optional=("username", "password"))
-    username = given.get("username")
-    found = {"username": None if username is None else _text(f"{path}/username", username)}
-    if "password" in given:
-        found["sealed"] = seal_credential(
-            public_id, "password", _text(f"{path}/password", given["password"], at_most=MAX_KEY)
+    data = _clean_object(path, data, optional=("username", "password"))
+    username = data.get("username")
+    result = {"username": None if username is None else _clean_text(f"{path}/username", username)}
+    if "password" in data:
+        result["sealed"] = seal_credential(
+            public_id, "password", _clean_text(f"{path}/password", data["password"], max_length=MAX_KEY)
         )
-    elif "sealed" not in kept:
+    elif "sealed" not in existing:
         raise Fault(f"{path}/password", "is required: none is stored")
     else:
-        found["sealed"] = kept["sealed"]
-    return found
+        result["sealed"] = existing["sealed"]
+    return result
 
 
-def _text(path: str, value: object, *, at_most: int = MAX_TEXT) -> str:
-    if not isinstance(value, str) or not 1 <= len(value) <= at_most:
-        raise Fault(path, f"must be text of 1 to {at_most} characters")
+def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT) -> str:
+    if not isinstance(value, str) or not 1 <= len(value) <= max_length:
+        raise Fault(path, f"must be text of 1 to {max_length} characters")
     if not (value.isascii() and value.isprintable()):
         raise Fault(path, "must be printable ASCII text")
     return value
 
 
-def _bytes(path: str, value: object, *, at_most: int = MAX_PEM) -> bytes:
-    """Return a PEM text, whose rules its parser knows."""
-    if not isinstance(value, str) or len(value) > at_most:
-        raise Fault(path, f"must be PEM text of at most {at_most} characters")
+def _encode_pem(path: str, value: object, *, max_length: int = MAX_PEM) -> bytes:
+    """Check the type and length of PEM text and encode it. The caller's parser validates the content."""
+    if not isinstance(value, str) or len(value) > max_length:
+        raise Fault(path, f"must be PEM text of at most {max_length} characters")
     return value.encode("ascii", "replace")

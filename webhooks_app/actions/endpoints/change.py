@@ -1,4 +1,4 @@
-"""Writing endpoint rows: only the columns that change, so that two editors never undo each other's work."""
+"""Update endpoint rows. Only changed columns are written, so concurrent edits do not undo each other."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -29,8 +29,7 @@ CLOSED_BREAKER: Mapping[str, Any] = {
     "probe_token": None,
     "probe_until": None,
 }
-# What an endpoint starts its next life with. The late results of an earlier generation change nothing; what
-# it has delivered so far, and its last error, stay known.
+# The health state at the start of a new generation. Delivery counters and the last error are kept.
 FRESH_HEALTH: Mapping[str, Any] = {
     **CLOSED_BREAKER,
     "window": FIRST_WINDOW,
@@ -45,9 +44,9 @@ FRESH_HEALTH: Mapping[str, Any] = {
 
 
 def change(alias: str, endpoint: Endpoint, now: datetime, columns: Mapping[str, Any] | None = None) -> None:
-    """Write columns of a locked endpoint; the revision rises, so that no process sends with old ones.
+    """Update a locked endpoint and increment its revision, which invalidates the workers' caches.
 
-    Called without columns when what belongs to the endpoint changed: its secrets, its state.
+    Call this without `columns` after changing the endpoint's secrets or state.
     """
     row = Endpoint.objects.using(alias).filter(pk=endpoint.pk)
     row.update(**(columns or {}), revision=F("revision") + 1, updated_at=now)
@@ -55,15 +54,16 @@ def change(alias: str, endpoint: Endpoint, now: datetime, columns: Mapping[str, 
 
 
 def change_state(
-    alias: str, state: EndpointState, columns: Mapping[str, Any], *, new_life: bool = False
+    alias: str, state: EndpointState, columns: Mapping[str, Any], *, new_generation: bool = False
 ) -> None:
-    """Write columns of a locked state row; in a `new_life` the results of older requests move no health.
+    """Update a locked state row and make a worker poll the endpoint, because it may be able to send now.
 
-    A worker looks at the endpoint once more, for its gates may have changed.
+    With `new_generation`, the results of requests that started earlier no longer affect the endpoint's
+    health.
     """
-    generation = {"generation": F("generation") + 1} if new_life else {}
-    look = {"next_at": transactions.db_now(alias)}
-    EndpointState.objects.using(alias).filter(pk=state.pk).update(**columns, **generation, **look)
+    generation = {"generation": F("generation") + 1} if new_generation else {}
+    next_poll = {"next_at": transactions.db_now(alias)}
+    EndpointState.objects.using(alias).filter(pk=state.pk).update(**columns, **generation, **next_poll)
     state.refresh_from_db(using=alias)
     publisher.wake_on_commit(alias)
 
@@ -77,11 +77,11 @@ def renew(
     cause: str,
     now: datetime,
 ) -> None:
-    """Begin a new life in a locked state row with `columns` of it; people hear of a breaker that it closes.
+    """Start a new generation in a locked state row. If that closes the circuit breaker, report the change.
 
     Args:
-        columns: FRESH_HEALTH or a part of it, and what else changes.
-        cause: why, for the audit.
+        columns: All or part of `FRESH_HEALTH`, plus any other state columns to update.
+        cause: The reason to record in the audit log.
     """
     alias = conf.current().DATABASE
     if state.breaker != EndpointState.Breaker.CLOSED:
@@ -91,11 +91,11 @@ def renew(
         with reading(alias) as tx:
             bring_back(tx, {endpoint.pk: policy_of(endpoint)}, now)
         transaction.on_commit(lambda: announce.changed([change]), using=alias, robust=True)
-    change_state(alias, state, columns, new_life=True)
+    change_state(alias, state, columns, new_generation=True)
 
 
 def check_enabled(state: EndpointState) -> None:
-    """Raise Conflict (`webhook_disabled`) for an endpoint that is disabled, whoever disabled it."""
+    """Raise Conflict (`webhook_disabled`) if the endpoint is disabled for any reason."""
     if not state.enabled:
         raise Conflict(
             "the webhook is disabled", code="webhook_disabled", fix="Enable it, then retry the request."

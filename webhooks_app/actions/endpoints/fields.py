@@ -1,4 +1,4 @@
-"""Faults of a request, collected so that its sender sees all of them in one answer."""
+"""Validate endpoint fields, collecting the errors so that one response can report all of them."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -22,17 +22,17 @@ T = TypeVar("T")
 
 
 class Faults:
-    """The faults found so far."""
+    """Collects validation errors."""
 
     def __init__(self) -> None:
         self._errors: list[tuple[str, str]] = []
 
     def add(self, path: str, message: str) -> None:
-        """Note one fault."""
+        """Add an error for the field at `path`."""
         self._errors.append((path, message))
 
     def check(self, rule: Callable[..., T], *arguments: Any) -> T | None:
-        """Return what `rule` makes of the arguments; None when it refuses them."""
+        """Return `rule(*arguments)`. If it raises a validation error, collect the error and return None."""
         try:
             return rule(*arguments)
         except InvalidRequest as error:
@@ -42,61 +42,62 @@ class Faults:
         return None
 
     def finish(self) -> None:
-        """Raise InvalidRequest when there was any fault."""
+        """Raise InvalidRequest if any errors were collected."""
         if self._errors:
             raise InvalidRequest(self._errors)
 
 
 Stored = Mapping[str, Any]
 
-# Stands for the value of a secret header that a request keeps without knowing it.
-_KEPT = "kept"
+# Used during validation in place of a secret header's value that the request leaves unchanged.
+_PLACEHOLDER_VALUE = "kept"
 
 
-def headers(endpoint_public_id: str, given: object, stored: Iterable[Stored] = ()) -> list[dict[str, Any]]:
-    """Check a request's headers and return what to store.
+def headers(endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()) -> list[dict[str, Any]]:
+    """Validate custom headers and return the list to store.
 
-    A secret header without its value keeps the stored one of the same name. It cannot become readable that
-    way: whoever takes the mark `secret` off must bring the value.
+    A secret header without a value keeps the stored value of the same name. Removing the `secret` flag
+    requires a value, so a stored secret can never become readable.
 
-    Raises Fault with a path such as `headers/0/value`; the message never holds a value.
+    Raise Fault with a path such as `headers/0/value`. Messages never contain a header value.
     """
     stored = list(stored)
-    kept = _secrets(stored)
-    checked = check_custom_headers(_completed(given, kept), names(stored))
-    items: Sequence[Stored] = given  # type: ignore[assignment]
+    stored_secrets = _index_secret_headers(stored)
+    checked = check_custom_headers(_add_placeholders(data, stored_secrets), names(stored))
+    items: Sequence[Stored] = data  # type: ignore[assignment]
     return [
-        _stored(endpoint_public_id, item, header, kept) for item, header in zip(items, checked, strict=True)
+        _build_header_entry(endpoint_public_id, item, header, stored_secrets)
+        for item, header in zip(items, checked, strict=True)
     ]
 
 
 def check_given_anew(changes: Mapping[str, Any], stored: Iterable[Stored], faults: Faults) -> None:
-    """Note every secret header that would keep its value while the endpoint moves to another origin.
+    """Add an error for each secret header that would keep its value when the URL's origin changes.
 
-    Who may change a webhook may not read its secrets, and would by having them sent to a place of their own.
+    Otherwise a user who can edit an endpoint could read its secrets by sending them to their own server.
     """
-    kept = _secrets(stored)
+    stored_secrets = _index_secret_headers(stored)
     if "headers" not in changes:
-        for entry in kept.values():
+        for entry in stored_secrets.values():
             faults.add(
                 "headers",
                 f"the stored value of {entry['name']} is not sent to another host; "
                 "also send headers, and either set a new value or omit this header",
             )
     elif isinstance(changes["headers"], list | tuple):
-        for place, item in enumerate(changes["headers"]):
-            if _keeps(item, kept):
+        for index, item in enumerate(changes["headers"]):
+            if _keeps_stored_value(item, stored_secrets):
                 message = f"is required: the stored value of {item['name']} is not sent to another host"
-                faults.add(f"headers/{place}/value", message)
+                faults.add(f"headers/{index}/value", message)
 
 
 def names(stored: Iterable[Stored]) -> list[str]:
-    """Return the names of stored headers, which is what an audit may show."""
+    """Return the names of stored headers, which are safe to include in the audit log."""
     return [entry["name"] for entry in stored]
 
 
 def readable(stored: Iterable[Stored]) -> list[dict[str, Any]]:
-    """Return stored headers as people may read them: secret ones without their value, sealed or not."""
+    """Return stored headers for display. Secret values are omitted, whether or not they are encrypted."""
     return [
         {"name": entry["name"], "secret": True}
         if is_kept_secret(entry)
@@ -106,74 +107,77 @@ def readable(stored: Iterable[Stored]) -> list[dict[str, Any]]:
 
 
 def is_kept_secret(entry: Stored) -> bool:
-    """Whether nobody may see the value of a stored header."""
+    """Return whether a stored header's value must be hidden."""
     return is_secret(entry["name"], entry.get("secret"))
 
 
 def sealed(endpoint_public_id: str, name: str, value: str) -> dict[str, Any]:
-    """Return the stored form of a secret header."""
+    """Encrypt a secret header and return the entry to store."""
     return {"name": name, "secret": True, "sealed": seal_header(endpoint_public_id, name, value)}
 
 
-def _secrets(stored: Iterable[Stored]) -> dict[str, Stored]:
+def _index_secret_headers(stored: Iterable[Stored]) -> dict[str, Stored]:
     return {entry["name"].lower(): entry for entry in stored if is_kept_secret(entry)}
 
 
-def _completed(given: object, kept: Mapping[str, Stored]) -> object:
-    """Give the headers that keep their value something to be checked with."""
-    if not isinstance(given, list | tuple):
-        return given
-    return [{**item, "value": _KEPT} if _keeps(item, kept) else item for item in given]
+def _add_placeholders(data: object, stored_secrets: Mapping[str, Stored]) -> object:
+    """Add a placeholder to headers that keep their stored value, so that they pass validation."""
+    if not isinstance(data, list | tuple):
+        return data
+    return [
+        {**item, "value": _PLACEHOLDER_VALUE} if _keeps_stored_value(item, stored_secrets) else item
+        for item in data
+    ]
 
 
-def _keeps(item: object, kept: Mapping[str, Stored]) -> bool:
+def _keeps_stored_value(item: object, stored_secrets: Mapping[str, Stored]) -> bool:
     return (
         isinstance(item, Mapping)
         and item.get("secret") is True
         and "value" not in item
-        and str(item.get("name")).lower() in kept
+        and str(item.get("name")).lower() in stored_secrets
     )
 
 
-def _stored(
-    endpoint_public_id: str, item: Stored, header: CustomHeader, kept: Mapping[str, Stored]
+def _build_header_entry(
+    endpoint_public_id: str, item: Stored, header: CustomHeader, stored_secrets: Mapping[str, Stored]
 ) -> dict[str, Any]:
     if not header.secret:
-        said = {"secret": False} if is_secret(header.name) else {}
-        return {"name": header.name, "value": header.value, **said}
-    before = {} if "value" in item else kept[header.name.lower()]
-    if "sealed" in before:
-        return {"name": header.name, "secret": True, "sealed": before["sealed"]}
-    return sealed(endpoint_public_id, header.name, before.get("value", header.value))
+        flag = {"secret": False} if is_secret(header.name) else {}
+        return {"name": header.name, "value": header.value, **flag}
+    previous = {} if "value" in item else stored_secrets[header.name.lower()]
+    if "sealed" in previous:
+        return {"name": header.name, "secret": True, "sealed": previous["sealed"]}
+    return sealed(endpoint_public_id, header.name, previous.get("value", header.value))
 
 
 def policy(name: object, overrides: object) -> tuple[str, dict[str, Any]]:
-    """Return the policy's name and the endpoint's own values, which must fit together."""
-    known = conf.policies()
-    name = choice("policy", name, tuple(known))
-    given = {} if overrides is None else overrides
+    """Validate a policy name together with its overrides, and return both."""
+    policies = conf.policies()
+    name = choice("policy", name, tuple(policies))
+    data = {} if overrides is None else overrides
     try:
-        with_overrides(known[name], given, conf.current().POLICY_BOUNDS)  # type: ignore[arg-type]
+        with_overrides(policies[name], data, conf.current().POLICY_BOUNDS)  # type: ignore[arg-type]
     except Fault as error:
         path = f"policy_overrides/{error.path}" if error.path else "policy_overrides"
         raise Fault(path, error.message) from None
-    return name, dict(given)  # type: ignore[call-overload]
+    return name, dict(data)  # type: ignore[call-overload]
 
 
 def ordering(value: object) -> str:
-    """Return whether deliveries keep an order: `none`, `fifo`, or `subject` (those of one owner do)."""
+    """Validate the ordering mode: `none`, `fifo` or `subject` (ordered per sequence owner or subject)."""
     return choice("ordering", value, ORDERINGS)
 
 
 def max_in_flight(value: object) -> int:
-    """Return how many requests may be open at once."""
+    """Validate the maximum number of concurrent requests."""
     if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= MAX_IN_FLIGHT:
         raise Fault("max_in_flight", f"must be a whole number from 1 to {MAX_IN_FLIGHT}")
     return value
 
 
 def rate_limit(value: object) -> dict[str, Any] | None:
-    """Return how many requests may leave, with the burst filled in; None is no limit."""
+    """Validate a rate limit and fill in its default burst. None means no limit."""
     try:
         rate = parse_rate(value)
     except Fault as error:
@@ -181,25 +185,27 @@ def rate_limit(value: object) -> dict[str, Any] | None:
     return None if rate is None else {"burst": rate.burst, **value}  # type: ignore[dict-item]
 
 
-def with_defaults(given: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any]:
-    """Return the fields of a new endpoint with what its kind and its policy say where these are None."""
-    chosen: Policy | None = conf.policies().get(given["policy"]) if isinstance(given["policy"], str) else None
-    values = dict(given)
+def with_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any]:
+    """Replace None in a new endpoint's fields with the defaults for its policy and destination type."""
+    base_policy: Policy | None = (
+        conf.policies().get(data["policy"]) if isinstance(data["policy"], str) else None
+    )
+    values = dict(data)
     if values["format"] is None and is_broker:
         values["format"] = "cloudevents"
     if values["ordering"] is None:
-        values["ordering"] = chosen.default_ordering if chosen else NONE
+        values["ordering"] = base_policy.default_ordering if base_policy else NONE
     if values["max_in_flight"] is None:
-        several = chosen.default_max_in_flight if chosen else 1
-        values["max_in_flight"] = 1 if values["ordering"] == FIFO else several
+        default_limit = base_policy.default_max_in_flight if base_policy else 1
+        values["max_in_flight"] = 1 if values["ordering"] == FIFO else default_limit
     for name, default in (("format", "envelope"), ("signing", ("v1",))):
         if values[name] is None:
-            values[name] = getattr(chosen, f"default_{name}") if chosen else default
+            values[name] = getattr(base_policy, f"default_{name}") if base_policy else default
     return values
 
 
 def check_order(columns: Mapping[str, Any], faults: Faults) -> None:
-    """Note a fault when a strict order could not be kept: whoever sends several at once keeps none."""
+    """Add an error if FIFO ordering is combined with concurrent requests, which cannot preserve order."""
     if columns["ordering"] == FIFO and (columns["max_in_flight"] or 0) > 1:
         faults.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
 
@@ -212,7 +218,7 @@ MAX_DESCRIPTION = 500
 
 
 def text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
-    """Return a text that every database can hold."""
+    """Validate a string's length, and check that every supported database can store it."""
     if not isinstance(value, str):
         raise Fault(path, "must be text")
     if not at_least <= len(value) <= at_most:
@@ -223,43 +229,43 @@ def text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
 
 
 def events(value: object) -> list[str]:
-    """Return the event patterns; `[]` receives nothing."""
+    """Validate the event patterns. An empty list matches no events."""
     patterns: Any = value
     check_patterns(patterns)
     return list(patterns)
 
 
 def identity_ids(value: object) -> list[str] | None:
-    """Return the identity filter: None lets everything through, `[]` nothing."""
+    """Validate the identity filter. None matches all events, and an empty list matches none."""
     if value is None:
         return None
     if not isinstance(value, list | tuple):
         raise Fault("identity_ids", 'must be a list such as ["42"], or null')
     if len(value) > MAX_IDENTITIES:
         raise Fault("identity_ids", f"must have at most {MAX_IDENTITIES} entries")
-    ids = [text(f"identity_ids/{place}", item, at_most=MAX_ID) for place, item in enumerate(value)]
+    ids = [text(f"identity_ids/{index}", item, at_most=MAX_ID) for index, item in enumerate(value)]
     if len(set(ids)) != len(ids):
         raise Fault("identity_ids", "must not repeat an entry")
     return ids
 
 
 def description(value: object) -> str:
-    """Return the description; null is none."""
+    """Validate the description. None becomes an empty string."""
     return "" if value is None else text("description", value, at_most=MAX_DESCRIPTION, at_least=0)
 
 
 def method(value: object) -> str:
-    """Return the HTTP method."""
+    """Validate the HTTP method."""
     return choice("method", value, METHODS)
 
 
 def environment(value: object) -> str:
-    """Return the environment."""
+    """Validate the environment."""
     return choice("environment", value, ENVIRONMENTS)
 
 
 def expires_at(value: object) -> datetime | None:
-    """Return when an endpoint ends unless it is renewed; None: never."""
+    """Validate the time at which the endpoint is disabled. None means that it never expires."""
     if value is None:
         return None
     if not isinstance(value, datetime) or value.utcoffset() is None:
@@ -270,13 +276,13 @@ def expires_at(value: object) -> datetime | None:
 
 
 def receipts(value: object) -> bool:
-    """Return whether its receiver has to sign for each event."""
+    """Validate the flag that requires a signed receipt for each event."""
     if not isinstance(value, bool):
         raise Fault("receipts", "must be true or false")
     return value
 
 
-# The fields that stand for themselves; the others need more than their own value.
+# Validators for the fields that do not depend on other values.
 PLAIN: Mapping[str, Callable[[object], Any]] = {
     "events": events,
     "identity_ids": identity_ids,
@@ -290,7 +296,7 @@ PLAIN: Mapping[str, Callable[[object], Any]] = {
     **formats.RULES,
 }
 
-# These seal what nobody may read, and keep what is stored where a request leaves it out.
+# Validators that encrypt secrets, and keep the stored ones if a request omits them.
 SEALED: Mapping[str, Callable[[str, object, Any], Any]] = {
     "headers": headers,
     "authentication": authentication,
@@ -299,21 +305,21 @@ SEALED: Mapping[str, Callable[[str, object, Any], Any]] = {
 ORDER = ("ordering", "max_in_flight")
 
 
-def columns(given: Mapping[str, Any], endpoint: Endpoint, faults: Faults) -> dict[str, Any]:
-    """Return the columns that the given fields set; a refused one is noted in `faults` and None here.
+def columns(data: Mapping[str, Any], endpoint: Endpoint, faults: Faults) -> dict[str, Any]:
+    """Validate fields and return the column values. An invalid field adds an error and has the value None.
 
     Args:
-        given: fields by their API names; the URL is not among them, because its check waits for DNS.
-        endpoint: as it is now; what the given fields must fit to.
+        data: The fields by their API names. The URL is validated separately because it needs a DNS lookup.
+        endpoint: The current endpoint, with which the new values must be consistent.
     """
-    found = {name: faults.check(rule, given[name]) for name, rule in PLAIN.items() if name in given}
-    if given.keys() & {"policy", "policy_overrides"}:
-        name = given.get("policy", endpoint.policy)
-        pair = faults.check(policy, name, given.get("policy_overrides", endpoint.policy_overrides))
-        found["policy"], found["policy_overrides"] = pair or (None, None)
-    if given.keys() & {"ordering", "max_in_flight"}:
-        check_order({name: found.get(name, getattr(endpoint, name)) for name in ORDER}, faults)
+    cleaned = {name: faults.check(rule, data[name]) for name, rule in PLAIN.items() if name in data}
+    if data.keys() & {"policy", "policy_overrides"}:
+        name = data.get("policy", endpoint.policy)
+        pair = faults.check(policy, name, data.get("policy_overrides", endpoint.policy_overrides))
+        cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
+    if data.keys() & {"ordering", "max_in_flight"}:
+        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDER}, faults)
     for name, rule in SEALED.items():
-        if name in given:
-            found[name] = faults.check(rule, endpoint.public_id, given[name], getattr(endpoint, name))
-    return found
+        if name in data:
+            cleaned[name] = faults.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))
+    return cleaned

@@ -1,4 +1,4 @@
-"""The form that a webhook gets its events in, and which of their data; open deliveries keep earlier ones."""
+"""Validate an endpoint's payload format and data selection. Pending deliveries keep their earlier format."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,38 +14,38 @@ THIN, FAT, SNAPSHOT = PAYLOAD_MODES = ("thin", "fat", "snapshot")
 MAX_FIELDS = 100
 MAX_ACKNOWLEDGED = 500
 MAX_PATH = 300
-# Characters of a list of fields.
+# The maximum combined length of the paths in a list.
 MAX_TEXT = 8_000
-# Choices that are remembered.
+# The number of entries kept in an endpoint's format history.
 MOST_FORMATS = 10
-# Personal fields that a refusal names.
+# The maximum number of personal fields listed in an error message.
 MOST_NAMED = 20
 
 
-def _format(value: object) -> str:
+def _clean_format(value: object) -> str:
     return choice("format", value, tuple(FORMATS))
 
 
-def _source(value: object) -> str:
+def _clean_source(value: object) -> str:
     if value is None:
         return ""
     if not isinstance(value, str) or not SOURCE.fullmatch(value):
-        told = "must be a percent-encoded URI, or a path such as /orders, of at most 500 characters"
-        raise Fault("source", told)
+        message = "must be a percent-encoded URI, or a path such as /orders, of at most 500 characters"
+        raise Fault("source", message)
     return value
 
 
-def _payload_mode(value: object) -> str:
+def _clean_payload_mode(value: object) -> str:
     return choice("payload_mode", value, PAYLOAD_MODES)
 
 
-def _paths(name: str, most: int) -> Callable[[object], list[str]]:
+def _build_paths_validator(name: str, max_count: int) -> Callable[[object], list[str]]:
     def check(value: object) -> list[str]:
-        if not isinstance(value, list | tuple) or len(value) > most:
-            raise Fault(name, f'must be a list such as ["customer.name"], of at most {most} entries')
-        for place, path in enumerate(value):
+        if not isinstance(value, list | tuple) or len(value) > max_count:
+            raise Fault(name, f'must be a list such as ["customer.name"], of at most {max_count} entries')
+        for index, path in enumerate(value):
             if not isinstance(path, str) or not 0 < len(path) <= MAX_PATH or "" in path.split("."):
-                raise Fault(f"{name}/{place}", "must be a dotted path such as customer.name")
+                raise Fault(f"{name}/{index}", "must be a dotted path such as customer.name")
         if sum(map(len, value)) > MAX_TEXT:
             raise Fault(name, f"must have at most {MAX_TEXT:,} characters in total")
         return sorted(set(value))
@@ -54,72 +54,72 @@ def _paths(name: str, most: int) -> Callable[[object], list[str]]:
 
 
 RULES: Mapping[str, Callable[[object], Any]] = {
-    "format": _format,
-    "source": _source,
-    "payload_mode": _payload_mode,
-    "fields": _paths("fields", MAX_FIELDS),
-    "acknowledged_fields": _paths("acknowledged_fields", MAX_ACKNOWLEDGED),
+    "format": _clean_format,
+    "source": _clean_source,
+    "payload_mode": _clean_payload_mode,
+    "fields": _build_paths_validator("fields", MAX_FIELDS),
+    "acknowledged_fields": _build_paths_validator("acknowledged_fields", MAX_ACKNOWLEDGED),
 }
 
 
 def personal() -> list[str]:
-    """Return every personal field as owners acknowledge it, such as `order.paid:customer.email`."""
+    """Return all registered personal fields, in the form `order.paid:customer.email`."""
     return [f"{each.name}:{path}" for each in event_types() for path in each.personal]
 
 
 def check_personal(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
-    """Raise Fault when a webhook would get personal fields that its owner has not acknowledged one by one.
+    """Raise Fault if the endpoint would receive a personal field that its owner has not acknowledged.
 
-    A new one gets none: whoever asks for them should see first what they get without.
+    A new endpoint cannot receive personal fields, so that its owner first sees the payloads without them.
     """
     if not columns.keys() & {"events", *RULES}:
         return
-    mode, events, chosen, known = (
+    mode, events, selected, acknowledged = (
         columns.get(name, getattr(endpoint, name))
         for name in ("payload_mode", "events", "fields", "acknowledged_fields")
     )
     if is_new and mode == FAT:
         raise Fault("payload_mode", "can be fat only once the webhook exists; create it as thin first")
     if unknown := set(columns.get("acknowledged_fields", ())) - {*personal(), *endpoint.acknowledged_fields}:
-        told = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
-        raise Fault("acknowledged_fields", told)
+        message = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
+        raise Fault("acknowledged_fields", message)
     if mode == THIN:
         return
-    wanted = [
+    required = [
         f"{each.name}:{path}"
         for each in subscribed(events)
         for path in each.personal
-        if mode == FAT or any(_overlap(path, own) for own in chosen)
+        if mode == FAT or any(_paths_overlap(path, field) for field in selected)
     ]
-    if missing := [each for each in wanted if each not in known]:
+    if missing := [each for each in required if each not in acknowledged]:
         if is_new:
             raise Fault("fields", "has personal fields; create the webhook without them, then update it")
-        more = f" and {len(missing) - MOST_NAMED} more" if len(missing) > MOST_NAMED else ""
-        told = f"must also name these personal fields: {', '.join(missing[:MOST_NAMED])}{more}"
-        raise Fault("acknowledged_fields", told)
+        suffix = f" and {len(missing) - MOST_NAMED} more" if len(missing) > MOST_NAMED else ""
+        message = f"must also name these personal fields: {', '.join(missing[:MOST_NAMED])}{suffix}"
+        raise Fault("acknowledged_fields", message)
 
 
-def _overlap(one: str, other: str) -> bool:
-    """Whether one path is the other, lies in it, or contains it."""
+def _paths_overlap(one: str, other: str) -> bool:
+    """Return whether two paths are equal or one contains the other."""
     return f"{one}.".startswith(f"{other}.") or f"{other}.".startswith(f"{one}.")
 
 
 def with_formats(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:
-    """Return the columns to write: a new form begins then (since 1970) and comes before the earlier ones.
+    """Return `columns` with the format fields replaced by a new first entry in the `formats` history.
 
-    What is sent later of earlier events goes by the forms that are kept, the oldest of which stands for all
-    before it.
+    The entry applies from the Unix time `since`. Earlier events use the earlier entries, and the oldest
+    retained entry applies to all events before it.
     """
-    found = dict(columns)
-    if not found.keys() & RULES.keys():
-        return found
-    first = {"since": since} | {name: found.pop(name, getattr(endpoint, name)) for name in RULES}
+    result = dict(columns)
+    if not result.keys() & RULES.keys():
+        return result
+    first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in RULES}
     default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in RULES}
     if first["format"].startswith("cloudevents"):
         first["source"] = first["source"] or conf.current().event_source
     if endpoint.formats or first | {"since": 0.0} != default:
         earlier = endpoint.formats or ([default] if since else [])
-        # The present owner says which personal fields may leave, for earlier events too.
-        kept = [first, *({**each, "acknowledged_fields": []} for each in earlier)][:MOST_FORMATS]
-        found["formats"] = [*kept[:-1], {**kept[-1], "since": 0.0}]
-    return found
+        # Only the current acknowledgments decide which personal fields are sent, even for earlier events.
+        history = [first, *({**each, "acknowledged_fields": []} for each in earlier)][:MOST_FORMATS]
+        result["formats"] = [*history[:-1], {**history[-1], "since": 0.0}]
+    return result

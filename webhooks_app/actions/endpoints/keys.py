@@ -1,4 +1,4 @@
-"""The keys of a webhook: new ones for the schemes that it signs by, or one that the caller brings."""
+"""Generate, import and store an endpoint's signing keys."""
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,9 +22,9 @@ _NEEDS_LIBRARY = ("rfc9421", "rfc9421-es256")
 
 @dataclass(frozen=True, slots=True)
 class NewKeys:
-    """The keys that a webhook signs with from now on.
+    """An endpoint's new signing keys.
 
-    `secret` can never be read again; None: the receiver needs none, but verifies with the `public_keys`.
+    `secret` cannot be retrieved again. It is None if the receiver verifies only with `public_keys`.
     """
 
     schemes: tuple[str, ...]
@@ -33,20 +33,20 @@ class NewKeys:
 
 
 def signing(value: object) -> tuple[str, ...]:
-    """Return the schemes that a webhook is to sign by."""
+    """Validate a list of signature schemes."""
     if not isinstance(value, list | tuple) or not value:
         raise Fault("signing", 'must be a list such as ["v1"]')
-    schemes = tuple(choice(f"signing/{place}", name, tuple(SCHEMES)) for place, name in enumerate(value))
+    schemes = tuple(choice(f"signing/{index}", name, tuple(SCHEMES)) for index, name in enumerate(value))
     if len(set(schemes)) != len(schemes):
         raise Fault("signing", "must not repeat a scheme")
-    for place, name in enumerate(schemes):
+    for index, name in enumerate(schemes):
         if name in _NEEDS_LIBRARY and not is_installed():
-            raise Fault(f"signing/{place}", f"{name} is not available here; ask the operator to install it")
+            raise Fault(f"signing/{index}", f"{name} is not available here; ask the operator to install it")
     return schemes
 
 
 def given_key(value: object) -> Key | None:
-    """Return the key that a caller brings, if any; a message holds none of it."""
+    """Parse a key that the caller supplied, if any. Error messages never contain the key."""
     try:
         return None if value is None else parse_key(trim_value(value))
     except SecretError as error:
@@ -54,16 +54,18 @@ def given_key(value: object) -> Key | None:
 
 
 def check_fits(key: Key | None, schemes: Sequence[str]) -> None:
-    """Raise Fault for a caller's key that none of the schemes could use."""
+    """Raise Fault if none of the schemes can use the supplied key."""
     kinds = key_kinds(schemes).items()
-    prefixes = [KEYS[kind].PREFIX for kind, names in kinds if kind != ES256 and not _is_held(kind, names)]
+    prefixes = [
+        KEYS[kind].PREFIX for kind, names in kinds if kind != ES256 and not _uses_key_service(kind, names)
+    ]
     if key is not None and not key.text.startswith(tuple(prefixes)):
-        told = f"must start with {' or '.join(prefixes)}" if prefixes else "cannot be given"
-        raise Fault("secret", f"{told} for the schemes {', '.join(schemes)}")
+        message = f"must start with {' or '.join(prefixes)}" if prefixes else "cannot be given"
+        raise Fault("secret", f"{message} for the schemes {', '.join(schemes)}")
 
 
 def schemes_for(key: Key | None, default: Sequence[str]) -> Sequence[str]:
-    """Return the schemes of a webhook whose creator names none: the default ones, if its key fits them."""
+    """Return the default schemes, or a compatible scheme if they cannot use the supplied key."""
     try:
         check_fits(key, default)
     except Fault:
@@ -71,25 +73,29 @@ def schemes_for(key: Key | None, default: Sequence[str]) -> Sequence[str]:
     return default
 
 
-# A key as it is sealed, and the public half as it is shown, by kind.
+# Maps each key type to the text to encrypt and the public key, if there is one.
 Made: TypeAlias = Mapping[str, tuple[str, str | None]]
 
 
-def make_keys(public_id: str, schemes: Sequence[str], given: Key | None) -> Made:
-    """Return a key for each kind that the schemes need.
+def make_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) -> Made:
+    """Return a key for each key type that the schemes need.
 
-    A key service may take seconds for one, so this comes before the transaction that stores them.
+    A key management service can take seconds, so call this before the transaction that stores the keys.
     """
-    return {kind: _key(public_id, kind, names, given) for kind, names in key_kinds(schemes).items()}
+    return {
+        kind: _prepare_key(public_id, kind, names, supplied) for kind, names in key_kinds(schemes).items()
+    }
 
 
-def add_keys(endpoint: Endpoint, schemes: Sequence[str], made: Made, *, after: int, now: datetime) -> NewKeys:
-    """Store new keys; versions follow `after`, the first scheme's last."""
+def add_keys(
+    endpoint: Endpoint, schemes: Sequence[str], generated: Made, *, after: int, now: datetime
+) -> NewKeys:
+    """Store new keys with versions above `after`. The first scheme's key gets the highest version."""
     secret: str | None = None
     public_keys: list[str] = []
     kinds = list(key_kinds(schemes).items())
     for version, (kind, names) in enumerate(reversed(kinds), after + 1):
-        text, public = made[kind]
+        text, public = generated[kind]
         if kind == SECRET:
             secret = text
         if public is not None:
@@ -105,28 +111,30 @@ def add_keys(endpoint: Endpoint, schemes: Sequence[str], made: Made, *, after: i
     return NewKeys(tuple(schemes), secret, tuple(public_keys))
 
 
-def _is_held(kind: str, names: Sequence[str]) -> bool:
-    """Whether the key service makes the keys of this kind."""
-    held_by = service()
-    return held_by is not None and kind != SECRET and set(names) <= set(held_by.schemes)
+def _uses_key_service(kind: str, names: Sequence[str]) -> bool:
+    """Return whether the key management service creates the keys of this type."""
+    key_service = service()
+    return key_service is not None and kind != SECRET and set(names) <= set(key_service.schemes)
 
 
-def _key(public_id: str, kind: str, names: Sequence[str], given: Key | None) -> tuple[str, str | None]:
-    if _is_held(kind, names):
+def _prepare_key(
+    public_id: str, kind: str, names: Sequence[str], supplied: Key | None
+) -> tuple[str, str | None]:
+    if _uses_key_service(kind, names):
         return create_key(public_id)
-    made = KEYS[kind].made_from(os.urandom(RANDOM_BYTES))
-    key = given if given is not None and given.text.startswith(made.PREFIX) else made
+    generated = KEYS[kind].made_from(os.urandom(RANDOM_BYTES))
+    key = supplied if supplied is not None and supplied.text.startswith(generated.PREFIX) else generated
     return key.text, key.public
 
 
 def schemes_of(keys: Iterable[EndpointSecret]) -> tuple[str, ...]:
-    """Return the schemes of the keys that do not end, the newest first."""
-    present = sorted((key for key in keys if key.expires_at is None), key=lambda key: -key.version)
-    return tuple(name for key in present for name in key.scheme.split())
+    """Return the schemes of the keys that have no expiry time, newest first."""
+    current = sorted((key for key in keys if key.expires_at is None), key=lambda key: -key.version)
+    return tuple(name for key in current for name in key.scheme.split())
 
 
 def live_secrets(endpoint: Endpoint) -> list[EndpointSecret]:
-    """Return the rows of the keys that sign now, the newest first, without the keys themselves."""
+    """Return the endpoint's active keys, newest first, without loading the encrypted key material."""
     alias = conf.current().DATABASE
     rows = EndpointSecret.objects.using(alias).filter(endpoint_id=endpoint.pk).defer("sealed")
     now = transactions.db_now(alias)
@@ -134,7 +142,7 @@ def live_secrets(endpoint: Endpoint) -> list[EndpointSecret]:
 
 
 def check_receipts(schemes: Sequence[str], *, wanted: bool | None) -> None:
-    """Raise Fault for receipts that the receiver could not sign: it needs a secret for that."""
+    """Raise Fault if receipts are enabled without a shared secret, which the receiver needs to sign them."""
     if wanted and SECRET not in key_kinds(schemes):
-        told = "requires a shared secret for the receiver to sign with; add v1 to signing"
-        raise Fault("receipts", told)
+        message = "requires a shared secret for the receiver to sign with; add v1 to signing"
+        raise Fault("receipts", message)

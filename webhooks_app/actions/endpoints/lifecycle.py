@@ -22,29 +22,28 @@ from .change import CLOSED_BREAKER, FRESH_HEALTH, change, change_state, renew
 from .owner import chosen_by, earlier_wait, keeps_earlier
 
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
-# Whose URL has to prove itself: a test enables them.
+# An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
 UNPROVEN = (URL_CHANGED, EndpointState.DisabledReason.UNVERIFIED)
 OPENED = {"enabled": True, "disabled_reason": None, "disabled_at": None}
 
 
 def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """Let deliveries leave again; those that came due meanwhile were dead-lettered and can be replayed.
+    """Enable an endpoint.
 
-    An endpoint that is enabled already stays as it is, its failures included: repeating the request must
-    not keep a broken receiver from ever being disabled. Where a former partner of the tenant chose the place,
-    whoever enables it answers for that from then on.
+    Deliveries that became due while it was disabled are dead-lettered and need a replay.
+
+    Enabling an enabled endpoint does not reset its failure count, so repeated calls cannot prevent automatic
+    disabling. If a former partner of the tenant chose the destination, the actor takes it over.
 
     Raises:
-        Conflict: `deliveries_pending`, for a partner that would answer for it from then on, while events from
-            before the tenant was its own wait.
-        InvalidRequest: naming `enabled`, while a changed URL has not proven itself (a test does that), or
-            `expires_at`, once that is over.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`; where a former partner chose the place, also without what
-            reading the endpoint's events takes.
+        Conflict: A partner would take over while deliveries from before it owned the tenant are pending
+            (`deliveries_pending`).
+        InvalidRequest: The URL has not been verified by a test, or `expires_at` has passed.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage` or, for a takeover, permission to read the events.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (fresh, state):
+    with locked(actor, endpoint) as (current, state):
         if state.disabled_reason in UNPROVEN and not state.enabled:
             raise InvalidRequest(
                 [
@@ -55,25 +54,27 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
                 ],
                 fix="Send a test event. The webhook is enabled if the URL responds correctly.",
             )
-        if fresh.expires_at is not None and fresh.expires_at <= transactions.db_now(conf.current().DATABASE):
+        if current.expires_at is not None and current.expires_at <= transactions.db_now(
+            conf.current().DATABASE
+        ):
             raise InvalidRequest([("expires_at", "is in the past; set a later time, or null")])
         if not state.enabled:
-            switch_on(actor, fresh, state, _taken_over(actor, fresh))
-    return fresh
+            switch_on(actor, current, state, _prepare_takeover(actor, current))
+    return current
 
 
-def _has_left(alias: str, endpoint: Endpoint) -> bool:
-    """Whether the endpoint's tenant is no longer with the partner that chose where the endpoint is."""
-    chooser = endpoint.chosen_by_partner
-    return chooser is not None and chooser != partner_of(alias, endpoint.tenant_id or "")
+def _has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
+    """Return whether the tenant has left the partner that chose the endpoint's destination."""
+    partner_id = endpoint.chosen_by_partner
+    return partner_id is not None and partner_id != partner_of(alias, endpoint.tenant_id or "")
 
 
-def _taken_over(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
-    """Return the columns by which the actor answers for a place that a former partner chose; else none."""
-    if not _has_left(conf.current().DATABASE, endpoint):
+def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
+    """Return the column updates that transfer a former partner's endpoint to the actor, if any are needed."""
+    if not _has_partner_changed(conf.current().DATABASE, endpoint):
         return {}
     require_reading(actor, endpoint.events)
-    # Nothing leaves for a disabled endpoint, so its locks keep nobody waiting.
+    # This slow query can run under the locks because a disabled endpoint sends nothing.
     if keeps_earlier(actor, endpoint):
         raise earlier_wait()
     return {"chosen_by_partner": chosen_by(actor, endpoint.tenant_id)}
@@ -84,15 +85,15 @@ def switch_on(
     endpoint: Endpoint,
     state: EndpointState,
     columns: Mapping[str, Any] | None = None,
-    **why: str,
+    **audit_details: str,
 ) -> None:
-    """Enable a locked endpoint that is disabled, and write columns of it.
+    """Enable a locked, disabled endpoint and update `columns` on it.
 
-    `why` goes into the audit beside the reason it was disabled for.
+    `audit_details` is recorded in the audit log, along with the reason why the endpoint was disabled.
     """
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    details = {"disabled_reason": state.disabled_reason, **why}
+    details = {"disabled_reason": state.disabled_reason, **audit_details}
     audit.record(actor, "webhook.enabled", endpoint, details=details, now=now)
     renew(actor, endpoint, state, {**OPENED, **FRESH_HEALTH}, cause="enabled", now=now)
     change(alias, endpoint, now, columns)
@@ -102,144 +103,143 @@ PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED
 
 
 def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endpoint:
-    """Stop sending. An endpoint that is disabled already keeps its reason.
+    """Disable an endpoint. If it is already disabled, it keeps its original reason.
 
     Raises:
-        InvalidRequest: for an unknown reason.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        InvalidRequest: The reason is unknown.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
     if reason not in EndpointState.DisabledReason.values:
         raise InvalidRequest([("reason", f"must be one of {', '.join(EndpointState.DisabledReason.values)}")])
-    with locked(actor, endpoint) as (fresh, state):
+    with locked(actor, endpoint) as (current, state):
         if not state.enabled:
-            return fresh
+            return current
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
-        closed = {"enabled": False, "disabled_reason": reason, "disabled_at": now}
-        change_state(alias, state, closed, new_life=True)
-        change(alias, fresh, now)
-        audit.record(actor, "webhook.disabled", fresh, details={"reason": reason}, now=now)
-    return fresh
+        disabled_state = {"enabled": False, "disabled_reason": reason, "disabled_at": now}
+        change_state(alias, state, disabled_state, new_generation=True)
+        change(alias, current, now)
+        audit.record(actor, "webhook.disabled", current, details={"reason": reason}, now=now)
+    return current
 
 
 def disable_left(actor: Actor, tenant_ids: Collection[str]) -> int:
-    """Disable the endpoints of these tenants whose place a former partner chose; return how many.
+    """Disable these tenants' endpoints whose destination a former partner chose, and return the count.
 
-    Belongs into the transaction that moves the tenants. Where nobody calls it, the next event of the tenant,
-    or the next delivery, finds out.
+    Call this in the transaction that moves the tenants. Otherwise the change is detected at the tenant's next
+    event or delivery.
     """
     alias = conf.current().DATABASE
     rows = Endpoint.objects.using(alias).filter(deleted_at__isnull=True, chosen_by_partner__isnull=False)
-    chosen = rows.filter(tenant_id__in=tenant_ids).order_by("pk")
-    left = [endpoint for endpoint in chosen if _has_left(alias, endpoint)]
-    for endpoint in left:
-        with suppress(NotFound):  # deleted meanwhile
+    candidates = rows.filter(tenant_id__in=tenant_ids).order_by("pk")
+    affected = [endpoint for endpoint in candidates if _has_partner_changed(alias, endpoint)]
+    for endpoint in affected:
+        with suppress(NotFound):  # The endpoint was deleted concurrently.
             disable(actor, endpoint, reason=PARTNER_CHANGED.value)
-    # Whoever enables one that was disabled before is to know whose choice it was. A URL that nobody has
-    # confirmed still has to prove itself first.
-    states = EndpointState.objects.using(alias).filter(enabled=False, endpoint__in=left)
+    # Update endpoints that were already disabled too, so that a user who enables one knows that a former
+    # partner chose it. Unverified endpoints keep their reason because they still need a test.
+    states = EndpointState.objects.using(alias).filter(enabled=False, endpoint__in=affected)
     states.exclude(disabled_reason__in=UNPROVEN).update(disabled_reason=PARTNER_CHANGED)
-    return len(left)
+    return len(affected)
 
 
 def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """Hold the endpoint's deliveries; requests under way end as they may. Paused already: nothing changes.
+    """Hold the endpoint's deliveries. Requests in flight finish normally. Pausing again has no effect.
 
     Raises:
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (fresh, state):
+    with locked(actor, endpoint) as (current, state):
         if state.paused_at is None:
             alias = conf.current().DATABASE
             now = transactions.db_now(alias)
             change_state(alias, state, {"paused_at": now})
-            change(alias, fresh, now)
-            audit.record(actor, "webhook.paused", fresh, now=now)
-    return fresh
+            change(alias, current, now)
+            audit.record(actor, "webhook.paused", current, now=now)
+    return current
 
 
 def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
-    """Let the held deliveries go: end a pause and a silence, and close a breaker that is not closed.
+    """End a pause or a hold that the receiver requested, and close the circuit breaker.
 
-    What is due leaves at once. A delivery whose own answer asked for a wait keeps to it.
-
-    As when a breaker closes by itself, the receiver is met with few requests. Its failures in a row are not
-    forgiven: a receiver that still fails opens the breaker again with one more, and repeating the request
-    does not keep it from ever being disabled. Held by none of them: nothing changes.
+    Due deliveries are sent immediately, but a delivery still honors its own Retry-After. Closing the breaker
+    resets the concurrency limit to its initial value. The count of consecutive failures is kept, so one more
+    failure reopens the breaker, and repeated calls cannot prevent automatic disabling. The call has no effect
+    if nothing is holding the deliveries.
 
     Raises:
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (fresh, state):
+    with locked(actor, endpoint) as (current, state):
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
-        silent = state.hold_until is not None and state.hold_until > now
-        held = silent or state.paused_at is not None
-        broken = state.breaker != EndpointState.Breaker.CLOSED
-        if held or broken:
-            if held:
-                ended: dict[str, Any] = {"paused_at": None, "hold_until": None}
-                if silent:
-                    # Nor does it count towards the policy's window. A pause is noted by the lease.
-                    ended["held_spans"] = with_span(
+        has_receiver_hold = state.hold_until is not None and state.hold_until > now
+        is_held = has_receiver_hold or state.paused_at is not None
+        is_breaker_open = state.breaker != EndpointState.Breaker.CLOSED
+        if is_held or is_breaker_open:
+            if is_held:
+                updates: dict[str, Any] = {"paused_at": None, "hold_until": None}
+                if has_receiver_hold:
+                    # Exclude the hold from the retry window. For a pause, the lease step does this.
+                    updates["held_spans"] = with_span(
                         spans(state.held_spans), state.last_failure_at or now, now
                     )
-                change_state(alias, state, ended)
-                audit.record(actor, "webhook.resumed", fresh, now=now)
-            if broken:
+                change_state(alias, state, updates)
+                audit.record(actor, "webhook.resumed", current, now=now)
+            if is_breaker_open:
                 columns = {**CLOSED_BREAKER, "window": FIRST_WINDOW}
-                renew(actor, fresh, state, columns, cause="resumed", now=now)
-            change(alias, fresh, now)
-    return fresh
+                renew(actor, current, state, columns, cause="resumed", now=now)
+            change(alias, current, now)
+    return current
 
 
 def ignore(actor: Actor, endpoint: Endpoint, *, on: bool = True) -> None:
-    """Show and tell nobody any more of what has failed so far; deliveries go on as ever.
+    """Hide the endpoint's current failures from the UI and alerts. Deliveries are not affected.
 
-    It is shown again once it has worked and fails anew, or with `on=False`.
+    Failures are reported again after the endpoint recovers and fails again, or after a call with `on=False`.
 
     Raises:
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (fresh, state):
+    with locked(actor, endpoint) as (current, state):
         now = transactions.db_now(conf.current().DATABASE)
         state.ignored_at = now if on else None
         state.save(update_fields=["ignored_at"])
-        audit.record(actor, "webhook.ignored" if on else "webhook.shown", fresh, now=now)
+        audit.record(actor, "webhook.ignored" if on else "webhook.shown", current, now=now)
 
 
 DELETED = End(DEAD_LETTERED, "endpoint_deleted")
 
 
 def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = None) -> None:
-    """Delete the endpoint. The evidence of its attempts stays until its retention is over.
+    """Delete an endpoint. Its attempts are kept until their retention period ends.
 
-    A request under way ends as it may; its delivery ends with it.
+    Requests in flight finish normally but are not retried.
 
     Args:
-        check: called with the locked endpoint and state before anything changes; raises to prevent it.
+        check: Called first with the locked endpoint and state. It can raise an exception to abort.
 
     Raises:
-        NotFound: deleted already, or not the actor's.
-        PermissionDenied: without `webhooks:manage`.
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
-    with locked(actor, endpoint, check) as (fresh, state):
+    with locked(actor, endpoint, check) as (current, state):
         now = transactions.db_now(alias)
-        EndpointSecret.objects.using(alias).filter(endpoint=fresh).delete()
-        change_state(alias, state, {}, new_life=True)
-        forgotten = {"headers": [], "events": [], "identity_ids": [], "url": fresh.url.partition("?")[0]}
-        change(alias, fresh, now, {"deleted_at": now, "authentication": None, **forgotten})
-        Endpoint.objects.using(alias).filter(dead_letter_to=fresh.public_id).update(dead_letter_to=None)
-        audit.record(actor, "webhook.deleted", fresh, now=now)
-    # The first of its open deliveries; workers and `prune` end the others, and nobody waits for that.
-    end_open(alias, fresh.pk, DELETED)
+        EndpointSecret.objects.using(alias).filter(endpoint=current).delete()
+        change_state(alias, state, {}, new_generation=True)
+        cleared = {"headers": [], "events": [], "identity_ids": [], "url": current.url.partition("?")[0]}
+        change(alias, current, now, {"deleted_at": now, "authentication": None, **cleared})
+        Endpoint.objects.using(alias).filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
+        audit.record(actor, "webhook.deleted", current, now=now)
+    # Dead-letter the first batch now. Workers and pruning handle the rest in the background.
+    end_open(alias, current.pk, DELETED)

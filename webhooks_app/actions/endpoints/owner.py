@@ -1,4 +1,4 @@
-"""Whose an endpoint is: what an actor may ask for, and the endpoints that share an owner."""
+"""Rules for which tenant or partner owns an endpoint."""
 
 from django.db.models import OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
@@ -15,14 +15,14 @@ from .fields import MAX_ID, text
 
 Owner = dict[str, str | None]
 
-# So many deliveries at most: what waits behind them is looked at once more when it is sent.
+# Deliveries beyond this limit are not checked here. Each one is still checked before it is sent.
 LOOKED_AT = 5_000
 
 
 def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> Owner:
-    """Return the owning columns of a new endpoint; without a tenant and partner it is the actor's own.
+    """Return `tenant_id` and `partner_id` for a new endpoint. The default owner is the actor's own scope.
 
-    Raises NotFound (`tenant_not_found`, `partner_not_found`) for somebody else's, and Fault for both at once.
+    Raise NotFound if the tenant or partner is outside the actor's scope, and Fault if both are set.
     """
     if tenant_id is not None and partner_id is not None:
         raise Fault("partner_id", "must not be given together with tenant_id")
@@ -30,7 +30,7 @@ def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> Ow
         if value is not None:
             text(path, value, at_most=MAX_ID)
     if tenant_id is None and partner_id is None:
-        return _own(actor)
+        return _get_default_owner(actor)
     if tenant_id is not None and not _may_act_for_tenant(actor, tenant_id):
         raise NotFound("there is no such tenant", code="tenant_not_found")
     if partner_id is not None and not _may_act_for_partner(actor, partner_id):
@@ -39,32 +39,33 @@ def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> Ow
 
 
 def chosen_by(actor: Actor, tenant_id: str | None) -> str | None:
-    """Return the partner that answers for a tenant's endpoint whose place this actor chooses.
+    """Return the `chosen_by_partner` value for an endpoint whose destination this actor sets.
 
-    None when the tenant or the operator does; a partner's own endpoints say by themselves whose they are.
+    It is the partner's ID if a partner configures a tenant's endpoint, and None otherwise.
     """
     return actor.scope_id if actor.scope == "partner" and tenant_id is not None else None
 
 
 def keeps_earlier(actor: Actor, endpoint: Endpoint) -> bool:
-    """Whether a partner is about to answer for a place where events from before its time still wait.
+    """Return whether a partner is taking over an endpoint with pending events from before it owned the
+    tenant.
 
-    They would not leave for it. It looks at the thousands that have waited for longest; call it outside of
-    locks.
+    The takeover would prevent those events from being sent. The query checks thousands of the oldest
+    deliveries, so call this without holding locks.
     """
-    chooser = chosen_by(actor, endpoint.tenant_id)
-    if chooser in (None, endpoint.chosen_by_partner):
+    partner_id = chosen_by(actor, endpoint.tenant_id)
+    if partner_id in (None, endpoint.chosen_by_partner):
         return False
     alias = conf.current().DATABASE
-    # Asked of one delivery after the other: joined, a database may rather read all events of the partner.
+    # Use a subquery. With a join, the planner may scan all of the partner's events.
     partner = Event.objects.using(alias).filter(pk=OuterRef("event_id")).values("partner_id")
-    is_theirs = Q(Exact(Coalesce(Subquery(partner), Value("")), chooser))
-    first = open_rows(alias, endpoint.pk).values("pk")[:LOOKED_AT]
-    return Delivery.objects.using(alias).filter(pk__in=first).exclude(is_theirs).exists()
+    belongs_to_partner = Q(Exact(Coalesce(Subquery(partner), Value("")), partner_id))
+    oldest = open_rows(alias, endpoint.pk).values("pk")[:LOOKED_AT]
+    return Delivery.objects.using(alias).filter(pk__in=oldest).exclude(belongs_to_partner).exists()
 
 
 def earlier_wait() -> Conflict:
-    """Return the error for a new partner that would keep events of before its time from being sent."""
+    """Return the error for a partner's change that would block the tenant's earlier events."""
     return Conflict(
         "this webhook has pending deliveries from before you became the tenant's partner",
         code="deliveries_pending",
@@ -73,13 +74,13 @@ def earlier_wait() -> Conflict:
 
 
 def same_owner(alias: str, endpoint: Endpoint) -> QuerySet[Endpoint]:
-    """Return the living endpoints of one environment and the same tenant or partner, or of the platform."""
+    """Return the endpoints with the same owner and environment, excluding deleted ones."""
     owner = {name: getattr(endpoint, name) for name in ("tenant_id", "partner_id", "environment")}
     return Endpoint.objects.using(alias).filter(**owner, deleted_at__isnull=True)
 
 
 def dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
-    """Return the webhook that gets what is given up at an endpoint; None: nobody does. Raises Fault."""
+    """Validate the ID of the dead-letter endpoint, which can be None. Raise Fault if it is invalid."""
     if value is None:
         return None
     alias = conf.current().DATABASE
@@ -89,7 +90,7 @@ def dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
     return value
 
 
-def _own(actor: Actor) -> Owner:
+def _get_default_owner(actor: Actor) -> Owner:
     return {
         "tenant_id": actor.scope_id if actor.scope == "tenant" else None,
         "partner_id": actor.scope_id if actor.scope == "partner" else None,

@@ -1,8 +1,8 @@
-"""Whether whoever runs a URL wants our events: asked by a test, before anything else leaves.
+"""Verify with a test request that a URL's owner wants events, before any others are sent.
 
-The operator chooses how (URL_PROOF). A `challenge` is an event whose value the receiver repeats; the
-`handshake` is that of CloudEvents ("HTTP 1.1 Web Hooks for Event Delivery", section 4): the answer to OPTIONS
-names us.
+URL_PROOF selects the method. With `challenge`, the receiver must echo a random value. With `handshake`, it
+must allow our origin in its response to OPTIONS, as specified in section 4 of CloudEvents' "HTTP 1.1 Web
+Hooks for Event Delivery".
 """
 
 import os
@@ -19,61 +19,62 @@ from ...models import EndpointState
 from .lifecycle import UNPROVEN
 
 EVENT_TYPE = "webhook.verify"
-# Bytes within which a receiver repeats a challenge.
+# The challenge must appear within this many bytes of the response body.
 ANSWER = 1_024
 
 
-def has_to_prove(state: EndpointState, way: str) -> bool:
-    """Whether an endpoint's URL still has to prove itself in this way."""
-    return way == conf.current().URL_PROOF and is_unproven(state)
+def has_to_prove(state: EndpointState, method: str) -> bool:
+    """Return whether the endpoint's URL still has to be verified with this method."""
+    return method == conf.current().URL_PROOF and is_unproven(state)
 
 
 def is_unproven(state: EndpointState) -> bool:
-    """Whether a test that succeeds turns an endpoint on."""
+    """Return whether the endpoint is disabled until a test succeeds."""
     return not state.enabled and state.disabled_reason in UNPROVEN
 
 
 def new_challenge() -> str:
-    """Return a value that nobody can guess."""
+    """Return a random challenge value."""
     return urlsafe_b64encode(os.urandom(24)).decode("ascii")
 
 
 def listening(config: EndpointConfig) -> EndpointConfig:
-    """Return the configuration for a challenge: its answer is read, even where no replies are kept."""
-    most = max(config.policy.reply_bytes, ANSWER)
-    return replace(config, policy=replace(config.policy, reply_bytes=most))
+    """Return a configuration that reads the challenge response, even if the policy stores no responses."""
+    max_bytes = max(config.policy.reply_bytes, ANSWER)
+    return replace(config, policy=replace(config.policy, reply_bytes=max_bytes))
 
 
-def answered(result: AttemptResult, challenge: str, *, event_id: str, kept: int) -> AttemptResult:
-    """Return the answer to a challenge, as a failure if it does not repeat it; `kept` are bytes of it.
+def answered(result: AttemptResult, challenge: str, *, event_id: str, stored_bytes: int) -> AttemptResult:
+    """Return the result, marked as failed unless it echoes the challenge, with its body cut to
+    `stored_bytes`.
 
-    Some servers repeat all that they are sent. They would repeat the event's id, too.
+    A response that also contains the event ID fails, because some servers echo every request.
     """
-    is_repeated = challenge.encode() in result.body and event_id.encode() not in result.body
-    result = replace(result, body=result.body[:kept])
-    if not result.ok or is_repeated:
+    is_echoed = challenge.encode() in result.body and event_id.encode() not in result.body
+    result = replace(result, body=result.body[:stored_bytes])
+    if not result.ok or is_echoed:
         return result
     return replace(result, error="invalid_response", detail="no_challenge")
 
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """What a receiver said to the handshake: the answer, and the limit that it asks for."""
+    """The result of a handshake, and the rate limit that the receiver requested."""
 
     result: AttemptResult
     rate_limit: dict[str, Any] | None
 
 
 def ask_consent(config: EndpointConfig) -> Consent:
-    """Ask a receiver whether it wants our events; its result is a failure if it does not say so."""
+    """Perform the CloudEvents handshake. The result is a failure unless the receiver allows our origin."""
     result = https.ask_options(config)
     allowed, rate = (result.header(f"webhook-allowed-{name}") or "" for name in ("origin", "rate"))
-    # The status means nothing there (section 4.2). A rate is a number of requests per minute.
+    # The HTTP status does not indicate consent (section 4.2). The rate is in requests per minute.
     is_allowed = bool(allowed) and allowed.lower() in ("*", https.origin())
     limit = None
     if rate.isascii() and rate.isdigit():
         limit = {"per_second": min(max(0.1, int(rate[:9]) / 60), MAX_PER_SECOND)}
     if is_allowed:
         return Consent(replace(result, error="", detail=""), limit)
-    refused = replace(result, error=result.error or "invalid_response", detail=result.detail or "no_consent")
-    return Consent(refused, None)
+    failure = replace(result, error=result.error or "invalid_response", detail=result.detail or "no_consent")
+    return Consent(failure, None)

@@ -1,4 +1,4 @@
-"""Register an endpoint: check what was asked for, seal its first secret, return that secret once."""
+"""Validate and create an endpoint with its first signing keys."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -36,9 +36,9 @@ from .pasted import trim_fields, trim_value
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """A new endpoint, its keys, and what its owner should look at.
+    """A new endpoint and its keys.
 
-    `same_url` are older endpoints with the same URL; `warnings` are sentences about what may be a slip.
+    `same_url` lists the IDs of existing endpoints with the same URL. `warnings` describes likely mistakes.
     """
 
     endpoint: Endpoint
@@ -48,7 +48,7 @@ class Registered:
 
     @property
     def secret(self) -> str:
-        """The secret, which can never be read again; empty if the receiver needs none."""
+        """The signing secret, which cannot be retrieved again. It is empty if all keys are asymmetric."""
         return self.keys.secret or ""
 
 
@@ -81,38 +81,39 @@ def register_endpoint(
     dead_letter_to: str | None = None,
     earliest: bool = False,
 ) -> Registered:
-    """Create an endpoint of a tenant, of a partner, or (neither given) of the actor's own scope.
+    """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
 
     Args:
-        events: `["*"]`, event types, or prefix patterns such as `order.*`; `[]` receives nothing.
-        identity_ids: only events of these identities; None = all, `[]` = none.
-        policy: how to retry; default: the setting DEFAULT_POLICY.
-        policy_overrides: own values in place of the policy's.
-        secret: an existing `whsec_…`, or `whsk_…` for public-key schemes, to take over; made when left out.
-        headers: `{"name", "value", "secret"?}`; secret values, by the mark or else by the name, are sealed.
-        authentication: `client_certificate`, `ca_certificates` and `oauth`, for receivers that want them.
-        max_in_flight: requests open at once; default: 1 with the ordering `fifo`, else the policy's.
-        ordering: `none`, `fifo` or `subject`; default: the policy's.
-        rate_limit: `{"per_second": n, "burst": n}`; None = no limit.
-        environment: the actor's own, else `live`.
-        signing: the schemes to sign by, such as `["v1"]`; default: the policy's, or one that fits `secret`.
-        format: the form of its events; default: the policy's.
-        source: the CloudEvents attribute of that name; default: the host's.
-        payload_mode: `thin`: all data but personal fields; `snapshot`: `fields` alone (`customer.name`).
-        expires_at: when it is disabled, unless it is renewed by a later time; None = never.
-        dead_letter_to: another webhook of the same owner, which gets the events that are given up here.
-        receipts: whether an event counts as delivered only once its receiver has signed for it.
-        earliest: begin a job that queues every retained event it may have; else it gets those from now on.
+        events: Event types, patterns such as `order.*`, or `["*"]`. An empty list matches no events.
+        identity_ids: Send only these identities' events. None matches all, and an empty list matches none.
+        policy: The retry policy. Defaults to DEFAULT_POLICY.
+        policy_overrides: Values that replace those of the policy.
+        secret: An existing `whsec_` secret or `whsk_` private key to import. By default, one is generated.
+        headers: Dictionaries with `name`, `value` and optionally `secret`. Secret values are encrypted.
+            Without the flag, the name determines whether a header is secret.
+        authentication: The `client_certificate`, `ca_certificates`, `oauth` or `login` settings.
+        max_in_flight: The concurrency limit. Defaults to 1 for `fifo` ordering, otherwise to the policy's.
+        ordering: `none`, `fifo` or `subject`. Defaults to the policy's ordering.
+        rate_limit: `{"per_second": n, "burst": n}`, or None for no limit.
+        environment: Defaults to the actor's environment, or to `live`.
+        signing: Signature schemes, such as `["v1"]`. Defaults to the policy's, or one that can use `secret`.
+        format: The payload format. Defaults to the policy's format, or to `cloudevents` for brokers.
+        source: The CloudEvents `source` attribute. Defaults to the project's event source.
+        payload_mode: `thin` sends everything except personal fields. `snapshot` sends only `fields`.
+        expires_at: When the endpoint is disabled, or None for never.
+        dead_letter_to: Another endpoint of the same owner that receives permanently failed events.
+        receipts: Whether an event counts as delivered only after the receiver sends a signed receipt.
+        earliest: Start a job that queues all retained matching events. By default, only new ones are sent.
 
     Raises:
-        InvalidRequest: naming every field that is refused; `from`, for more than a million retained events.
-        NotFound: for somebody else's tenant or partner.
-        LimitReached: MAX_ENDPOINTS are there already.
-        TooManyRequests: too many look-ups of host names hang.
-        PermissionDenied: without `webhooks:manage`, or what reading the events takes.
+        InvalidRequest: A field is invalid, or `earliest` matches over a million events (reported as `from`).
+        NotFound: The tenant or partner is outside the actor's scope.
+        LimitReached: The owner already has MAX_ENDPOINTS endpoints.
+        TooManyRequests: Too many DNS lookups are in progress.
+        PermissionDenied: The actor lacks `webhooks:manage` or permission to read the events.
     """
     require(actor, WEBHOOKS_MANAGE)
-    given: dict[str, Any] = {
+    data: dict[str, Any] = {
         "events": events,
         "identity_ids": identity_ids,
         "description": description,
@@ -132,26 +133,27 @@ def register_endpoint(
         "expires_at": expires_at,
         "signing": signing,
     }
-    given = trim_fields(given)
+    data = trim_fields(data)
     url, environment, dead_letter_to = map(trim_value, (url, environment, dead_letter_to))
     faults = Faults()
     owner = faults.check(owner_for, actor, tenant_id, partner_id)
-    environment = faults.check(_environment, actor, environment) or "live"
+    environment = faults.check(_clean_environment, actor, environment) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
     endpoint.dead_letter_to = faults.check(owners.dead_letter_to, endpoint, owner and dead_letter_to)
     kind = kind_of(url) if isinstance(url, str) else HTTPS
-    given = with_defaults(given, is_broker=kind != HTTPS)
-    columns = checks.columns(given, endpoint, faults)
-    own = faults.check(keys.given_key, secret)
-    default = given["signing"] if signing is not None else keys.schemes_for(own, given["signing"])
+    data = with_defaults(data, is_broker=kind != HTTPS)
+    columns = checks.columns(data, endpoint, faults)
+    supplied_key = faults.check(keys.given_key, secret)
+    default = data["signing"] if signing is not None else keys.schemes_for(supplied_key, data["signing"])
     if schemes := faults.check(keys.signing, default):
-        faults.check(keys.check_fits, own, schemes)
+        faults.check(keys.check_fits, supplied_key, schemes)
         faults.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
     if columns["events"] is not None:
         faults.check(partial(check_personal, is_new=True), columns, endpoint)
-    require_django(actor, {VIEW_EVENT})  # first: the answer of a look-up tells which names there are
+    # Check this first, because the DNS lookup reveals which host names exist.
+    require_django(actor, {VIEW_EVENT})
     target = faults.check(checked_url, actor, url)
-    faults.check(check_token_url, actor, given["authentication"])
+    faults.check(check_token_url, actor, data["authentication"])
     if target is not None:
         faults.check(check_fits, url, columns["authentication"])
     faults.finish()
@@ -159,54 +161,64 @@ def register_endpoint(
     for name, value in {**with_formats(columns, endpoint, since=0.0), "url": url, "kind": kind}.items():
         setattr(endpoint, name, value)
     endpoint.chosen_by_partner = chosen_by(actor, endpoint.tenant_id)
-    # Before the lock of the limit, behind which all that register for this owner queue up.
-    total = _begin_with(actor, endpoint, earliest=earliest)
+    # Count before taking the lock that serializes endpoint creation for this owner.
+    total = _set_starting_point(actor, endpoint, earliest=earliest)
     alias = conf.current().DATABASE
-    warnings = advice.about(alias, endpoint, own)
-    made_keys = keys.make_keys(endpoint.public_id, schemes or (), own)
+    warnings = advice.about(alias, endpoint, supplied_key)
+    key_material = keys.make_keys(endpoint.public_id, schemes or (), supplied_key)
     with transaction.atomic(using=alias):
-        made = _create(actor, endpoint, schemes or (), target, made_keys=made_keys)
+        created = _save_endpoint(actor, endpoint, schemes or (), target, key_material=key_material)
         if total is not None:
             replay_from_earliest(actor, endpoint, total=total)
-    return replace(made, warnings=warnings)
+    return replace(created, warnings=warnings)
 
 
-def _begin_with(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> int | None:
-    """Note from which event on it gets them; return how many of earlier ones, None if it gets none."""
+def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> int | None:
+    """Set the point from which the endpoint receives events.
+
+    Return the number of past events to queue, or None if `earliest` is false.
+    """
     if not earliest:
         endpoint.snapshots = snapshots()
         return None
-    endpoint.snapshots = None  # whoever wants the earliest also wants what waits for fan-out
+    endpoint.snapshots = None  # Also receive events that are still waiting for fan-out.
     with searching(actor, "from"):
         return count_from_earliest(endpoint)
 
 
-def _environment(actor: Actor, given: object) -> str:
-    if given is None:
+def _clean_environment(actor: Actor, data: object) -> str:
+    if data is None:
         return actor.environment or "live"
-    name = checks.environment(given)
+    name = checks.environment(data)
     if actor.environment not in (None, name):
         raise Fault("environment", f"must be {actor.environment}, the environment of the API key")
     return name
 
 
-def _create(
-    actor: Actor, endpoint: Endpoint, schemes: Sequence[str], target: Target | None, *, made_keys: keys.Made
+def _save_endpoint(
+    actor: Actor,
+    endpoint: Endpoint,
+    schemes: Sequence[str],
+    target: Target | None,
+    *,
+    key_material: keys.Made,
 ) -> Registered:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         _check_limit(alias, actor, endpoint)
-        same_url = _same_url(alias, endpoint, target)
+        same_url = _find_duplicate_urls(alias, endpoint, target)
         now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
         endpoint.save(using=alias, force_insert=True)
-        EndpointState.objects.using(alias).create(endpoint=endpoint, **_first_state(now))
-        made = keys.add_keys(endpoint, schemes, made_keys, after=0, now=now)
-        audit.record(actor, "webhook.registered", endpoint, details=_details(endpoint, target), now=now)
-    return Registered(endpoint, made, same_url)
+        EndpointState.objects.using(alias).create(endpoint=endpoint, **_build_initial_state(now))
+        created = keys.add_keys(endpoint, schemes, key_material, after=0, now=now)
+        audit.record(
+            actor, "webhook.registered", endpoint, details=_build_audit_details(endpoint, target), now=now
+        )
+    return Registered(endpoint, created, same_url)
 
 
-def _first_state(now: datetime) -> dict[str, Any]:
-    """Return what a new state row says: with URL_PROOF nothing leaves before the URL has proven itself."""
+def _build_initial_state(now: datetime) -> dict[str, Any]:
+    """Return the initial state. With URL_PROOF, the endpoint is disabled until its URL is verified."""
     if conf.current().URL_PROOF == "none":
         return {}
     reason = EndpointState.DisabledReason.UNVERIFIED
@@ -215,25 +227,27 @@ def _first_state(now: datetime) -> dict[str, Any]:
 
 def _check_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
     lock_limit(alias, endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
-    most = conf.current().MAX_ENDPOINTS
-    if same_owner(alias, endpoint).count() >= most:
-        more = "raise the setting MAX_ENDPOINTS" if actor.scope == "platform" else "ask the operator for more"
+    limit = conf.current().MAX_ENDPOINTS
+    if same_owner(alias, endpoint).count() >= limit:
+        alternative = (
+            "raise the setting MAX_ENDPOINTS" if actor.scope == "platform" else "ask the operator for more"
+        )
         raise LimitReached(
-            f"the {endpoint.scope} has reached its limit of {most} webhooks",
-            fix=f"Delete one that is no longer needed, or {more}.",
+            f"the {endpoint.scope} has reached its limit of {limit} webhooks",
+            fix=f"Delete one that is no longer needed, or {alternative}.",
         )
 
 
-def _same_url(alias: str, endpoint: Endpoint, target: Target | None) -> tuple[str, ...]:
-    """Find endpoints that would get each event a second time: allowed, but worth telling."""
+def _find_duplicate_urls(alias: str, endpoint: Endpoint, target: Target | None) -> tuple[str, ...]:
+    """Return the IDs of the owner's endpoints with the same URL, to warn about duplicate deliveries."""
     if target is None:
         return ()
     rows = same_owner(alias, endpoint).filter(url__icontains=target.host)
-    found = rows.order_by("id").values_list("public_id", "url")[:100]
-    return tuple(public_id for public_id, url in found if known_target(url) == target)
+    candidates = rows.order_by("id").values_list("public_id", "url")[:100]
+    return tuple(public_id for public_id, url in candidates if known_target(url) == target)
 
 
-def _details(endpoint: Endpoint, target: Target | None) -> dict[str, Any]:
+def _build_audit_details(endpoint: Endpoint, target: Target | None) -> dict[str, Any]:
     return {
         "host": target.host if target else "",
         "events": endpoint.events,

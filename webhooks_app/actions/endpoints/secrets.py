@@ -1,4 +1,4 @@
-"""Renew the keys of a webhook: new ones sign at once, the older ones sign along until the overlap ends."""
+"""Rotate signing keys, and re-encrypt stored secrets after a master key change."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,7 +33,10 @@ MAX_KEYS = 10
 
 @dataclass(frozen=True, slots=True)
 class Rotated:
-    """The new keys, when the previous ones end (None: they have ended), and what may be a slip."""
+    """The new keys and any warnings.
+
+    `previous_expires_at` is None if the old keys were deleted immediately.
+    """
 
     keys: keys.NewKeys
     previous_expires_at: datetime | None
@@ -41,7 +44,7 @@ class Rotated:
 
     @property
     def secret(self) -> str:
-        """The new secret, which can never be read again; empty if the receiver needs none."""
+        """The new secret, which cannot be retrieved again. It is empty if all keys are asymmetric."""
         return self.keys.secret or ""
 
 
@@ -53,70 +56,72 @@ def rotate_secret(
     secret: str | None = None,
     signing: Sequence[str] | None = None,
 ) -> Rotated:
-    """Give the endpoint new keys; every older one ends after `overlap_hours` at the latest.
+    """Create new signing keys. The existing keys also sign requests for at most `overlap_hours`.
 
     Args:
-        overlap_hours: 0 to 168; 0 destroys the older keys at once, for a secret that leaked.
-        secret: an existing `whsec_…` or `whsk_…` to take over; made when left out.
-        signing: the schemes to sign by from now on; the present ones when left out.
+        overlap_hours: From 0 to 168. Use 0 after a leak to delete the old keys immediately.
+        secret: An existing `whsec_` secret or `whsk_` private key to import. By default, one is generated.
+        signing: The signature schemes to use from now on. By default, they do not change.
 
     Raises:
-        InvalidRequest: overlap, secret or schemes are refused.
-        Conflict: `too_many_secrets`, because more than ten keys would sign; `deliveries_pending`, for a
-            partner, while events from before the tenant was its own wait; `conflict`, because somebody
-            changed the schemes at this moment.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:secrets`, or what reading the endpoint's events takes.
+        InvalidRequest: The overlap, secret or schemes are invalid.
+        Conflict: More than ten keys would be active (`too_many_secrets`), the schemes changed concurrently
+            (`conflict`), or the actor is a partner and deliveries from before it owned the tenant are pending
+            (`deliveries_pending`).
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:secrets` or permission to read the endpoint's events.
     """
     require(actor, WEBHOOKS_SECRETS)
     faults = Faults()
-    faults.check(_overlap, overlap_hours)
-    asked = None if signing is None else faults.check(keys.signing, signing)
-    own = faults.check(keys.given_key, secret)
+    faults.check(_validate_overlap, overlap_hours)
+    requested_schemes = None if signing is None else faults.check(keys.signing, signing)
+    supplied_key = faults.check(keys.given_key, secret)
     faults.finish()
     has_earlier = keeps_earlier(actor, endpoint)
     alias = conf.current().DATABASE
-    schemes = asked or _schemes(alias, endpoint)
-    faults.check(keys.check_fits, own, schemes)
+    schemes = requested_schemes or _load_schemes(alias, endpoint)
+    faults.check(keys.check_fits, supplied_key, schemes)
     faults.finish()
-    made = keys.make_keys(endpoint.public_id, schemes, own)  # before the lock: a key service may take seconds
-    with locked(actor, endpoint) as (fresh, _):
-        require_reading(actor, fresh.events)
+    # Generate the keys before locking, because a key management service can take seconds.
+    key_material = keys.make_keys(endpoint.public_id, schemes, supplied_key)
+    with locked(actor, endpoint) as (current, _):
+        require_reading(actor, current.events)
         if has_earlier:
             raise earlier_wait()
-        if asked is None and _schemes(alias, fresh) != schemes:
+        if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
-        faults.check(partial(keys.check_receipts, wanted=fresh.receipts), schemes)
+        faults.check(partial(keys.check_receipts, wanted=current.receipts), schemes)
         faults.finish()
         now = transactions.db_now(alias)
         until = now + timedelta(hours=overlap_hours)
-        last = _end_older(alias, fresh, now=now, until=until, new=len(key_kinds(schemes)))
-        new = keys.add_keys(fresh, schemes, made, after=last, now=now)
-        # Whoever knows the secret can speak to the receiver in our name: a partner, for as long as it is one.
-        chooser = chosen_by(actor, fresh.tenant_id)
-        change(alias, fresh, now, None if chooser is None else {"chosen_by_partner": chooser})
-        details = {"version": last + 1, "overlap_hours": overlap_hours, "signing": schemes}
-        audit.record(actor, "webhook.secret_rotated", fresh, details=details, now=now)
-    return Rotated(new, until if until > now else None, tuple(advice.about_secret(own)))
+        last_version = _expire_old_keys(alias, current, now=now, until=until, new=len(key_kinds(schemes)))
+        new = keys.add_keys(current, schemes, key_material, after=last_version, now=now)
+        # A partner that knows the secret can forge requests. Record it, so that the endpoint is disabled when
+        # the tenant leaves that partner.
+        partner_id = chosen_by(actor, current.tenant_id)
+        change(alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id})
+        details = {"version": last_version + 1, "overlap_hours": overlap_hours, "signing": schemes}
+        audit.record(actor, "webhook.secret_rotated", current, details=details, now=now)
+    return Rotated(new, until if until > now else None, tuple(advice.about_secret(supplied_key)))
 
 
-def _schemes(alias: str, endpoint: Endpoint) -> tuple[str, ...]:
-    """Return the schemes that an endpoint signs by."""
+def _load_schemes(alias: str, endpoint: Endpoint) -> tuple[str, ...]:
+    """Return the endpoint's current signature schemes."""
     return keys.schemes_of(EndpointSecret.objects.using(alias).filter(endpoint=endpoint)) or ("v1",)
 
 
-def _overlap(hours: object) -> None:
+def _validate_overlap(hours: object) -> None:
     if isinstance(hours, bool) or not isinstance(hours, int) or not 0 <= hours <= MAX_OVERLAP_HOURS:
         raise Fault("overlap_hours", f"must be a whole number from 0 to {MAX_OVERLAP_HOURS}")
 
 
-def _end_older(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime, new: int) -> int:
-    """Let the existing keys end at `until`, destroy those that are over; return the last version.
+def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime, new: int) -> int:
+    """Make the existing keys expire by `until`, delete expired keys and return the highest version.
 
-    Raises Conflict when there would be too many with `new` ones.
+    Raise Conflict if adding `new` keys would exceed the limit.
     """
     rows = EndpointSecret.objects.using(alias).filter(endpoint=endpoint)
-    last = rows.order_by("-version").values_list("version", flat=True).first() or 0
+    last_version = rows.order_by("-version").values_list("version", flat=True).first() or 0
     rows.exclude(expires_at__lt=until).update(expires_at=until)
     rows.filter(expires_at__lte=now).delete()
     if rows.count() + new > MAX_KEYS:
@@ -125,14 +130,14 @@ def _end_older(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime
             code="too_many_secrets",
             fix="Wait for an overlap to end, or rotate with overlap_hours 0 to delete all older secrets.",
         )
-    return last
+    return last_version
 
 
 @dataclass(frozen=True, slots=True)
 class Resealed:
-    """Values moved to the first key, values still under another or none, and those that do not open.
+    """The number of values that were re-encrypted, that still need it, and that could not be decrypted.
 
-    A value is one signing secret, or all other secrets of one endpoint.
+    Each signing key counts as one value. All other secrets of an endpoint count as one together.
     """
 
     done: int
@@ -141,102 +146,102 @@ class Resealed:
 
 
 def reseal(*, limit: int | None = None) -> Resealed:
-    """Seal with the first master key what another one sealed, or none.
+    """Encrypt with the first master key all secrets that use another key or are not encrypted.
 
-    Each value has a transaction of its own and is changed only if nobody changed it meanwhile; so it may run
-    beside everything else, be stopped, and run again.
+    Each value is updated in its own transaction without overwriting concurrent changes, so it is safe to run
+    this in production, interrupt it and run it again.
 
     Args:
-        limit: at most so many values; None = all.
+        limit: The maximum number of values to re-encrypt, or None for all.
 
     Raises:
         ConfigurationError: MASTER_KEYS is empty.
     """
     alias, kid = conf.current().DATABASE, sealing.sealing_keyring().kid
     done = failed = 0
-    for move in _outdated(alias, kid):
+    for reencrypt in _find_outdated(alias, kid):
         if limit is not None and done >= limit:
             break
         try:
-            done += move()
+            done += reencrypt()
         except SealingError:
             failed += 1
     if done:
         details = {"done": done, "failed": failed, "kid": kid}
         audit.record(operator("system", "reseal"), "secrets.resealed", details=details)
-    return Resealed(done, sum(1 for _ in _outdated(alias, kid)), failed)
+    return Resealed(done, sum(1 for _ in _find_outdated(alias, kid)), failed)
 
 
-def _outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
-    """Yield, for each value under another key or none, the function that moves it."""
-    current = f"{VERSION}.{kid}."
-    secrets = EndpointSecret.objects.using(alias).exclude(sealed__startswith=current).order_by("pk")
+def _find_outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
+    """Yield a re-encryption function for each value that is not encrypted with the key `kid`."""
+    current_prefix = f"{VERSION}.{kid}."
+    secrets = EndpointSecret.objects.using(alias).exclude(sealed__startswith=current_prefix).order_by("pk")
     for pk in list(secrets.values_list("pk", flat=True)):
-        yield partial(_reseal_secret, alias, pk)
-    has_more = ~Q(headers=[]) | Q(authentication__isnull=False)
-    endpoints = Endpoint.objects.using(alias).filter(has_more).order_by("pk")
-    for pk, headers, access in list(endpoints.values_list("pk", "headers", "authentication")):
-        if any(_is_outdated(each, current) for each in (*headers, *_sealed_parts(access))):
-            yield partial(_reseal_endpoint, alias, pk, current)
+        yield partial(_reencrypt_secret, alias, pk)
+    has_credentials = ~Q(headers=[]) | Q(authentication__isnull=False)
+    endpoints = Endpoint.objects.using(alias).filter(has_credentials).order_by("pk")
+    for pk, headers, credentials in list(endpoints.values_list("pk", "headers", "authentication")):
+        if any(_is_outdated(each, current_prefix) for each in (*headers, *_get_encrypted_parts(credentials))):
+            yield partial(_reencrypt_endpoint, alias, pk, current_prefix)
     topics = TopicSubscription.objects.using(alias).filter(authentication__isnull=False).order_by("pk")
-    for pk, access in list(topics.values_list("pk", "authentication")):
-        if any(_is_outdated(each, current) for each in _sealed_parts(access)):
-            yield partial(_reseal_topic, alias, pk)
+    for pk, credentials in list(topics.values_list("pk", "authentication")):
+        if any(_is_outdated(each, current_prefix) for each in _get_encrypted_parts(credentials)):
+            yield partial(_reencrypt_topic, alias, pk)
 
 
-def _sealed_parts(access: Mapping[str, Any] | None) -> list[dict[str, Any]]:
-    return [access[part] for part in sealing.CREDENTIALS if part in access] if access else []
+def _get_encrypted_parts(credentials: Mapping[str, Any] | None) -> list[dict[str, Any]]:
+    return [credentials[part] for part in sealing.CREDENTIALS if part in credentials] if credentials else []
 
 
-def _is_outdated(header: dict[str, Any], current: str) -> bool:
+def _is_outdated(header: dict[str, Any], current_prefix: str) -> bool:
     if "sealed" in header:
-        return not header["sealed"].startswith(current)
+        return not header["sealed"].startswith(current_prefix)
     return "value" in header and is_kept_secret(header)
 
 
-def _reseal_secret(alias: str, pk: int) -> bool:
+def _reencrypt_secret(alias: str, pk: int) -> bool:
     row = EndpointSecret.objects.using(alias).select_related("endpoint").filter(pk=pk).first()
     if row is None:
         return False
     public_id = row.endpoint.public_id
     secret = sealing.open_secret(public_id, row.version, row.sealed)
     with transaction.atomic(using=alias):
-        _bump(alias, row.endpoint_id)
-        same = EndpointSecret.objects.using(alias).filter(pk=pk, sealed=row.sealed)
-        return bool(same.update(sealed=sealing.seal_secret(public_id, row.version, secret)))
+        _increment_revision(alias, row.endpoint_id)
+        unchanged = EndpointSecret.objects.using(alias).filter(pk=pk, sealed=row.sealed)
+        return bool(unchanged.update(sealed=sealing.seal_secret(public_id, row.version, secret)))
 
 
-def _reseal_endpoint(alias: str, pk: int, current: str) -> bool:
+def _reencrypt_endpoint(alias: str, pk: int, current_prefix: str) -> bool:
     with transaction.atomic(using=alias):
         row = Endpoint.objects.using(alias).select_for_update(no_key=True).filter(pk=pk).first()
         if row is None:
             return False
-        headers = [_moved(row.public_id, header, current) for header in row.headers]
-        access = authentication.resealed(row.public_id, row.authentication)
-        _bump(alias, pk)
+        headers = [_reencrypt_header(row.public_id, header, current_prefix) for header in row.headers]
+        credentials = authentication.resealed(row.public_id, row.authentication)
+        _increment_revision(alias, pk)
         return bool(
-            Endpoint.objects.using(alias).filter(pk=pk).update(headers=headers, authentication=access)
+            Endpoint.objects.using(alias).filter(pk=pk).update(headers=headers, authentication=credentials)
         )
 
 
-def _reseal_topic(alias: str, pk: int) -> bool:
+def _reencrypt_topic(alias: str, pk: int) -> bool:
     with transaction.atomic(using=alias):
         rows = TopicSubscription.objects.using(alias).filter(pk=pk)
         row = rows.select_for_update(no_key=True).first()
         if row is None:
             return False
-        access = authentication.resealed(row.public_id, row.authentication)
-        return bool(rows.update(authentication=access))
+        credentials = authentication.resealed(row.public_id, row.authentication)
+        return bool(rows.update(authentication=credentials))
 
 
-def _moved(public_id: str, header: dict[str, Any], current: str) -> dict[str, Any]:
-    if not _is_outdated(header, current):
+def _reencrypt_header(public_id: str, header: dict[str, Any], current_prefix: str) -> dict[str, Any]:
+    if not _is_outdated(header, current_prefix):
         return header
     name = header["name"]
     value = sealing.open_header(public_id, name, header["sealed"]) if "sealed" in header else header["value"]
     return sealed(public_id, name, value)
 
 
-def _bump(alias: str, endpoint_id: int) -> None:
-    """Make every process read the endpoint anew before the old key is taken away."""
+def _increment_revision(alias: str, endpoint_id: int) -> None:
+    """Invalidate the workers' cached copies of the endpoint before the old master key is removed."""
     Endpoint.objects.using(alias).filter(pk=endpoint_id).update(revision=F("revision") + 1)

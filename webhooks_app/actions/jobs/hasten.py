@@ -1,6 +1,7 @@
-"""Hasten: what waits at an endpoint comes due, at once where it is little, else in the background."""
+"""Make an endpoint's scheduled retries due now, using a background job for a large backlog."""
 
 from datetime import datetime
+from typing import Any
 
 from django.db.models import Max
 
@@ -16,26 +17,26 @@ from . import job as jobs
 from .job import BATCH, Portion, Written
 from .rows import lock_orderings, walk
 
-# Whoever asks holds the lock of the state row, and the path waits for it.
+# The caller holds the lock on the state row, which blocks the endpoint's deliveries, so keep this small.
 AT_ONCE = 500
 
 
 def hasten(actor: Actor, endpoint: Endpoint) -> None:
-    """Make the open deliveries of a locked endpoint due; more than 500 are left to a job.
+    """Make a locked endpoint's pending deliveries due now. If there are more than 500, start a job.
 
-    Those of a disabled endpoint keep their time: once due, they would end.
+    Do nothing for a disabled endpoint, because its deliveries would be dead-lettered once they are due.
     """
     alias = conf.current().DATABASE
     if not EndpointState.objects.using(alias).get(pk=endpoint.pk).enabled:
         return
     now = transactions.db_now(alias)
-    keys = _later(alias, endpoint.pk, now)
-    if len(keys) <= AT_ONCE:
+    delivery_ids = _find_scheduled(alias, endpoint.pk, now)
+    if len(delivery_ids) <= AT_ONCE:
         with reading(alias) as tx:
-            hasten_rows(tx, endpoint.pk, keys, now)
+            hasten_rows(tx, endpoint.pk, delivery_ids, now)
         return
     last = Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
-    if _begun_anew(alias, endpoint, last):
+    if _restart_job(alias, endpoint, last):
         return
     jobs.begin(
         actor,
@@ -47,20 +48,21 @@ def hasten(actor: Actor, endpoint: Endpoint) -> None:
     )
 
 
-def _begun_anew(alias: str, endpoint: Endpoint, last: int) -> bool:
-    """Let an open job begin anew; a worker that is at it finds that it has lost its claim.
+def _restart_job(alias: str, endpoint: Endpoint, last: int) -> bool:
+    """Restart the endpoint's active job and return whether there was one. Its worker loses the claim.
 
-    One whose batch is being written is left alone: that waits for the endpoint, which is locked here.
+    A job whose batch is being written is skipped, because it is waiting for the caller's lock on the
+    endpoint.
     """
     rows = Job.objects.using(alias).filter(
         endpoint=endpoint, kind=Job.Kind.HASTEN, state__in=jobs.OPEN, cancel_requested_at=None
     )
-    free = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
-    return bool(rows.filter(pk__in=free).update(params={"last": last}, cursor=0, claimed_until=None))
+    unlocked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
+    return bool(rows.filter(pk__in=unlocked).update(params={"last": last}, cursor=0, claimed_until=None))
 
 
-def _later(alias: str, endpoint_id: int, now: datetime) -> list[int]:
-    """Return deliveries that are due later, some more than AT_ONCE at most; each part is one of the index."""
+def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
+    """Return the IDs of deliveries that are not due yet, with one limited index scan per priority."""
     rows = Delivery.objects.using(alias).filter(
         unleased(now), endpoint_id=endpoint_id, state=PENDING, due_at__gt=now
     )
@@ -72,7 +74,7 @@ def _later(alias: str, endpoint_id: int, now: datetime) -> list[int]:
 
 
 class HastenSteps:
-    """Walks the endpoint's deliveries by event, so that what fails anew meanwhile is not hastened again."""
+    """Scans deliveries in event order, so that one that fails again during the job is not made due twice."""
 
     def look(self, alias: str, job: Job) -> Portion:
         """Find the next deliveries that are due later."""
@@ -80,23 +82,23 @@ class HastenSteps:
         rows = Delivery.objects.using(alias).filter(
             endpoint_id=job.endpoint_id or 0, due_at__gt=transactions.db_now(alias)
         )
-        # Said this way, or else the index of the open ones serves, all of which would be sorted each time.
+        # Filtering on `pending` would select the partial index, and every batch would sort all pending rows.
         rows = rows.exclude(state__in=sorted(str(state) for state in ENDED)).order_by("event_id")
 
-        def read(low: int, high: int, limit: int) -> list[tuple[int, int]]:
+        def read(low: int, high: int, limit: int) -> list[Any]:
             part = rows.filter(event_id__gt=low, event_id__lte=high)
-            return list(part.values_list("event_id", "pk")[:limit])
+            return list(part.values_list("event_id", "id", named=True)[:limit])
 
-        found = walk(read, lambda row: row[0], after=job.cursor, last=last, limit=BATCH)
-        return Portion([key for _, key in found.rows], found.reached, found.reached >= last)
+        found = walk(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH)
+        return Portion([row.id for row in found.rows], found.reached, found.reached >= last)
 
-    def write(self, tx: Tx, job: Job, portion: Portion, now: datetime) -> Written:
-        """Make them due. A disabled endpoint stops the job; of a deleted one everything is skipped."""
-        key = job.endpoint_id or 0
-        orderings = lock_orderings(tx, [key])
-        if key not in orderings:
-            return Written(skipped=len(portion.rows))
-        if orderings[key] is None:
+    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+        """Make a batch due. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
+        endpoint_id = job.endpoint_id or 0
+        orderings = lock_orderings(tx, [endpoint_id])
+        if endpoint_id not in orderings:
+            return Written(skipped=len(batch.rows))
+        if orderings[endpoint_id] is None:
             return Written(stop="webhook_disabled")
-        done = hasten_rows(tx, key, portion.rows, now)
-        return Written(done, len(portion.rows) - done)
+        done = hasten_rows(tx, endpoint_id, batch.rows, now)
+        return Written(done, len(batch.rows) - done)

@@ -1,4 +1,4 @@
-"""Jobs: recovery in the background, begun by a row; workers take it batch by batch."""
+"""Create and cancel background jobs, which workers process in batches."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -25,67 +25,67 @@ from ..access.visible import get_job
 
 OPEN = (Job.State.QUEUED, Job.State.RUNNING)
 MAX_TOTAL = 1_000_000
-_NOTHING: Mapping[str, Any] = {}
+_NO_DETAILS: Mapping[str, Any] = {}
 
 
 def cancel_job(actor: Actor, job: Job) -> Job:
-    """End a job after the batch that is being worked on; what it has queued stays queued.
+    """Cancel a job after its current batch. Deliveries that it has already queued stay queued.
 
     Raises:
-        Conflict: `job_ended`, unless it was cancelled before.
-        NotFound: `job_not_found`.
-        PermissionDenied: without `webhooks:replay`, a key of one environment for a job of both, and for an
-            erasure everybody but the operator; staff need Django's `change_job` for it.
+        Conflict: The job has already succeeded or failed (`job_ended`).
+        NotFound: The job does not exist or is outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:replay`, or is restricted to one environment while the job
+            covers both. Only operators can cancel an erasure, and staff users need `change_job` for it.
     """
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
-    fresh = get_job(actor, job.public_id)
-    is_erasure = fresh.kind == Job.Kind.ERASE
-    if is_erasure or (fresh.environment is None and actor.environment is not None):
+    current = get_job(actor, job.public_id)
+    is_erasure = current.kind == Job.Kind.ERASE
+    if is_erasure or (current.environment is None and actor.environment is not None):
         require_operator(actor)
     if is_erasure:
         require_django(actor, {CHANGE_JOB})
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
-        rows = Job.objects.using(alias).filter(pk=fresh.pk, state__in=OPEN)
+        rows = Job.objects.using(alias).filter(pk=current.pk, state__in=OPEN)
         forget_labels(rows.filter(unclaimed(now)))
         ended = rows.filter(unclaimed(now)).update(
             state=Job.State.CANCELLED, cancel_requested_at=now, finished_at=now, claimed_until=None
         )
         if ended or rows.update(cancel_requested_at=now):
-            audit.record(actor, "job.cancelled", fresh, now=now)
-        fresh.refresh_from_db(using=alias)
-    if fresh.state not in (*OPEN, Job.State.CANCELLED):
+            audit.record(actor, "job.cancelled", current, now=now)
+        current.refresh_from_db(using=alias)
+    if current.state not in (*OPEN, Job.State.CANCELLED):
         raise Conflict(
             "the job has already finished",
             code="job_ended",
             fix="Only queued or running jobs can be cancelled.",
         )
-    return fresh
+    return current
 
 
-def forget_labels(ending: QuerySet[Job]) -> None:
-    """Remove from erasures that end what they looked for: it may be what was to be forgotten."""
-    ending.filter(kind=Job.Kind.ERASE).update(params={})
+def forget_labels(jobs: QuerySet[Job]) -> None:
+    """Clear the search criteria of finishing erasure jobs, because the criteria can be personal data."""
+    jobs.filter(kind=Job.Kind.ERASE).update(params={})
 
 
 def unclaimed(now: datetime) -> Q:
-    """Return the condition that no worker is at the job at `now`."""
+    """Return a filter for jobs that have no active claim at `now`."""
     return Q(claimed_until__isnull=True) | Q(claimed_until__lte=now)
 
 
 def count(rows: QuerySet[Any], path: str) -> int:
-    """Return how many rows a job is about. Raises InvalidRequest at `path` for more than one job may do."""
+    """Count a job's rows. Raise InvalidRequest for the field `path` if there are too many for one job."""
     total = rows.order_by()[: MAX_TOTAL + 1].count()
     if total > MAX_TOTAL:
         raise InvalidRequest(
-            [(path, say("selects more than {most} events; choose less", most=f"{MAX_TOTAL:,}"))]
+            [(path, say("selects more than {most} events; narrow the selection", most=f"{MAX_TOTAL:,}"))]
         )
     return total
 
 
 def endpoint_of(alias: str, job: Job) -> Endpoint | None:
-    """Return the endpoint that a job is about, unless it is deleted."""
+    """Return the job's endpoint, or None if it has none or the endpoint is deleted."""
     rows = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
     return rows.filter(pk=job.endpoint_id or 0).first()
 
@@ -99,19 +99,20 @@ def begin(
     params: Mapping[str, Any],
     action: str,
     target: str | None = None,
-    details: Mapping[str, Any] = _NOTHING,
+    details: Mapping[str, Any] = _NO_DETAILS,
 ) -> Job:
-    """Write the row of a job and its audit; the commit rings for a worker.
+    """Create a job and its audit entry, and wake a worker when the transaction commits.
 
     Args:
-        endpoint: the job is about; None: about whatever the actor can see.
-        total: as counted, at most MAX_TOTAL; None where counting would keep others waiting.
-        params: as JSON; what the worker goes by.
-        action: of the audit, `webhook.recovery_begun`.
-        target: of the audit, the id of a tenant; None: the endpoint, or else the job.
-        details: of the audit, besides the job and its total.
+        endpoint: The job's endpoint, or None for everything in the actor's scope.
+        total: The number of rows, at most MAX_TOTAL. None if counting would hold locks for too long.
+        params: JSON-compatible parameters for the worker.
+        action: The audit action, such as `webhook.recovery_begun`.
+        target: A tenant ID to use as the audit target. Defaults to the endpoint, or else the job.
+        details: Additional details for the audit entry.
 
-    Raises QuotaExceeded when the rows that it would leave do not fit into the actor's storage quota.
+    Raises:
+        QuotaExceeded: The rows that the job would create exceed the actor's storage quota.
     """
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
@@ -126,16 +127,16 @@ def begin(
             actor_id=actor.id,
             request_id=actor.request_id,
             created_at=now,
-            **_owner(actor, endpoint),
+            **_build_owner_fields(actor, endpoint),
         )
-        told = {"job": job.public_id, "total": total, **details}
-        audit.record(actor, action, target or endpoint or job, details=told, now=now)
+        audit_details = {"job": job.public_id, "total": total, **details}
+        audit.record(actor, action, target or endpoint or job, details=audit_details, now=now)
         publisher.wake_on_commit(alias, publisher.RUN_JOBS)
         charge(actor, ROW * (total or 0))
     return job
 
 
-def _owner(actor: Actor, endpoint: Endpoint | None) -> dict[str, str | None]:
+def _build_owner_fields(actor: Actor, endpoint: Endpoint | None) -> dict[str, str | None]:
     if endpoint is not None:
         return {
             "tenant_id": endpoint.tenant_id,
@@ -151,9 +152,13 @@ BATCH = 500
 
 @dataclass(frozen=True, slots=True)
 class Portion:
-    """The next batch of a job: its rows, and the key up to which the job is done with it.
+    """The next batch of a job.
 
-    `skipped` were looked at and left out. `is_last`: nothing is left after it.
+    Attributes:
+        rows: The rows to process.
+        reached: The job's cursor after this batch.
+        is_last: Whether this is the final batch.
+        skipped: The number of rows that were examined and excluded.
     """
 
     rows: Sequence[Any]
@@ -164,11 +169,16 @@ class Portion:
 
 @dataclass(slots=True)
 class Written:
-    """What a batch did: rows done and skipped, deliveries that ended.
+    """The result of writing a batch.
 
-    `stop`: the error with which the job fails here. `rest`: seconds after which it goes on, even though the
-    batch was the last; None when there is nothing to wait for. `is_over`: the job ended with this
-    batch. `at`: when.
+    Attributes:
+        done: The number of rows processed.
+        skipped: The number of rows skipped.
+        stop: An error that fails the job, or "".
+        rest: If set, the job runs again after this many seconds, even after its final batch.
+        ended: The deliveries that finished.
+        is_over: Whether the job finished with this batch.
+        at: When the batch was written.
     """
 
     done: int = 0
@@ -181,15 +191,15 @@ class Written:
 
 
 class Steps(Protocol):
-    """How the jobs of one kind are done."""
+    """The interface that each kind of job implements."""
 
     def look(self, alias: str, job: Job) -> Portion:
-        """Find the next batch; takes no locks, and may find less than there is."""
+        """Find the next batch without taking locks. It can be partial or empty even if rows remain."""
 
-    def write(self, tx: Tx, job: Job, portion: Portion, now: datetime) -> Written:
-        """Do the batch, with raw SQL; the transaction may be repeated."""
+    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+        """Process a batch inside `run_transaction`, which can retry it and restricts the use of the ORM."""
 
 
 def moment_of(params: Mapping[str, Any], name: str) -> datetime | None:
-    """Return a moment that was stored with a job, if it was."""
+    """Parse an optional datetime from a job's parameters."""
     return None if params[name] is None else datetime.fromisoformat(params[name])

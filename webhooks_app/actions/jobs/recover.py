@@ -1,4 +1,4 @@
-"""Recover: everything an endpoint lacks since a moment becomes due again, in the background."""
+"""Queue the events that an endpoint missed, in a background job."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -28,133 +28,139 @@ from . import job as jobs
 from .job import BATCH, Portion, Written, moment_of
 from .rows import lock_orderings, note, walk
 
-# A retry that comes so soon needs no help.
+# Recovery ignores retries that are due within this time.
 SOON = timedelta(minutes=1)
-# How deliveries end that come due at a disabled endpoint.
+# The final state of deliveries that become due while their endpoint is disabled.
 UNTRIED = (DEAD_LETTERED,)
-# Longer than a fan-out takes, which notes when it began.
+# `fanned_out_at` records the start of a fan-out, so allow for its duration.
 FAN_OUT = timedelta(minutes=1)
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
-    """Begin a job that queues what the endpoint lacks of the events that occurred since then.
+    """Start a job that queues the events that the endpoint missed in a time range.
 
-    That is deliveries that died and were never delivered, unless somebody cancelled them; those that failed
-    and wait for a retry more than a minute away; and events of the endpoint's scope and today's filters that
-    it has no delivery of, such as those from while it was disabled and from before it was created.
+    The job restarts the retry schedule for:
 
-    Each begins its schedule anew. Events that are expired or past their retention never leave again.
+    - Deliveries that failed permanently without ever succeeding, except canceled ones.
+    - Failed deliveries whose next retry is more than a minute away.
+    - Matching events that were never queued, for example while the endpoint was disabled or did not exist.
+
+    Events that are expired or past their retention period are never sent.
 
     Args:
-        since: of `occurred_at`.
-        until: before which; default: all that is recorded by now.
+        since: The earliest `occurred_at`.
+        until: The exclusive end of the range. By default, all events recorded so far are included.
 
     Raises:
-        InvalidRequest: bad values, or more than a million events.
-        Conflict: `webhook_disabled`.
-        NotFound: deleted, or not the actor's.
-        PermissionDenied: without `webhooks:replay`, or what sensitive event types take besides.
+        InvalidRequest: The range is invalid or contains more than a million events.
+        Conflict: The endpoint is disabled (`webhook_disabled`).
+        NotFound: The endpoint is deleted or outside the actor's scope.
+        PermissionDenied: The actor lacks `webhooks:replay` or a sensitive event type's permission.
     """
     require(actor, WEBHOOKS_REPLAY)
-    _check(since, until)
-    return _begin(actor, _look(actor, endpoint, since=since, until=until, path="since"))
+    _validate_range(since, until)
+    return _start_recovery(actor, _prepare_selection(actor, endpoint, since=since, until=until, path="since"))
 
 
 def replay_from_earliest(actor: Actor, endpoint: Endpoint, *, total: int | None = None) -> Job:
-    """Begin a job that queues every retained event the endpoint may have and lacks.
+    """Start a job that queues all retained matching events that the endpoint has not received.
 
-    Args:
-        total: as `count_from_earliest` has counted; None: counted here.
-
-    Raises:
-        InvalidRequest: naming `from`, for more than a million events.
-        Conflict, NotFound, PermissionDenied: as `recover`.
+    `total` is the result of `count_from_earliest`, or None to count here. The exceptions are those of
+    `recover`, but too many events are reported for the field `from`.
     """
     require(actor, WEBHOOKS_REPLAY)
-    return _begin(actor, _look(actor, endpoint, since=None, until=None, path="from", total=total))
+    return _start_recovery(
+        actor, _prepare_selection(actor, endpoint, since=None, until=None, path="from", total=total)
+    )
 
 
 def count_from_earliest(endpoint: Endpoint) -> int:
-    """Return how many retained events an endpoint may have that is yet to be registered.
+    """Count the retained events that match an unsaved endpoint.
 
-    It may read a million, so call it outside of a transaction that others wait for.
-
-    Raises:
-        InvalidRequest: naming `from`, for more than a million events.
+    This can read a million rows, so call it without holding locks. Raise InvalidRequest for the field `from`
+    if more than a million events match.
     """
     alias = conf.current().DATABASE
     eligible = Eligible(alias, endpoint, transactions.db_now(alias))
-    return _count(eligible, endpoint, Window.within(eligible, None, None), "from")
+    return _count_missed(eligible, endpoint, Window.within(eligible, None, None), "from")
 
 
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
-    """Return how many events `catch_up` would queue by now, and whether it has to leave some out.
+    """Return how many events `catch_up` would queue, and whether it would omit any.
 
-    These occurred before `since`, have expired, or may be past their retention. Call it outside of a
-    transaction.
+    It omits events that occurred before `since`, have expired or may be past their retention period. Call
+    this outside a transaction.
 
-    Raises InvalidRequest when they are too many for a job, and TooManyRequests.
+    Raise InvalidRequest if there are too many events for one job, or TooManyRequests if too many searches are
+    in progress.
     """
     alias = conf.current().DATABASE
     eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
     disabled_at = endpoint.state.disabled_at or endpoint.created_at
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
-        own = rows.filter(_since_disabled(endpoint, disabled_at))
+        events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
         window = Window.within(eligible, since, None)
-        return jobs.count(lacking(own, endpoint, window, states=UNTRIED), "since")
+        return jobs.count(lacking(events, endpoint, window, states=UNTRIED), "since")
 
     with searching(actor, "since"):
-        missed, left = count(eligible.wanted(), None), count(eligible.rows().filter(has_payload()), since)
-    return left, left < missed or disabled_at < eligible.since
+        missed, available = (
+            count(eligible.select_matching(), None),
+            count(eligible.rows().filter(has_payload()), since),
+        )
+    return available, available < missed or disabled_at < eligible.since
 
 
 def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total: int) -> Job:
-    """Begin a job that queues what an endpoint has missed because it was disabled, and nothing else.
+    """Start a job that queues only the events that the endpoint missed because it was disabled.
 
-    Call it in the transaction that enables it, with the endpoint as it was before and the `total` of
-    `count_catch_up`. Errors are those of `recover`.
+    Call this in the transaction that enables the endpoint. Pass the instance from before it was enabled, and
+    the `total` from `count_catch_up`. The exceptions are those of `recover`.
     """
     require(actor, WEBHOOKS_REPLAY)
-    seen = _look(actor, endpoint, since=since, until=None, path="since", total=total)
-    return _begin(actor, seen, disabled_at=(endpoint.state.disabled_at or endpoint.created_at).isoformat())
+    selection = _prepare_selection(actor, endpoint, since=since, until=None, path="since", total=total)
+    return _start_recovery(
+        actor, selection, disabled_at=(endpoint.state.disabled_at or endpoint.created_at).isoformat()
+    )
 
 
-def _since_disabled(endpoint: Endpoint, moment: datetime) -> Q:
-    """Return the condition that an event came, or its delivery ended, since the endpoint was disabled."""
-    ended = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=moment)
-    return Q(fanned_out_at__gte=max(endpoint.created_at, moment - FAN_OUT)) | Q(Exists(ended))
+def _build_disabled_filter(endpoint: Endpoint, disabled_at: datetime) -> Q:
+    """Return a filter for events that were fanned out, or whose delivery finished, since `disabled_at`."""
+    ended = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=disabled_at)
+    return Q(fanned_out_at__gte=max(endpoint.created_at, disabled_at - FAN_OUT)) | Q(Exists(ended))
 
 
 def recoverable(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> int:
-    """Return how many events `recover` would queue by now, at most; arguments and errors are the same."""
+    """Count the events that `recover` would queue at most, with the same arguments and exceptions."""
     require(actor, WEBHOOKS_REPLAY)
-    _check(since, until)
-    return _look(actor, endpoint, since=since, until=until, path="since").total
+    _validate_range(since, until)
+    return _prepare_selection(actor, endpoint, since=since, until=until, path="since").total
 
 
-def recoverable_since(actor: Actor, endpoint: Endpoint, moments: Iterable[datetime]) -> dict[datetime, int]:
-    """Return the same for several beginnings; what is too much for one recovery is left out.
+def recoverable_since(
+    actor: Actor, endpoint: Endpoint, start_times: Iterable[datetime]
+) -> dict[datetime, int]:
+    """Return the number of recoverable events for each start time.
 
-    Errors are those of `recover`.
+    Start times with too many events for one job are omitted. The exceptions are those of `recover`.
     """
     require(actor, WEBHOOKS_REPLAY)
-    fresh, eligible = _open(actor, endpoint)
-    windows = {since: Window.within(eligible, since, None).since for since in moments}
+    current, eligible = _load_enabled_endpoint(actor, endpoint)
+    windows = {since: Window.within(eligible, since, None).since for since in start_times}
     if not windows:
         return {}
     whole = Window(since=min(windows.values()))
     counts = {
-        f"since_{place}": Count("pk", filter=Q(occurred_at__gte=since))
-        for place, since in enumerate(windows.values())
+        f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
+        for index, since in enumerate(windows.values())
     }
     with searching(actor, "since"):
-        found = [rows.aggregate(**counts) for rows in _missing(eligible, fresh, whole)]
+        found = [rows.aggregate(**counts) for rows in _select_missed(eligible, current, whole)]
     totals = [sum(each[name] for each in found) for name in counts]
     return {since: total for since, total in zip(windows, totals, strict=True) if total <= jobs.MAX_TOTAL}
 
 
-def _check(since: object, until: object) -> None:
+def _validate_range(since: object, until: object) -> None:
     faults = Faults()
     if since is None:
         faults.add("since", "is required")
@@ -163,15 +169,15 @@ def _check(since: object, until: object) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
-    """The endpoint as it is now, and what it lacks in a window."""
+class _Selection:
+    """An endpoint, a time range and the number of events that the endpoint missed in it."""
 
     endpoint: Endpoint
     window: Window
     total: int
 
 
-def _look(
+def _prepare_selection(
     actor: Actor,
     endpoint: Endpoint,
     *,
@@ -179,77 +185,81 @@ def _look(
     until: datetime | None,
     path: str,
     total: int | None = None,
-) -> _Seen:
-    fresh, eligible = _open(actor, endpoint)
-    # The clocks of those who emit may be ahead: what is recorded later, the last key leaves out.
+) -> _Selection:
+    current, eligible = _load_enabled_endpoint(actor, endpoint)
+    # `until` does not default to now, because an emitter's clock may be ahead. The job's `last` parameter
+    # excludes events that are recorded later.
     window = Window.within(eligible, since, until)
     if total is None:
         with searching(actor, path):
-            total = _count(eligible, fresh, window, path)
-    return _Seen(fresh, window, total)
+            total = _count_missed(eligible, current, window, path)
+    return _Selection(current, window, total)
 
 
-def _open(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, Eligible]:
+def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, Eligible]:
     alias = conf.current().DATABASE
-    fresh = get_endpoint(actor, endpoint.public_id)
-    require_for_events(actor, fresh.events)
-    check_enabled(fresh.state)
-    return fresh, Eligible(alias, fresh, transactions.db_now(alias), partner_id=asking_partner(actor))
+    current = get_endpoint(actor, endpoint.public_id)
+    require_for_events(actor, current.events)
+    check_enabled(current.state)
+    return current, Eligible(alias, current, transactions.db_now(alias), partner_id=asking_partner(actor))
 
 
-def _count(eligible: Eligible, endpoint: Endpoint, window: Window, path: str) -> int:
-    return sum(jobs.count(rows, path) for rows in _missing(eligible, endpoint, window))
+def _count_missed(eligible: Eligible, endpoint: Endpoint, window: Window, path: str) -> int:
+    return sum(jobs.count(rows, path) for rows in _select_missed(eligible, endpoint, window))
 
 
-def _missing(eligible: Eligible, endpoint: Endpoint, window: Window) -> tuple[QuerySet[Any], QuerySet[Any]]:
-    """Return the events that a recovery would queue, and the deliveries that it would hasten."""
+def _select_missed(
+    eligible: Eligible, endpoint: Endpoint, window: Window
+) -> tuple[QuerySet[Any], QuerySet[Any]]:
+    """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
     rows = lacking(eligible.rows().filter(has_payload()), endpoint, window, states=RECOVERED)
-    # Asked apart: with another state in question a database may read all deliveries.
-    later = open_rows(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
-    later = later.filter(due_at__gt=eligible.now + SOON, occurred_at__gte=window.since)
+    # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
+    scheduled = open_rows(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
+    scheduled = scheduled.filter(due_at__gt=eligible.now + SOON, occurred_at__gte=window.since)
     if window.until is not None:
-        later = later.filter(occurred_at__lt=window.until)
-    return rows, later
+        scheduled = scheduled.filter(occurred_at__lt=window.until)
+    return rows, scheduled
 
 
-def _begin(actor: Actor, seen: _Seen, **more: str) -> Job:
-    window = seen.window
+def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) -> Job:
+    window = selection.window
     newest = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
     return jobs.begin(
         actor,
         Job.Kind.RECOVER,
-        endpoint=seen.endpoint,
-        total=seen.total,
+        endpoint=selection.endpoint,
+        total=selection.total,
         params={
             "since": window.since.isoformat(),
             "until": window.until and window.until.isoformat(),
             "last": newest or 0,
             "partner_id": asking_partner(actor),
-            **more,
+            **extra_params,
         },
         action="webhook.recovery_begun",
     )
 
 
 class RecoverSteps:
-    """Walks the events by key, which is the order in which they were recorded."""
+    """Runs a recovery job, scanning events by primary key, which is their recording order."""
 
     def look(self, alias: str, job: Job) -> Portion:
-        """Find the next events that the endpoint lacks."""
+        """Find the next batch of events that the endpoint missed."""
         disabled_at = moment_of(job.params, "disabled_at") if "disabled_at" in job.params else None
-        # A fan-out that was under way when the endpoint was enabled may still have left it out.
+        # Wait for fan-outs that started before the endpoint was enabled, because they may have skipped it.
         last = settle(alias) if disabled_at else int(job.params["last"])
         endpoint = jobs.endpoint_of(alias, job)
         if endpoint is None:
             return Portion((), job.cursor, is_last=True)
         partner_id = job.params.get("partner_id")
-        # Whoever catches up was promised what was alive then; what has expired since ends as a delivery.
+        # A catch-up queues the events that were counted when it was requested. Those that have expired since
+        # then are recorded as expired deliveries.
         now = job.created_at if disabled_at else transactions.db_now(alias)
         eligible = Eligible(alias, endpoint, now, partner_id=partner_id)
-        # Its beginning may have left the retention since.
+        # The start of the range may have passed the retention cutoff since the job was created.
         window = Window.within(eligible, moment_of(job.params, "since"), moment_of(job.params, "until"))
         rows = eligible.rows().filter(
-            has_payload(), _since_disabled(endpoint, disabled_at) if disabled_at else Q()
+            has_payload(), _build_disabled_filter(endpoint, disabled_at) if disabled_at else Q()
         )
         states = UNTRIED if disabled_at else RECOVERED
 
@@ -260,24 +270,24 @@ class RecoverSteps:
             return list(found.only(*COLUMNS).order_by("pk")[:limit])
 
         found = walk(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH)
-        taken = [event for event in found.rows if eligible.takes(event)]
-        return Portion(taken, found.reached, found.reached >= last, len(found.rows) - len(taken))
+        accepted = [event for event in found.rows if eligible.accepts(event)]
+        return Portion(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
 
-    def write(self, tx: Tx, job: Job, portion: Portion, now: datetime) -> Written:
-        """Queue them. A disabled endpoint stops the job; of a deleted one everything is skipped."""
-        key = job.endpoint_id or 0
-        orderings = lock_orderings(tx, [key])
-        if key not in orderings:
+    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+        """Queue a batch. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
+        endpoint_id = job.endpoint_id or 0
+        orderings = lock_orderings(tx, [endpoint_id])
+        if endpoint_id not in orderings:
             return Written()
-        ordering = orderings[key]
+        ordering = orderings[endpoint_id]
         if ordering is None:
             return Written(stop="webhook_disabled")
-        places = [Place.of(event, ordering, delivery_key(event)) for event in portion.rows]
-        known = [Waiting(each.delivery_id, each.lane) for each in places if each.delivery_id is not None]
-        queued = requeue.restart(tx, key, known, now, priority=requeue.BULK)
-        queued += requeue.queue(tx, key, places, priority=requeue.BULK, now=now)
+        places = [Place.of(event, ordering, delivery_key(event)) for event in batch.rows]
+        existing = [Waiting(each.delivery_id, each.lane) for each in places if each.delivery_id is not None]
+        queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
+        queued += requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)
         if queued and not job.done:
-            # Where to look for what became of them.
+            # Record the first event, so that the outcome of the job's deliveries can be looked up.
             note(tx, job.pk, {**job.params, "first": places[0].event_id})
-        skipped = portion.skipped + len(places) - queued
+        skipped = batch.skipped + len(places) - queued
         return Written(queued, skipped)

@@ -1,4 +1,4 @@
-"""The row of a job in a batch's transaction: held by its claim, moved on together with what was done."""
+"""Helpers for job batches: lock the job, save its progress in the same transaction, and scan key ranges."""
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -13,12 +13,12 @@ from ...pipeline.states import lock_states
 
 
 class ClaimLostError(Exception):
-    """Another worker has the job, or somebody has ended it: nothing of this batch may be written."""
+    """Another worker has claimed the job, or the job has finished. The batch must not be written."""
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A job whose row this transaction has locked, and the time."""
+    """A job whose row this transaction has locked, with the current database time."""
 
     id: int
     total: int
@@ -29,10 +29,7 @@ class Held:
 
 
 def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Held:
-    """Lock the row of a job; it must be as it was claimed.
-
-    Raises ClaimLostError.
-    """
+    """Lock a job's row. Raise ClaimLostError if it has changed since it was claimed."""
     tx.execute(
         f"""SELECT COALESCE(j.total, 0), j.done, j.skipped, j.cancel_requested_at IS NOT NULL,
         {tx.dialect.now_sql} FROM (SELECT total, done, skipped, cancel_requested_at FROM webhooks_app_job
@@ -48,46 +45,49 @@ def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Held:
 
 
 def move_on(
-    tx: Tx, held: Held, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
+    tx: Tx, locked_job: Held, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
 ) -> None:
-    """Note how far the job is and when it got there, and let whoever comes next have it, after its rest."""
-    Job.objects.using(tx.alias).filter(pk=held.id).update(
-        cursor=cursor, done=held.done + done, skipped=held.skipped + skipped, claimed_until=held.now + rest
+    """Save the job's progress and release its claim. Any worker can claim it again after the delay `rest`."""
+    Job.objects.using(tx.alias).filter(pk=locked_job.id).update(
+        cursor=cursor,
+        done=locked_job.done + done,
+        skipped=locked_job.skipped + skipped,
+        claimed_until=locked_job.now + rest,
     )
 
 
 def note(tx: Tx, job_id: int, params: Mapping[str, Any]) -> None:
-    """Store what a job goes by from here on, as JSON; its row is locked."""
+    """Replace the parameters of a locked job."""
     Job.objects.using(tx.alias).filter(pk=job_id).update(params=dict(params))
 
 
-def finish(tx: Tx, held: Held, state: str, *, done: int, skipped: int, error: str = "") -> None:
-    """End a job; when it succeeded, what was counted and not done is skipped."""
-    done += held.done
-    skipped += held.skipped
+def finish(tx: Tx, locked_job: Held, state: str, *, done: int, skipped: int, error: str = "") -> None:
+    """Finish a job. If it succeeded, rows that were counted but not processed are reported as skipped."""
+    done += locked_job.done
+    skipped += locked_job.skipped
     if state == "succeeded":
-        skipped = max(skipped, held.total - done)
-    job = Job.objects.using(tx.alias).filter(pk=held.id)
+        skipped = max(skipped, locked_job.total - done)
+    job = Job.objects.using(tx.alias).filter(pk=locked_job.id)
     job.update(
         state=state,
         done=done,
         skipped=skipped,
-        total=max(held.total, done + skipped),
+        total=max(locked_job.total, done + skipped),
         error=error,
-        finished_at=held.now,
+        finished_at=locked_job.now,
         claimed_until=None,
     )
-    # The labels that an erasure looked for may be what was to be forgotten.
+    # An erasure's search criteria can themselves be personal data.
     job.filter(kind=Job.Kind.ERASE).update(params={})
 
 
 def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | None]:
-    """Lock the state rows of these endpoints; return the ordering of each, None for a disabled one.
+    """Lock these endpoints' state rows and return each endpoint's ordering mode.
 
-    Deleted ones are left out.
+    The mode is None for disabled endpoints. Deleted endpoints are omitted.
     """
     enabled = {key: state.enabled for key, state in lock_states(tx, endpoint_ids).rows.items()}
-    # A later statement: it sees what was committed while the lock was waited for.
+    # A separate query sees changes that were committed while this transaction waited for the locks.
     endpoints = Endpoint.objects.using(tx.alias).filter(pk__in=sorted(enabled), deleted_at__isnull=True)
     return {pk: ordering if enabled[pk] else None for pk, ordering in endpoints.values_list("pk", "ordering")}
 
@@ -102,7 +102,7 @@ PATIENCE = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[T]):
-    """Some rows in the order of their keys, and the key up to which there are no others."""
+    """Rows in key order, and the key up to which the scan is complete."""
 
     rows: Sequence[T]
     reached: int
@@ -116,24 +116,24 @@ def walk(
     last: int,
     limit: int,
 ) -> Found[T]:
-    """Collect at most `limit` rows with keys above `after` and up to `last`, for about half a second.
+    """Collect up to `limit` rows with `after < key <= last`, scanning for about half a second at most.
 
     Args:
-        read: returns the rows with low < key <= high in their order, at most so many.
-        key: of a row.
+        read: Called as `read(low, high, limit)`. It returns rows with `low < key <= high` in key order.
+        key: Returns a row's key.
     """
     rows: list[T] = []
-    size, until = FIRST, time.monotonic() + PATIENCE
+    size, deadline = FIRST, time.monotonic() + PATIENCE
     while after < last and len(rows) < limit:
-        began, high = time.monotonic(), min(after + size, last)
-        room = limit - len(rows)
-        found = read(after, high, room)
+        started, high = time.monotonic(), min(after + size, last)
+        remaining = limit - len(rows)
+        found = read(after, high, remaining)
         rows += found
-        after = key(found[-1]) if len(found) == room else high
+        after = key(found[-1]) if len(found) == remaining else high
         now = time.monotonic()
-        if now > until:
+        if now > deadline:
             break
-        # Of costly rows a larger step could take many times as long as it may.
-        if len(found) < room // GROWTH and now + GROWTH * (now - began) < until:
+        # Widen the range only if the larger query is expected to finish before the deadline.
+        if len(found) < remaining // GROWTH and now + GROWTH * (now - started) < deadline:
             size = min(size * GROWTH, LARGEST)
     return Found(rows, after)

@@ -1,4 +1,4 @@
-"""Erase: the payloads of a tenant, an identity or a subject are removed, wherever they are, for good."""
+"""Permanently erase the payloads of a tenant, identity or subject from all databases."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -30,33 +30,36 @@ from .erase_outbox import (
 )
 
 BATCH = 100
-# An event may have gone to very many endpoints.
+# Limit the deliveries per batch too, because one event can have very many.
 DELIVERIES = 5_000
 INBOUND = 1_000
-# Seconds between two looks at requests that are under way.
+# How often the job checks whether in-flight requests have finished.
 REST = 1.0
 
 
 def erase(
     actor: Actor, *, tenant_id: str | None = None, identity_id: str | None = None, subject: str | None = None
 ) -> Job:
-    """Begin a job that removes the payloads of all events that have every given label.
+    """Start a job that erases the payloads of events that match all the supplied criteria.
 
-    Gone are bodies, also those of replay copies and of events not yet fanned out, what receivers answered,
-    refused records of topics that may be meant, and what providers have sent for the tenant, if it is the
-    only label. What stays is that there was an event, its labels, and what became of it. Open deliveries end
-    as `dead_lettered` (`event_unavailable`). Meant is what was recorded before the job was made; what is
-    recorded, or committed, later is new. The job ends when no request with a payload is under way any more.
+    The job removes event bodies, including replay copies and events awaiting fan-out, as well as responses
+    and rejected topic records that could match. If `tenant_id` is the only criterion, it also erases the
+    tenant's inbound events. Event metadata and delivery outcomes are kept. Pending deliveries are
+    dead-lettered with `event_unavailable`.
 
-    A database of the outbox that cannot be reached stops nothing else; the job fails at its end and names it
-    (`outbox_unreachable`), and what it holds stays known, for an erasure to come. Repeating it does no harm.
+    Events that are recorded or committed after the job is created are not covered. The job finishes when no
+    request with an erased payload is in flight.
+
+    If an outbox database is unreachable, the job erases everything else and then fails with
+    `outbox_unreachable`. References to that outbox are kept for a later erasure. It is safe to repeat an
+    erasure.
 
     Raises:
-        InvalidRequest: no label, or one that no event can have.
-        PermissionDenied: the actor is not the operator.
+        InvalidRequest: No criterion is set, or a value is invalid.
+        PermissionDenied: The actor is not an operator.
     """
     total = erasable(actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject)
-    labels = _given(tenant_id=tenant_id, identity_id=identity_id, subject=subject)
+    labels = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject)
     return jobs.begin(
         actor,
         Job.Kind.ERASE,
@@ -65,35 +68,35 @@ def erase(
         params={**labels, "before": latest_clock().isoformat()},
         action="payloads.erasure_begun",
         target=tenant_id,
-        # Their kinds alone: the audit would keep a person's label, or its hash, for good.
+        # Record only the field names. The audit log would otherwise keep a personal identifier.
         details={"labels": sorted(labels)},
     )
 
 
 def erasable(actor: Actor, **labels: str | None) -> int:
-    """Return how many events with these labels have a payload; labels and errors as for `erase`."""
+    """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
     require_operator(actor)
-    given = _given(**labels)
+    criteria = _drop_unset(**labels)
     faults = Faults()
-    for name in given:
-        faults.check(_check, name, given[name])
-    if not given:
+    for name in criteria:
+        faults.check(_validate_label, name, criteria[name])
+    if not criteria:
         faults.add("tenant_id", "give at least one of tenant_id, identity_id and subject")
     faults.finish()
     alias = conf.current().DATABASE
-    fanned_out = Event.objects.using(alias).filter(has_payload(), **given).count()
-    return fanned_out + count_waiting(given) + actions.events_with(alias, given).count()
+    fanned_out = Event.objects.using(alias).filter(has_payload(), **criteria).count()
+    return fanned_out + count_waiting(criteria) + actions.events_with(alias, criteria).count()
 
 
-def _given(**labels: str | None) -> dict[str, str]:
+def _drop_unset(**labels: str | None) -> dict[str, str]:
     return {name: value for name, value in labels.items() if value is not None}
 
 
-def _check(name: str, value: object) -> None:
+def _validate_label(name: str, value: object) -> None:
     text(name, value, at_most=LABELS[name])
 
 
-class _Row(NamedTuple):
+class _EventRow(NamedTuple):
     pk: int
     public_id: str
     outbox_alias: str | None
@@ -101,110 +104,113 @@ class _Row(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Portion(Portion):
-    """A portion of events; how far the erasure is then, and how many entries no fan-out had taken."""
+class _EraseBatch(Portion):
+    """A batch of events with the job's progress. `waiting` counts erased inbound and undispatched events."""
 
     progress: Progress
     waiting: int = 0
 
 
 class EraseSteps:
-    """Empties the outboxes, then walks the events by key, then waits for the requests that are under way.
+    """Erases outbox entries, then events in primary key order, and then waits for in-flight requests.
 
-    Outboxes go first, so that nothing more of what is meant is fanned out. In each database a crash repeats
-    what is done already.
+    Outboxes come first so that no more matching events are fanned out. Each step is safe to repeat after a
+    crash.
     """
 
     def look(self, alias: str, job: Job) -> Portion:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
         progress = Progress.of(job)
-        sent_to_us = actions.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
-        if erased := actions.erase_some(alias, sent_to_us, INBOUND):
-            return _Portion((), job.cursor, is_last=False, progress=progress, waiting=erased)
+        inbound_events = actions.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
+        if erased := actions.erase_some(alias, inbound_events, INBOUND):
+            return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=erased)
         waiting = empty_outboxes(progress)
         if progress.outboxes:
-            return _Portion((), job.cursor, is_last=False, progress=progress, waiting=waiting)
+            return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=waiting)
         if progress.last is None:
             progress.last = settle(alias)
-        rows = _meant(alias, progress)
+        rows = _select_events(alias, progress)
 
-        def read(low: int, high: int, limit: int) -> list[_Row]:
+        def read(low: int, high: int, limit: int) -> list[_EventRow]:
             found = rows.filter(pk__gt=low, pk__lte=high).order_by("pk")
-            return [_Row(*row) for row in found.values_list(*_Row._fields)[:limit]]
+            return [_EventRow(*row) for row in found.values_list(*_EventRow._fields)[:limit]]
 
         found = walk(read, lambda event: event.pk, after=job.cursor, last=progress.last, limit=BATCH)
-        events = _fitting(alias, found.rows)
+        events = _limit_batch(alias, found.rows)
         reached = events[-1].pk if len(events) < len(found.rows) else found.reached
-        targets = _without_entries(events, progress)
-        return _Portion(targets, reached, reached >= progress.last, progress=progress, waiting=waiting)
+        targets = _delete_outbox_entries(events, progress)
+        return _EraseBatch(targets, reached, reached >= progress.last, progress=progress, waiting=waiting)
 
-    def write(self, tx: Tx, job: Job, portion: Portion, now: datetime) -> Written:
-        """Remove what the delivery database holds; at the end also what came of requests meanwhile."""
-        if not isinstance(portion, _Portion):
-            raise TypeError(portion)
-        progress = portion.progress
-        erased = erase_events(tx, portion.rows, now) if portion.rows else Erased()
-        again = _again(tx, progress.busy, now) if portion.is_last else Erased(busy=progress.busy)
-        busy = sorted({*erased.busy, *again.busy})
+    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+        """Erase a batch from the delivery database.
+
+        After the last batch, also erase responses that came late.
+        """
+        if not isinstance(batch, _EraseBatch):
+            raise TypeError(batch)
+        progress = batch.progress
+        erased = erase_events(tx, batch.rows, now) if batch.rows else Erased()
+        revisited = _erase_in_flight(tx, progress.busy, now) if batch.is_last else Erased(busy=progress.busy)
+        busy = sorted({*erased.busy, *revisited.busy})
         note(tx, job.pk, {**progress.params(), "busy": busy})
-        if portion.is_last:
-            _forget_refused(tx.alias, progress)
-        written = Written(portion.waiting + erased.payloads, sum(each.is_away for each in portion.rows))
-        written.ended = [*erased.ended, *again.ended]
-        if portion.is_last:
-            written.rest = REST if busy else None
-            written.stop = "" if busy else progress.error()
-        return written
+        if batch.is_last:
+            _erase_rejected_records(tx.alias, progress)
+        result = Written(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
+        result.ended = [*erased.ended, *revisited.ended]
+        if batch.is_last:
+            result.rest = REST if busy else None
+            result.stop = "" if busy else progress.error()
+        return result
 
 
-def _forget_refused(alias: str, progress: Progress) -> None:
-    """Remove what records of topics said that were refused, unless they are certainly another tenant's."""
+def _erase_rejected_records(alias: str, progress: Progress) -> None:
+    """Clear the bodies of rejected topic records, unless they are known to belong to another tenant."""
     rows = RefusedRecord.objects.using(alias).filter(refused_at__lte=progress.before)
     if tenant_id := progress.labels.get("tenant_id"):
         rows = rows.filter(Q(subscription__tenant_id=tenant_id) | Q(subscription__tenant_id=None))
     rows.update(body=b"")
 
 
-def _meant(alias: str, progress: Progress) -> QuerySet[Event]:
-    """Return the events to look at: copies are as old as what they repeat."""
+def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
+    """Return the events to erase. A replay copy is judged by the recording time of its original."""
     events = Event.objects.using(alias)
     later = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
     copies = Q(replay_of__isnull=False) & ~Exists(later)
     return events.filter(Q(recorded_at__lte=progress.before) | copies, **progress.labels)
 
 
-def _fitting(alias: str, events: Sequence[_Row]) -> Sequence[_Row]:
-    """Return the first events, as many as one short transaction can do."""
+def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]:
+    """Truncate the batch so that its deliveries can be erased in one short transaction."""
     rows = Delivery.objects.using(alias).filter(event_id__in=[event.pk for event in events])
     counts = dict(rows.values_list("event_id").annotate(Count("pk")).order_by())
     deliveries = 0
-    for place, event in enumerate(events):
+    for index, event in enumerate(events):
         deliveries += counts.get(event.pk, 0)
-        if deliveries > DELIVERIES and place:
-            return events[:place]
+        if deliveries > DELIVERIES and index:
+            return events[:index]
     return events
 
 
-def _without_entries(events: Sequence[_Row], progress: Progress) -> list[Target]:
-    """Delete the entries that these events point to, as far as they can be reached."""
-    by_alias: dict[str, list[_Row]] = {}
+def _delete_outbox_entries(events: Sequence[_EventRow], progress: Progress) -> list[Target]:
+    """Delete these events' outbox entries, and mark the events whose outbox is unreachable."""
+    by_alias: dict[str, list[_EventRow]] = {}
     for event in events:
-        if event.outbox_alias:  # a copy has none of its own
+        if event.outbox_alias:  # A replay copy has no outbox entry.
             by_alias.setdefault(event.outbox_alias, []).append(event)
     for outbox_alias in by_alias.keys() - progress.unreachable.keys():
         rows = by_alias[outbox_alias]
         try:
             delete(outbox_alias, [(row.outbox_id or 0, row.public_id) for row in rows])
         except OutboxUnreachable as error:
-            progress.unreachable[outbox_alias] = error.why
-    return [Target(row.pk, is_away=row.outbox_alias in progress.unreachable) for row in events]
+            progress.unreachable[outbox_alias] = error.reason
+    return [Target(row.pk, is_unreachable=row.outbox_alias in progress.unreachable) for row in events]
 
 
-def _again(tx: Tx, busy: Collection[int], now: datetime) -> Erased:
-    """Come back to deliveries that were being sent."""
+def _erase_in_flight(tx: Tx, busy: Collection[int], now: datetime) -> Erased:
+    """Erase the deliveries that were in flight during an earlier batch."""
     keys = sorted(busy)
     if not keys:
         return Erased()
-    again = forget_deliveries(tx, keys[:DELIVERIES], now)
-    again.busy += keys[DELIVERIES:]
-    return again
+    revisited = forget_deliveries(tx, keys[:DELIVERIES], now)
+    revisited.busy += keys[DELIVERIES:]
+    return revisited

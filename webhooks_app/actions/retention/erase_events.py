@@ -1,8 +1,8 @@
-"""Taking the payloads of events out of the delivery database: bodies, what receivers answered, and digests.
+"""Erase event bodies, responses and digests from the delivery database.
 
-Lock order: events, then the state rows of their endpoints, then deliveries, then attempts. Whoever sends a
-body has claimed a delivery before it read the body: what is claimed while the bodies go is `busy`, and what
-came of it is forgotten once the claim is over.
+The lock order is events, endpoint state rows, deliveries, attempts. A worker always leases a delivery before
+it reads the body. Deliveries that are leased during an erasure are reported as `busy`, and their responses
+are erased after the lease ends.
 """
 
 from collections.abc import Collection, Sequence
@@ -25,15 +25,15 @@ ERROR = "event_unavailable"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An event whose payload is to go. `is_away`: its outbox entry cannot be reached, so it stays known."""
+    """An event to erase. If its outbox is unreachable, the reference to the outbox entry is kept."""
 
     id: int
-    is_away: bool = False
+    is_unreachable: bool = False
 
 
 @dataclass(slots=True)
 class Erased:
-    """What was done: payloads removed, deliveries ended, and those that are being sent just now."""
+    """The number of erased payloads, the finished deliveries and the IDs of deliveries still in flight."""
 
     payloads: int = 0
     ended: list[Ended] = field(default_factory=list)
@@ -41,52 +41,52 @@ class Erased:
 
 
 def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> Erased:
-    """Remove bodies, replies and digests of these events, and end their open deliveries.
+    """Erase these events' bodies, responses and digests, and dead-letter their pending deliveries.
 
-    A delivery that is being sent ends with its request, or when it comes due again.
+    A delivery in flight finishes when its request completes or when it is next due.
     """
-    keys = [target.id for target in targets]
-    payloads = _drop(tx, [target.id for target in targets if not target.is_away])
-    _end_fan_out(tx, keys, now)
-    deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=keys)
-    erased = _forget(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
+    event_ids = [target.id for target in targets]
+    payloads = _erase_bodies(tx, [target.id for target in targets if not target.is_unreachable])
+    _end_fan_out(tx, event_ids, now)
+    deliveries = Delivery.objects.using(tx.alias).filter(event_id__in=event_ids)
+    erased = _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
     erased.payloads = payloads
     return erased
 
 
 def forget_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> Erased:
-    """End what is open of these deliveries, whose events have no body any more, and forget their evidence."""
+    """Erase the responses of deliveries whose event is already erased, and dead-letter the pending ones."""
     deliveries = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids))
-    return _forget(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
+    return _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
 
 
-def _drop(tx: Tx, event_ids: Collection[int]) -> int:
+def _erase_bodies(tx: Tx, event_ids: Collection[int]) -> int:
     events = Event.objects.using(tx.alias).filter(pk__in=event_ids)
     Evidence.objects.using(tx.alias).filter(event_id__in=events.values("public_id")).update(salt=None)
     return events.filter(has_payload()).update(body=None, outbox_alias=None, outbox_id=None)
 
 
 def _end_fan_out(tx: Tx, event_ids: Collection[int], now: datetime) -> None:
-    """Let no more endpoints have these events."""
+    """Mark the events as fanned out, so that no more deliveries are created for them."""
     events = Event.objects.using(tx.alias).filter(pk__in=event_ids, fanned_out_at__isnull=True)
     events.update(fanned_out_at=now)
 
 
-def _forget(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> Erased:
-    """Do what there is to do about deliveries (key, endpoint's key)."""
+def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> Erased:
+    """Dead-letter and erase deliveries, passed as (delivery ID, endpoint ID) pairs."""
     if not rows:
         return Erased()
     deliveries = sorted(delivery_id for delivery_id, _ in rows)
     lock_states(tx, {endpoint_id for _, endpoint_id in rows})
     busy = _lock_deliveries(tx, deliveries, now)
     ended, _ = end_unsent(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
-    _fence(tx, deliveries, now)
-    _forget_evidence(tx, deliveries)
+    _clear_expired_leases(tx, deliveries, now)
+    _erase_attempt_data(tx, deliveries)
     return Erased(ended=ended, busy=busy)
 
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:
-    """Lock these rows; return those that somebody is sending."""
+    """Lock these deliveries and return the IDs of those with an active lease."""
     condition, ids = tx.dialect.among("id", delivery_ids)
     tx.execute(
         f"""SELECT id, COALESCE(lease_until >= %s, FALSE) FROM webhooks_app_delivery
@@ -96,14 +96,14 @@ def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list
     return [delivery_id for delivery_id, is_leased in tx.rows() if is_leased]
 
 
-def _fence(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:
-    """Take lapsed claims of ended deliveries away: a worker that wakes up is not to record its reply."""
+def _clear_expired_leases(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:
+    """Clear expired leases, so that a stalled worker cannot record a response after the erasure."""
     expired = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids), lease_until__lt=now)
     expired.update(lease_token=None, lease_until=None)
 
 
-def _forget_evidence(tx: Tx, delivery_ids: Sequence[int]) -> None:
-    """A receiver may have answered with what it was sent, and a digest tells who guesses right."""
+def _erase_attempt_data(tx: Tx, delivery_ids: Sequence[int]) -> None:
+    """Clear responses, which can echo the payload, and digests, which can confirm a guess of it."""
     selected = Among(F("delivery_id"), delivery_ids)
     attempts = Attempt.objects.using(tx.alias).filter(selected)
     attempts.update(reply_body=b"", reply_headers=[], body_sha256=None, signature="")

@@ -1,4 +1,4 @@
-"""The outboxes' part of an erasure: entries are deleted in short transactions of their own databases."""
+"""Erase outbox entries in short transactions on their own databases, and release quarantined entries."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -22,7 +22,7 @@ from ..access.actor import Actor, require_operator
 from ..jobs.rows import walk
 
 LABELS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256}
-# As long as the column that holds a job's error.
+# The length of the `Job.error` column.
 MAX_ERROR: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
 _FIX: Final = "make these DATABASES aliases reachable, then erase again"
@@ -30,11 +30,15 @@ _FIX: Final = "make these DATABASES aliases reachable, then erase again"
 
 @dataclass(slots=True)
 class Progress:
-    """The state of an erasure between two batches.
+    """The state of an erasure between batches.
 
-    `before`: later events are not meant. `outboxes` are still to be emptied: by alias the key that is reached
-    and the last one, None as long as nobody has asked. `unreachable`: by alias why. `last`: key of the last
-    event to look at, None until the outboxes are empty. `busy`: deliveries that were being sent.
+    Attributes:
+        labels: The values of `tenant_id`, `identity_id` and `subject` to match.
+        before: Events recorded after this time are not erased.
+        outboxes: The cursor and highest primary key (None until queried) of each unfinished outbox.
+        unreachable: The error name for each unreachable outbox.
+        last: The primary key of the last event to scan. None until the outboxes are finished.
+        busy: The IDs of deliveries that were in flight.
     """
 
     labels: Mapping[str, str]
@@ -46,20 +50,22 @@ class Progress:
 
     @classmethod
     def of(cls, job: Job) -> "Progress":
-        """Return where the job is."""
+        """Load the progress from a job's parameters."""
         params: Mapping[str, Any] = job.params
         before = params.get("before")
         return cls(
             labels={name: params[name] for name in LABELS if name in params},
             before=job.created_at if before is None else datetime.fromisoformat(before),
-            outboxes={alias: (reached, last) for alias, (reached, last) in _outboxes(params).items()},
+            outboxes={
+                alias: (reached, last) for alias, (reached, last) in _load_outbox_cursors(params).items()
+            },
             unreachable=dict(params.get("unreachable", {})),
             last=params.get("last"),
             busy=list(params.get("busy", [])),
         )
 
     def params(self) -> dict[str, Any]:
-        """Return it as the job keeps it."""
+        """Serialize the progress as job parameters."""
         return {
             **self.labels,
             "before": self.before.isoformat(),
@@ -70,38 +76,40 @@ class Progress:
         }
 
     def error(self) -> str:
-        """Return with what the job fails at its end, "" if all that it looked for is gone."""
+        """Return the job's final error, or "" if every outbox was reachable."""
         if not self.unreachable:
             return ""
-        names = ", ".join(f"{alias} ({why})" for alias, why in sorted(self.unreachable.items()))
-        most = MAX_ERROR - len(f"{UNREACHABLE}: ; {_FIX}")
-        return f"{UNREACHABLE}: {names if len(names) <= most else names[: most - 1] + '…'}; {_FIX}"
+        names = ", ".join(f"{alias} ({reason})" for alias, reason in sorted(self.unreachable.items()))
+        max_length = MAX_ERROR - len(f"{UNREACHABLE}: ; {_FIX}")
+        return (
+            f"{UNREACHABLE}: {names if len(names) <= max_length else names[: max_length - 1] + '…'}; {_FIX}"
+        )
 
 
-def _outboxes(params: Mapping[str, Any]) -> Mapping[str, tuple[int, int | None]]:
-    known: Mapping[str, tuple[int, int | None]] | None = params.get("outboxes")
-    return dict.fromkeys(conf.current().OUTBOX_DATABASES, (0, None)) if known is None else known
+def _load_outbox_cursors(params: Mapping[str, Any]) -> Mapping[str, tuple[int, int | None]]:
+    cursors: Mapping[str, tuple[int, int | None]] | None = params.get("outboxes")
+    return dict.fromkeys(conf.current().OUTBOX_DATABASES, (0, None)) if cursors is None else cursors
 
 
 def release_entries(actor: Actor, *, outbox_alias: str, ids: Collection[int]) -> int:
-    """Let entries that were set aside wait for the fan-out again; return how many.
+    """Release quarantined outbox entries for fan-out, and return the count.
 
-    Others are left alone. One whose event id belongs to another event will be set aside again at once.
+    Other entries are ignored. An entry whose event ID belongs to another event will be quarantined again.
 
     Args:
-        outbox_alias: the database they are in.
-        ids: their keys.
+        outbox_alias: The database that contains the entries.
+        ids: The primary keys of the entries.
 
     Raises:
-        PermissionDenied: not the operator.
+        PermissionDenied: The actor is not an operator.
     """
     require_operator(actor)
     with transaction.atomic(using=outbox_alias), transaction.atomic(using=conf.current().DATABASE):
-        aside = OutboxEntry.objects.using(outbox_alias).filter(
+        quarantined = OutboxEntry.objects.using(outbox_alias).filter(
             pk__in=ids, set_aside_at__isnull=False, dispatched_at__isnull=True
         )
-        event_ids = sorted(aside.select_for_update().values_list("event_id", flat=True))
-        aside.update(set_aside_at=None, failures=0)
+        event_ids = sorted(quarantined.select_for_update().values_list("event_id", flat=True))
+        quarantined.update(set_aside_at=None, failures=0)
         if event_ids:
             details = {"outbox": outbox_alias, "event_ids": event_ids}
             audit.record(actor, "outbox.released", details=details)
@@ -110,21 +118,21 @@ def release_entries(actor: Actor, *, outbox_alias: str, ids: Collection[int]) ->
 
 
 class Labelled(NamedTuple):
-    """An entry with the labels that were asked for. `waits`: no fan-out has finished with it."""
+    """An outbox entry that matches an erasure. `is_pending` is true until its fan-out has finished."""
 
     id: int
     event_id: str
-    waits: bool
+    is_pending: bool
 
 
 def read_labelled(
     tx: Tx, labels: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
 ) -> list[Labelled]:
-    """Return entries that were recorded up to `before`, in the order of their keys, the first excluded.
+    """Return the matching entries recorded up to `before`, in primary key order.
 
     Args:
-        labels: values of `tenant_id`, `identity_id` and `subject`, at least one.
-        between: keys, the first excluded.
+        labels: At least one of `tenant_id`, `identity_id` and `subject`, with the value to match.
+        between: An (exclusive, inclusive) range of primary keys.
     """
     low, high = between
     entries = OutboxEntry.objects.using(tx.alias).filter(
@@ -135,21 +143,23 @@ def read_labelled(
 
 
 def count_labelled(tx: Tx, labels: Mapping[str, str]) -> int:
-    """Return how many entries with these labels no fan-out has finished with."""
+    """Count the matching entries that are waiting for fan-out."""
     return OutboxEntry.objects.using(tx.alias).filter(dispatched_at__isnull=True, **labels).count()
 
 
 def last_key(tx: Tx) -> int:
-    """Return the highest key of the outbox."""
+    """Return the highest primary key in the outbox, or 0 if it is empty."""
     return OutboxEntry.objects.using(tx.alias).aggregate(last=Max("pk"))["last"] or 0
 
 
 def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:
-    """Delete entries by key and event id: an outbox that was set back gives its keys to other events."""
+    """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
     if ids:
         condition, values = tx.dialect.among("id", sorted(ids))
-        same, names = tx.dialect.among("event_id", sorted(event_ids))
-        tx.execute(f"DELETE FROM webhooks_app_outboxentry WHERE {condition} AND {same}", [*values, *names])
+        event_condition, names = tx.dialect.among("event_id", sorted(event_ids))
+        tx.execute(
+            f"DELETE FROM webhooks_app_outboxentry WHERE {condition} AND {event_condition}", [*values, *names]
+        )
 
 
 T = TypeVar("T")
@@ -160,40 +170,42 @@ Entry = tuple[int, str]
 
 
 class OutboxUnreachable(Exception):
-    """A database of the outbox does not answer, or the settings do not name it any more; `why` in a word."""
+    """An outbox database is unavailable or no longer configured.
 
-    def __init__(self, outbox_alias: str, why: str) -> None:
-        super().__init__(f"{outbox_alias}: {why}")
+    `reason` is the original exception's name.
+    """
+
+    def __init__(self, outbox_alias: str, reason: str) -> None:
+        super().__init__(f"{outbox_alias}: {reason}")
         self.outbox_alias = outbox_alias
-        self.why = why
+        self.reason = reason
 
 
 def empty_outboxes(progress: Progress) -> int:
-    """Delete the next entries with the labels, dispatched or not, of every outbox that is not empty yet.
+    """Delete the next batch of matching entries, dispatched or not, from each unfinished outbox.
 
-    Returns:
-        How many of them had not been fanned out.
+    Return how many of them had not been fanned out.
     """
     waiting = 0
     for outbox_alias in list(progress.outboxes):
         try:
-            waiting += _empty(progress, outbox_alias)
+            waiting += _erase_outbox_batch(progress, outbox_alias)
         except OutboxUnreachable as error:
-            progress.unreachable[outbox_alias] = error.why
+            progress.unreachable[outbox_alias] = error.reason
             del progress.outboxes[outbox_alias]
     return waiting
 
 
-def _empty(progress: Progress, outbox_alias: str) -> int:
+def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
     after, last = progress.outboxes[outbox_alias]
     if last is None:
         last = reach(outbox_alias, last_key)
 
     def read(low: int, high: int, limit: int) -> Sequence[Labelled]:
-        def look(tx: Tx) -> list[Labelled]:
+        def query(tx: Tx) -> list[Labelled]:
             return read_labelled(tx, progress.labels, progress.before, between=(low, high), limit=limit)
 
-        return reach(outbox_alias, look)
+        return reach(outbox_alias, query)
 
     found = walk(read, lambda entry: entry.id, after=after, last=last, limit=BATCH)
     delete(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
@@ -201,17 +213,17 @@ def _empty(progress: Progress, outbox_alias: str) -> int:
         del progress.outboxes[outbox_alias]
     else:
         progress.outboxes[outbox_alias] = (found.reached, last)
-    return sum(entry.waits for entry in found.rows)
+    return sum(entry.is_pending for entry in found.rows)
 
 
 def delete(outbox_alias: str, entries: Sequence[Entry]) -> None:
-    """Delete entries, given by key and event id. Raises OutboxUnreachable."""
+    """Delete entries, passed as (primary key, event ID) pairs. Raise OutboxUnreachable on failure."""
     ids, event_ids = [key for key, _ in entries], [event_id for _, event_id in entries]
     reach(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
 
 
 def count_waiting(labels: Mapping[str, str]) -> int:
-    """Return how many entries with the labels are not fanned out, in those outboxes that answer."""
+    """Count the matching entries that are waiting for fan-out in all reachable outboxes."""
     count = 0
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
@@ -220,28 +232,28 @@ def count_waiting(labels: Mapping[str, str]) -> int:
 
 
 def latest_clock() -> datetime:
-    """Return the time of that database whose clock is ahead: what was recorded by now is not later."""
-    moments = [transactions.db_now(conf.current().DATABASE)]
+    """Return the latest current time of all databases, which no existing `recorded_at` exceeds."""
+    times = [transactions.db_now(conf.current().DATABASE)]
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
-            moments.append(reach(outbox_alias, lambda tx: transactions.db_now(tx.alias)))
+            times.append(reach(outbox_alias, lambda tx: transactions.db_now(tx.alias)))
     # Some clocks are rounded to a millisecond.
-    return max(moments) + timedelta(milliseconds=1)
+    return max(times) + timedelta(milliseconds=1)
 
 
 def settle(alias: str) -> int:
-    """Wait for fan-outs that may have read what is deleted now; return the key of the last event."""
+    """Wait for running fan-outs, which may hold stale data, and return the highest event primary key."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         run_transaction(alias, partial(wait_for, name=fan_out_lock(outbox_alias)))
-    # Whoever came while it was locked has gone away again.
+    # Workers that found the lock taken have skipped their fan-out, so wake them again.
     publisher.wake()
     return Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
 
 
 def reach(outbox_alias: str, work: Callable[[Tx], T]) -> T:
-    """Do it in a short transaction of that database, which other databases than the delivery's may refuse.
+    """Run `work` in a short transaction on an outbox database.
 
-    Raises OutboxUnreachable.
+    Raise OutboxUnreachable on a database error, unless the outbox is in the delivery database.
     """
     try:
         return run_transaction(outbox_alias, work)

@@ -1,11 +1,12 @@
-"""Prune: delete what is past its retention, in short transactions that the path does not wait for.
+"""Delete data that is past its retention period, in short transactions that do not block deliveries.
 
-Deliveries go with their attempts when their end is old enough, test attempts by their age, events with
-their bodies by `occurred_at`, deleted endpoints once nothing is left of them. Never touched: outbox entries
-that are not dispatched yet, and events with open deliveries; prune ends the ones that are too old first.
-An event's index row, which holds no payload, stays until the last delivery that points to it is gone.
-Expired idempotency keys and signing secrets, jobs that ended long ago and full rate buckets go too, and what
-the sender noted of webhooks' health in the audit.
+Deliveries and their attempts are pruned by `finished_at`, test attempts by `created_at`, and events by
+`occurred_at`. Undispatched outbox entries are kept unless they are quarantined. Events with pending
+deliveries are kept too, so deliveries that are too old are expired first. An event's row stays, without its
+payload, until its last delivery is deleted. A deleted endpoint's row stays until nothing refers to it.
+
+Pruning also removes expired idempotency keys and signing secrets, old jobs, full token buckets and old audit
+entries.
 """
 
 import time
@@ -50,70 +51,72 @@ from .statistics import add_to_totals, merge_minutes, prune_statistics
 
 
 def prune_idempotency(sweep: Sweep) -> None:
-    """Delete expired keys, oldest first."""
+    """Delete expired idempotency keys, oldest first."""
     expired = IdempotencyRecord.objects.using(sweep.alias).filter(expires_at__lte=sweep.now)
-    _delete(sweep, "idempotency", expired, by="expires_at")
+    _delete_in_batches(sweep, "idempotency", expired, by="expires_at")
 
 
 def prune_set_aside(sweep: Sweep) -> None:
-    """Delete outbox entries that were set aside and are past their retention; nothing of them can be sent."""
+    """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         entries, after = OutboxEntry.objects.using(outbox_alias), 0
-        aside = entries.filter(set_aside_at__isnull=False).order_by("pk")
+        quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
         while sweep.goes_on():
             rows = list(
-                aside.filter(pk__gt=after).values_list("pk", "tenant_id", "occurred_at")[: sweep.batch]
+                quarantined.filter(pk__gt=after).values_list("pk", "tenant_id", "occurred_at")[: sweep.batch]
             )
             old = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= sweep.cutoff(tenant_id)]
-            sweep.counts["outbox"] += aside.filter(pk__in=old).delete()[0]
+            sweep.counts["outbox"] += quarantined.filter(pk__in=old).delete()[0]
             if len(rows) < sweep.batch:
                 break
-            after = rows[-1][0]
+            after, _, _ = rows[-1]
 
 
-# A bucket that was left alone for so long is full, and a full one need not be kept.
+# A bucket that is unused for this long has refilled, and a full bucket does not need a row.
 IDLE = timedelta(days=1)
 
 
 def prune_jobs(sweep: Sweep) -> None:
-    """Delete jobs that ended before the retention."""
+    """Delete jobs that finished before the retention cutoff."""
     rows = Job.objects.using(sweep.alias).filter(finished_at__lte=sweep.cutoff(None))
-    _delete(sweep, "jobs", rows)
+    _delete_in_batches(sweep, "jobs", rows)
 
 
 def prune_secrets(sweep: Sweep) -> None:
     """Delete signing secrets whose overlap has ended."""
-    _delete(sweep, "secrets", EndpointSecret.objects.using(sweep.alias).filter(expires_at__lte=sweep.now))
+    _delete_in_batches(
+        sweep, "secrets", EndpointSecret.objects.using(sweep.alias).filter(expires_at__lte=sweep.now)
+    )
 
 
 def prune_evidence(sweep: Sweep) -> None:
-    """Delete the chains of evidence after AUDIT_DAYS."""
+    """Delete evidence that is older than AUDIT_DAYS."""
     days = conf.current().AUDIT_DAYS
     if days is not None:
         rows = Evidence.objects.using(sweep.alias).filter(created_at__lte=sweep.now - timedelta(days=days))
-        _delete(sweep, "evidence", rows, by="created_at")
+        _delete_in_batches(sweep, "evidence", rows, by="created_at")
 
 
 def prune_receipts(sweep: Sweep) -> None:
-    """Delete receipts of deliveries that ended without them."""
+    """Delete old receipts that were never matched to a successful attempt."""
     rows = Receipt.objects.using(sweep.alias).filter(received_at__lte=sweep.cutoff(None))
-    _delete(sweep, "receipts", rows, by="received_at")
+    _delete_in_batches(sweep, "receipts", rows, by="received_at")
 
 
 def prune_links(sweep: Sweep) -> None:
-    """Delete links to the portal that ended a day ago; API keys stay."""
+    """Delete portal links that expired at least a day ago. API keys are kept."""
     rows = ApiKey.objects.using(sweep.alias).filter(public_id__startswith="ptl_")
-    _delete(sweep, "portal_links", rows.filter(expires_at__lte=sweep.now - IDLE))
+    _delete_in_batches(sweep, "portal_links", rows.filter(expires_at__lte=sweep.now - IDLE))
 
 
-# Longer than any policy tries.
+# Keep deduplication records for longer than any built-in retry schedule lasts.
 REMEMBERED = timedelta(days=8)
 
 
 def prune_received(sweep: Sweep) -> None:
-    """Delete what was remembered of events of other senders, who may replay them within a retention."""
+    """Delete the deduplication records of incoming webhooks once no more retries are expected."""
     rows = ReceivedEvent.objects.using(sweep.alias)
-    _delete(
+    _delete_in_batches(
         sweep,
         "received",
         rows.filter(received_at__lte=min(sweep.cutoff(None), sweep.now - REMEMBERED)),
@@ -122,22 +125,27 @@ def prune_received(sweep: Sweep) -> None:
 
 
 def prune_inbound(sweep: Sweep) -> None:
-    """Delete what providers have sent, but for what is still to be processed; they may repeat it for days."""
+    """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
     rows = InboundEvent.objects.using(sweep.alias).exclude(state=InboundEvent.State.PENDING)
     old = rows.filter(received_at__lte=min(sweep.cutoff(None), sweep.now - REMEMBERED))
-    _delete(sweep, "inbound", old, by="received_at")
+    _delete_in_batches(sweep, "inbound", old, by="received_at")
 
 
 def prune_refused(sweep: Sweep) -> None:
-    """Delete records of topics that were refused before the retention."""
+    """Delete topic records that were rejected before the retention cutoff."""
     rows = RefusedRecord.objects.using(sweep.alias).filter(refused_at__lte=sweep.cutoff(None))
-    _delete(sweep, "refused_records", rows, by="refused_at")
+    _delete_in_batches(sweep, "refused_records", rows, by="refused_at")
 
 
 def prune_buckets(sweep: Sweep) -> None:
-    """Delete the buckets that nobody has taken from for a day; a storage quota's fills over a retention."""
+    """Delete token buckets unused for a day.
+
+    Storage quotas take a retention period to refill and stay longer.
+    """
     rows = RateBucket.objects.using(sweep.alias).filter(updated_at__lte=sweep.now - IDLE)
-    _delete(sweep, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=sweep.cutoff(None)))
+    _delete_in_batches(
+        sweep, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=sweep.cutoff(None))
+    )
 
 
 def prune_audit(sweep: Sweep) -> None:
@@ -146,8 +154,10 @@ def prune_audit(sweep: Sweep) -> None:
     if days is None:
         return
     entries = AuditEntry.objects.using(sweep.alias)
-    _delete(sweep, "audit", entries.filter(PASSING, created_at__lte=sweep.cutoff(None)), by="created_at")
-    # The oldest come first, so no more of them are looked at than are deleted.
+    _delete_in_batches(
+        sweep, "audit", entries.filter(PASSING, created_at__lte=sweep.cutoff(None)), by="created_at"
+    )
+    # Primary key order is oldest first, so the scan stops soon after the last expired entry.
     while sweep.goes_on():
         oldest = entries.order_by("pk").values_list("pk", "created_at")[: sweep.batch]
         old = [pk for pk, at in oldest if at <= sweep.now - timedelta(days=days)]
@@ -156,7 +166,7 @@ def prune_audit(sweep: Sweep) -> None:
             return
 
 
-def _delete(sweep: Sweep, name: str, rows: QuerySet[Model], *, by: str = "pk") -> None:
+def _delete_in_batches(sweep: Sweep, name: str, rows: QuerySet[Model], *, by: str = "pk") -> None:
     while sweep.goes_on():
         with transaction.atomic(using=sweep.alias):
             chunk = rows.select_for_update(skip_locked=True).order_by(by)
@@ -167,14 +177,17 @@ def _delete(sweep: Sweep, name: str, rows: QuerySet[Model], *, by: str = "pk") -
 
 
 def prune_counted(sweep: Sweep) -> None:
-    """Do this in order and in one step's time: what is not added up yet is neither merged nor deleted."""
+    """Update the totals, then prune and merge the rows that they are computed from.
+
+    These tasks share one deadline, so rows are never merged or deleted before they have been counted.
+    """
     for work in (add_to_totals, prune_audit, prune_statistics, merge_minutes):
         work(sweep)
 
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """How many rows were deleted; `finished` is False when the time was over before the work."""
+    """The number of deleted rows of each kind. `finished` is false if the run reached its time limit."""
 
     events: int = 0
     deliveries: int = 0
@@ -225,15 +238,15 @@ def prune(
     max_seconds: float | None = None,
     tell: Callable[[Mapping[str, int]], None] | None = None,
 ) -> Pruned:
-    """Delete what is past RETENTION_DAYS, or its tenant's own retention.
+    """Delete data older than RETENTION_DAYS or the tenant's own retention period.
 
-    May be stopped at any time and run again; two at once do no harm.
+    It is safe to interrupt this function, run it again or run it concurrently.
 
     Args:
-        now: the moment to judge by; default: the database's time.
-        batch: rows of one transaction.
-        max_seconds: stop after the batch that passes it; None = run until done.
-        tell: called between batches with the counts so far.
+        now: The time from which cutoffs are calculated. Defaults to the database time.
+        batch: The number of rows per transaction.
+        max_seconds: Stop after the batch that exceeds this time. None runs to completion.
+        tell: A progress callback that receives the counts between batches.
     """
     alias = conf.current().DATABASE
     sweep = Sweep(
@@ -241,7 +254,7 @@ def prune(
         now or transactions.db_now(alias),
         batch,
         retention(alias, keep_on_error=True),
-        _deadline(max_seconds),
+        _compute_deadline(max_seconds),
         tell,
     )
     for step in _STEPS:
@@ -249,8 +262,8 @@ def prune(
         step(sweep)
     if sweep.counts.total():
         audit.record(operator("system", "prune"), "retention.pruned", details=dict(sweep.counts))
-    return Pruned(**sweep.counts, finished=not sweep.cut_short)
+    return Pruned(**sweep.counts, finished=not sweep.timed_out)
 
 
-def _deadline(max_seconds: float | None) -> float | None:
+def _compute_deadline(max_seconds: float | None) -> float | None:
     return None if max_seconds is None else time.monotonic() + max_seconds

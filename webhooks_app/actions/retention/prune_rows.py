@@ -1,4 +1,4 @@
-"""One run of prune: what it judges by, how long it may take, what it has deleted."""
+"""Prune deliveries, attempts, events and endpoints."""
 
 import time
 from collections import Counter
@@ -34,47 +34,47 @@ from ..endpoints.lifecycle import DELETED
 
 @dataclass(slots=True)
 class Sweep:
-    """The moment to judge by, rows per transaction, retention, end of patience, and the counts so far."""
+    """The settings, deadline and deletion counts of one pruning run."""
 
     alias: str
     now: datetime
     batch: int
     retention: Retention
     deadline: float | None
-    tell: Callable[[Mapping[str, int]], None] | None = None
+    on_progress: Callable[[Mapping[str, int]], None] | None = None
     counts: Counter[str] = field(default_factory=Counter)
-    cut_short: bool = False
-    # The present step's own end, and whether it has come.
-    step_ends: float | None = None
-    step_is_over: bool = False
+    timed_out: bool = False
+    # The current step's deadline, and whether it has passed.
+    step_deadline: float | None = None
+    step_timed_out: bool = False
 
     def begin_step(self) -> None:
-        """Give the next step half of the time that is left, or one could use it up in every run."""
-        self.step_is_over = False
+        """Give the next step half of the remaining time, so that one step cannot starve the later ones."""
+        self.step_timed_out = False
         if self.deadline is not None:
             now = time.monotonic()
-            self.step_ends = now + (self.deadline - now) / 2
+            self.step_deadline = now + (self.deadline - now) / 2
 
     def goes_on(self) -> bool:
-        """Tell how far it has come, and whether there is time for another batch; asked before each."""
-        if self.tell is not None:
-            self.tell(self.counts)
-        end = self.deadline if self.step_ends is None else self.step_ends
+        """Report progress and return whether there is time for another batch. Call this before each batch."""
+        if self.on_progress is not None:
+            self.on_progress(self.counts)
+        end = self.deadline if self.step_deadline is None else self.step_deadline
         if end is not None and time.monotonic() > end:
-            self.cut_short = self.step_is_over = True
-        return not self.step_is_over
+            self.timed_out = self.step_timed_out = True
+        return not self.step_timed_out
 
     def cutoff(self, tenant_id: str | None) -> datetime:
-        """Return the moment up to which the tenant's rows are past their retention."""
+        """Return the tenant's retention cutoff."""
         return self.retention.cutoff(self.now, tenant_id)
 
     @property
     def newest(self) -> datetime:
-        """The latest cutoff of any tenant: nothing after it can be past its retention."""
+        """The latest cutoff of any tenant. Newer rows are never pruned."""
         return self.now - timedelta(days=self.retention.shortest)
 
 
-# The lock row says up to which delivery a walk that was cut short had come.
+# The lock row that stores the delivery ID at which an interrupted scan resumes.
 WALKED = "prune"
 TOO_OLD = End(EXPIRED, "event_unavailable")
 # A fan-out that read the endpoint just before it was deleted may still add deliveries.
@@ -92,7 +92,7 @@ class _OldDelivery(NamedTuple):
 
 
 def end_orphans(sweep: Sweep) -> None:
-    """End what is still open at deleted endpoints."""
+    """Dead-letter the pending deliveries of deleted endpoints."""
     open_rows = Delivery.objects.using(sweep.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
     deleted = Endpoint.objects.using(sweep.alias).filter(Exists(open_rows), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
@@ -101,16 +101,16 @@ def end_orphans(sweep: Sweep) -> None:
 
 
 def prune_deliveries(sweep: Sweep) -> None:
-    """Delete deliveries that ended before the cutoff, and end open ones whose event is past its retention."""
-    for rows in _old_deliveries(sweep):
-        cutoffs = _cutoffs(sweep, rows)
+    """Delete deliveries that finished before the cutoff, and expire pending ones whose event is too old."""
+    for rows in _scan_old_deliveries(sweep):
+        cutoffs = _load_cutoffs(sweep, rows)
         _delete_deliveries(
             sweep, [r.pk for r in rows if r.finished_at is not None and r.finished_at <= cutoffs[r.pk]]
         )
-        _end(sweep, [r for r in rows if r.state == PENDING and r.occurred_at <= cutoffs[r.pk]])
+        _expire_deliveries(sweep, [r for r in rows if r.state == PENDING and r.occurred_at <= cutoffs[r.pk]])
 
 
-def _cutoffs(sweep: Sweep, rows: list[_OldDelivery]) -> dict[int, datetime]:
+def _load_cutoffs(sweep: Sweep, rows: list[_OldDelivery]) -> dict[int, datetime]:
     """Return the cutoff of each delivery, which is that of its event's tenant."""
     events = Event.objects.using(sweep.alias).filter(pk__in={row.event_id for row in rows})
     tenants = dict(events.values_list("pk", "tenant_id"))
@@ -118,13 +118,16 @@ def _cutoffs(sweep: Sweep, rows: list[_OldDelivery]) -> dict[int, datetime]:
 
 
 def end_held(sweep: Sweep) -> None:
-    """End what a pause or suspension has held past its retention; elsewhere the lease does when it is due."""
+    """Expire deliveries that a pause or suspension has held past their retention period.
+
+    At other endpoints, the lease step expires such deliveries when they become due.
+    """
     held = EndpointState.objects.using(sweep.alias).filter(held_from__isnull=False)
     for endpoint_id, tenant_id in held.order_by("pk").values_list("pk", "endpoint__tenant_id"):
-        # A tenant's own webhook has only its events; what another keeps for less time says nothing of them.
+        # A tenant's endpoint has only that tenant's events, so other tenants' cutoffs are irrelevant.
         after, newest = 0, sweep.newest if tenant_id is None else sweep.cutoff(tenant_id)
         while sweep.goes_on():
-            # All of them, for their keys say nothing of their age: somebody may have recovered them.
+            # Scan all pending rows. A recovered delivery can have a new primary key but an old event.
             old = Delivery.objects.using(sweep.alias).filter(
                 endpoint_id=endpoint_id, state=PENDING, event_id__gt=after, occurred_at__lte=newest
             )
@@ -132,17 +135,18 @@ def end_held(sweep: Sweep) -> None:
             rows = [_OldDelivery(*row) for row in found[: sweep.batch]]
             if not rows:
                 break
-            after, cutoffs = rows[-1].event_id, _cutoffs(sweep, rows)
-            _end(sweep, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
+            after, cutoffs = rows[-1].event_id, _load_cutoffs(sweep, rows)
+            _expire_deliveries(sweep, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
 
 
-def _old_deliveries(sweep: Sweep) -> Iterator[list[_OldDelivery]]:
-    """Walk the deliveries by key, oldest first, up to the first that was made after every cutoff.
+def _scan_old_deliveries(sweep: Sweep) -> Iterator[list[_OldDelivery]]:
+    """Yield batches of deliveries in primary key order, until one is newer than every cutoff.
 
-    A walk that is cut short is taken up by the next run: what stays for long would use up each run's time.
+    An interrupted scan resumes in the next run. Otherwise rows with a long retention period could use up the
+    time of every run.
     """
-    place = PipelineLock.objects.using(sweep.alias).get_or_create(name=WALKED)[0]
-    start = last = place.value
+    checkpoint = PipelineLock.objects.using(sweep.alias).get_or_create(name=WALKED)[0]
+    start = last = checkpoint.value
     while sweep.goes_on():
         rows = Delivery.objects.using(sweep.alias).filter(pk__gt=last).order_by("pk")
         chunk = [_OldDelivery(*row) for row in rows.values_list(*_OldDelivery._fields)[: sweep.batch]]
@@ -153,7 +157,7 @@ def _old_deliveries(sweep: Sweep) -> Iterator[list[_OldDelivery]]:
             if not start:
                 last = 0
                 break
-            start = last = 0  # now those before the place where it was taken up
+            start = last = 0  # Wrap around to the rows before the point where this scan resumed.
     PipelineLock.objects.using(sweep.alias).filter(name=WALKED).update(value=last)
 
 
@@ -161,7 +165,7 @@ def _delete_deliveries(sweep: Sweep, keys: list[int]) -> None:
     if not keys:
         return
     with transaction.atomic(using=sweep.alias):
-        # An ended one may be on its way once more, because somebody resends it.
+        # A finished delivery can be leased for a manual resend.
         rows = Delivery.objects.using(sweep.alias).filter(unleased(sweep.now), pk__in=keys)
         rows = rows.exclude(state=PENDING)
         locked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
@@ -170,7 +174,7 @@ def _delete_deliveries(sweep: Sweep, keys: list[int]) -> None:
         sweep.counts["deliveries"] += Delivery.objects.using(sweep.alias).filter(pk__in=locked).delete()[0]
 
 
-def _end(sweep: Sweep, rows: list[_OldDelivery]) -> None:
+def _expire_deliveries(sweep: Sweep, rows: list[_OldDelivery]) -> None:
     by_endpoint: dict[int, list[int]] = {}
     for row in rows:
         by_endpoint.setdefault(row.endpoint_id, []).append(row.pk)
@@ -180,9 +184,9 @@ def _end(sweep: Sweep, rows: list[_OldDelivery]) -> None:
 
 
 def prune_tests(sweep: Sweep) -> None:
-    """Delete test attempts, which belong to no delivery, by their age.
+    """Delete old test attempts, which have no delivery.
 
-    An attempt's key begins with its time, so the walk ends at the cutoff instead of at the end of the table.
+    An attempt's primary key starts with its timestamp, so the scan can stop at the cutoff.
     """
     last, bound = UUID(int=0), UUID(int=int(sweep.newest.timestamp() * 1000) << 80)
     while sweep.goes_on():
@@ -191,13 +195,13 @@ def prune_tests(sweep: Sweep) -> None:
         chunk = list(columns[: sweep.batch])
         if not chunk:
             return
-        last = chunk[-1][0]
+        last, _, _ = chunk[-1]
         keys = [pk for pk, created_at, tenant_id in chunk if created_at <= sweep.cutoff(tenant_id)]
         sweep.counts["attempts"] += Attempt.objects.using(sweep.alias).filter(pk__in=keys).delete()[0]
 
 
 def prune_endpoints(sweep: Sweep) -> None:
-    """Delete the rows of endpoints that were deleted and of which nothing is left."""
+    """Remove soft-deleted endpoints that have no deliveries or attempts left."""
     of_endpoint, last = {"endpoint_id": OuterRef("pk")}, 0
     while sweep.goes_on():
         with transaction.atomic(using=sweep.alias):
@@ -225,25 +229,25 @@ class _OldEvent(NamedTuple):
 
 
 def prune_events(sweep: Sweep) -> None:
-    """Delete each tenant's events from before its cutoff, unless deliveries of them are open."""
+    """Delete each tenant's events from before its cutoff, unless they have pending deliveries."""
     rows: list[_OldEvent] = []
-    for tenant_id in takewhile(lambda _: not sweep.step_is_over, _tenants(sweep)):
-        for chunk in _old_events(sweep, tenant_id):
+    for tenant_id in takewhile(lambda _: not sweep.step_timed_out, _iterate_tenants(sweep)):
+        for chunk in _scan_old_events(sweep, tenant_id):
             rows += chunk
             if len(rows) >= sweep.batch:
-                _delete_events(sweep, _without_body(sweep, rows))
+                _delete_events(sweep, _delete_outbox_entries(sweep, rows))
                 rows = []
-    _delete_events(sweep, _without_body(sweep, rows))
+    _delete_events(sweep, _delete_outbox_entries(sweep, rows))
 
 
-def _tenants(sweep: Sweep) -> Iterator[str | None]:
-    """Yield every tenant that has events, hopping through the index from one to the next; None is one too.
+def _iterate_tenants(sweep: Sweep) -> Iterator[str | None]:
+    """Yield None and then the ID of each tenant that has events, using one index lookup per tenant.
 
-    It begins anywhere, so that runs that are cut short do not leave the same tenants out each time.
+    The scan starts at a random tenant, so that interrupted runs do not always miss the same ones.
     """
     yield None
     events = Event.objects.using(sweep.alias).filter(tenant_id__isnull=False).order_by("tenant_id")
-    pivot = _any_tenant(sweep)
+    pivot = _pick_random_tenant(sweep)
     for part in (events.filter(tenant_id__gte=pivot), events.filter(tenant_id__lt=pivot)):
         tenant_id = part.values_list("tenant_id", flat=True).first()
         while tenant_id is not None:
@@ -251,20 +255,20 @@ def _tenants(sweep: Sweep) -> Iterator[str | None]:
             tenant_id = part.filter(tenant_id__gt=tenant_id).values_list("tenant_id", flat=True).first()
 
 
-def _any_tenant(sweep: Sweep) -> str:
+def _pick_random_tenant(sweep: Sweep) -> str:
     events = Event.objects.using(sweep.alias).order_by("pk")
-    ends = events.aggregate(low=Min("pk"), high=Max("pk"))
-    found = events.filter(pk__gte=randint(ends["low"] or 0, ends["high"] or 0)).first()
+    bounds = events.aggregate(low=Min("pk"), high=Max("pk"))
+    found = events.filter(pk__gte=randint(bounds["low"] or 0, bounds["high"] or 0)).first()
     return (found and found.tenant_id) or ""
 
 
-def _old_events(sweep: Sweep, tenant_id: str | None) -> Iterator[list[_OldEvent]]:
-    """Walk a tenant's old events in the order of the index (tenant, occurred_at)."""
+def _scan_old_events(sweep: Sweep, tenant_id: str | None) -> Iterator[list[_OldEvent]]:
+    """Yield batches of a tenant's old events in the order of the (tenant_id, occurred_at) index."""
     rows = Event.objects.using(sweep.alias).filter(
-        # An ended delivery may be on its way once more, because somebody resends it.
-        ~Exists(_deliveries(sweep).filter(Q(state=PENDING) | Q(lease_until__gte=sweep.now))),
-        # Of others only the row is left, for as long as a delivery needs it.
-        has_payload() | ~Exists(_deliveries(sweep)),
+        # A finished delivery can be leased for a manual resend.
+        ~Exists(_build_deliveries_subquery(sweep).filter(Q(state=PENDING) | Q(lease_until__gte=sweep.now))),
+        # Skip events whose payload is already gone and whose row a delivery still needs.
+        has_payload() | ~Exists(_build_deliveries_subquery(sweep)),
         tenant_id=tenant_id,
         occurred_at__lte=sweep.cutoff(tenant_id),
         fanned_out_at__isnull=False,
@@ -282,41 +286,41 @@ def _old_events(sweep: Sweep, tenant_id: str | None) -> Iterator[list[_OldEvent]
         after = following(("occurred_at", "pk"), (chunk[-1].occurred_at, chunk[-1].pk))
 
 
-def _deliveries(sweep: Sweep) -> QuerySet[Delivery]:
+def _build_deliveries_subquery(sweep: Sweep) -> QuerySet[Delivery]:
     return Delivery.objects.using(sweep.alias).filter(event_id=OuterRef("pk"))
 
 
-def _without_body(sweep: Sweep, rows: list[_OldEvent]) -> list[int]:
-    """Delete the dispatched outbox entries of these events; return the events that have none any more.
+def _delete_outbox_entries(sweep: Sweep, rows: list[_OldEvent]) -> list[int]:
+    """Delete these events' dispatched outbox entries, and return the IDs of events with no entry left.
 
-    The body goes first: should we stop in between, the event is still there for the next run.
+    The entry is deleted first so that, after an interruption, the next run can still find the event.
     """
     by_alias: dict[str, dict[int, int]] = {}
     for row in rows:
         if row.outbox_alias is not None and row.outbox_id is not None:
             by_alias.setdefault(row.outbox_alias, {})[row.outbox_id] = row.pk
-    bare = [row.pk for row in rows if row.outbox_id is None]
+    event_ids = [row.pk for row in rows if row.outbox_id is None]
     for outbox_alias, entries in by_alias.items():
         outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
         sweep.counts["outbox"] += outbox.filter(dispatched_at__isnull=False).delete()[0]
-        left = set(outbox.values_list("pk", flat=True))
-        bare += [pk for outbox_id, pk in entries.items() if outbox_id not in left]
-    return bare
+        remaining = set(outbox.values_list("pk", flat=True))
+        event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
+    return event_ids
 
 
 def _delete_events(sweep: Sweep, keys: list[int]) -> None:
-    """Delete events that no delivery points to; of the others the payload and all that tells of it."""
+    """Delete events without deliveries. For the others, clear the payload, responses and digests."""
     if not keys:
         return
     with transaction.atomic(using=sweep.alias):
         rows = Event.objects.using(sweep.alias).filter(pk__in=keys)
-        # From a digest and its salt one could guess what the events said.
-        names = list(rows.values_list("public_id", flat=True))
-        Evidence.objects.using(sweep.alias).filter(event_id__in=names).update(salt=None)
-        sweep.counts["events"] += rows.filter(~Exists(_deliveries(sweep))).delete()[0]
+        # A digest and its salt could be used to confirm a guess of the payload.
+        public_ids = list(rows.values_list("public_id", flat=True))
+        Evidence.objects.using(sweep.alias).filter(event_id__in=public_ids).update(salt=None)
+        sweep.counts["events"] += rows.filter(~Exists(_build_deliveries_subquery(sweep))).delete()[0]
         kept = rows.filter(has_payload())
         deliveries = Delivery.objects.using(sweep.alias).filter(event__in=kept).values_list("pk", flat=True)
-        # By their keys: a join might read the whole table.
+        # Pass a list of primary keys, because a join might scan the whole table.
         attempts = Attempt.objects.using(sweep.alias).filter(delivery__in=list(deliveries))
         attempts.update(body_sha256=None, signature="", reply_headers=[], reply_body=b"")
         kept.update(body=None, outbox_alias=None, outbox_id=None)

@@ -1,4 +1,4 @@
-"""Statistics grow old: after an hour minutes become one, and what is past the retention goes."""
+"""Merge per-minute statistics into hours, and delete those past the retention period."""
 
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
@@ -14,61 +14,61 @@ from .prune_rows import Sweep
 
 MINUTE = timedelta(minutes=1)
 KEPT_BY_MINUTE = timedelta(hours=1)
-# The lock row says up to which minute, in seconds since 1970, the minutes are merged.
+# The lock row that stores the Unix time up to which minutes have been merged.
 MERGED = "statistics"
 
 _COLUMNS = f"event_type, outcome, error, http_status, latency, count, {', '.join(Statistic.STATE_COLUMNS)}"
-_MERGE = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
+_MERGE_SQL = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
 SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {ADD_ON_CONFLICT}"""
 
 
 def add_to_totals(sweep: Sweep) -> None:
-    """Add up what is counted before any of it is merged or deleted: the tick may have stood still."""
+    """Update the totals before statistics are merged or deleted, in case the periodic sweep is behind."""
     while sweep.goes_on() and add_up(sweep.alias):
         pass
 
 
 def merge_minutes(sweep: Sweep) -> None:
-    """Merge each minute that is old enough into the first one of its hour."""
+    """Merge each minute that is old enough into the row for the start of its hour."""
     rows, locks = Statistic.objects.using(sweep.alias), PipelineLock.objects.using(sweep.alias)
-    last = _hour(sweep.now - KEPT_BY_MINUTE)
+    last = _truncate_to_hour(sweep.now - KEPT_BY_MINUTE)
     locks.get_or_create(name=MERGED)
     while sweep.goes_on():
         merged = datetime.fromtimestamp(locks.get(name=MERGED).value, UTC)
         oldest = rows.filter(at__gte=merged).aggregate(at=Min("at"))["at"]
         if oldest is None or oldest >= last:
             return
-        run_transaction(sweep.alias, partial(_merge, minute=oldest))
+        run_transaction(sweep.alias, partial(_merge_minute, minute=oldest))
 
 
-def _merge(tx: Tx, minute: datetime) -> None:
-    """Merge a minute, unless another run has done so meanwhile: its rows are gone then."""
+def _merge_minute(tx: Tx, minute: datetime) -> None:
+    """Merge one minute. This has no effect if a concurrent run has already merged it."""
     tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [MERGED])
-    if minute != _hour(minute):
-        tx.execute(_MERGE, [tx.dialect.time(_hour(minute)), tx.dialect.time(minute)])
+    if minute != _truncate_to_hour(minute):
+        tx.execute(_MERGE_SQL, [tx.dialect.time(_truncate_to_hour(minute)), tx.dialect.time(minute)])
         tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.time(minute)])
     until = int((minute + MINUTE).timestamp())
     PipelineLock.objects.using(tx.alias).filter(name=MERGED, value__lt=until).update(value=until)
 
 
 def prune_statistics(sweep: Sweep) -> None:
-    """Delete the hours before the retention, oldest first; those of tenants with a shorter one sooner."""
-    rows, general = Statistic.objects.using(sweep.alias), sweep.cutoff(None)
-    old = rows.filter(at__lte=general)
+    """Delete statistics past the default retention period, then those of tenants with a shorter period."""
+    rows, default_cutoff = Statistic.objects.using(sweep.alias), sweep.cutoff(None)
+    old = rows.filter(at__lte=default_cutoff)
     while sweep.goes_on() and (first := old.aggregate(at=Min("at"))["at"]) is not None:
         sweep.counts["statistics"] += old.filter(at=first).delete()[0]
-    if sweep.newest <= general:
+    if sweep.newest <= default_cutoff:
         return
-    sooner: dict[datetime, list[int]] = defaultdict(list)
+    ids_by_cutoff: dict[datetime, list[int]] = defaultdict(list)
     endpoints = Endpoint.objects.using(sweep.alias).filter(tenant_id__isnull=False).order_by("pk")
     for key, tenant_id in endpoints.values_list("pk", "tenant_id").iterator():
-        sooner[sweep.cutoff(tenant_id)].append(key)
-    for cutoff, keys in sooner.items():
-        for start in range(0, len(keys) if cutoff > general else 0, sweep.batch):
+        ids_by_cutoff[sweep.cutoff(tenant_id)].append(key)
+    for cutoff, keys in ids_by_cutoff.items():
+        for start in range(0, len(keys) if cutoff > default_cutoff else 0, sweep.batch):
             if sweep.goes_on():
-                theirs = rows.filter(endpoint_id__in=keys[start : start + sweep.batch], at__lte=cutoff)
-                sweep.counts["statistics"] += theirs.delete()[0]
+                expired = rows.filter(endpoint_id__in=keys[start : start + sweep.batch], at__lte=cutoff)
+                sweep.counts["statistics"] += expired.delete()[0]
 
 
-def _hour(moment: datetime) -> datetime:
-    return moment.replace(minute=0, second=0, microsecond=0)
+def _truncate_to_hour(value: datetime) -> datetime:
+    return value.replace(minute=0, second=0, microsecond=0)

@@ -1,6 +1,6 @@
-"""What every kind of broker has to do, against a real server. A kind's own tests are a subclass.
+"""Conformance tests that every broker destination must pass against a real server.
 
-A subclass says how to start a server, make a place in it, and read back by a plain client what is there.
+Each destination has a subclass that starts the server, creates a queue and reads it with a separate client.
 """
 
 import json
@@ -31,15 +31,15 @@ from webhooks_app.net.request import Certificates
 
 STRUCTURED = "application/cloudevents+json"
 SUBJECT = "Bücher/100 %"
-# Seconds within which a batch ends, and what a busy machine may take besides.
+# The batch timeout, and the allowance for a busy machine, in seconds.
 LIMIT, GRACE = 2.0, 1.5
-# Connections are kept by the webhook that they are for.
+# Connections are pooled by endpoint, so each configuration gets a new ID.
 _numbers = count()
 
 
 @dataclass
 class Found:
-    """A record as a plain client of the system reads it."""
+    """A stored record, as read by a separate client."""
 
     body: bytes
     media_type: str = ""
@@ -49,7 +49,7 @@ class Found:
 
 
 def event(number: int, *, key: str = "", size: int = 0) -> Message:
-    """Return a whole CloudEvent."""
+    """Return a structured CloudEvent."""
     body = json.dumps({"id": f"evt_{number}", "data": {"n": number, "pad": "x" * size}}).encode()
     return _message(number, Content(body, STRUCTURED), key)
 
@@ -60,7 +60,7 @@ def punctuated_event() -> Message:
 
 
 def bare_event(number: int) -> Message:
-    """Return the data of an event, with the attributes beside it as in HTTP."""
+    """Return a binary-mode CloudEvent."""
     attributes = {"specversion": "1.0", "id": f"evt_{number}", "subject": SUBJECT}
     headers = tuple((f"ce-{name}", quote(value)) for name, value in attributes.items())
     return _message(number, Content(b'{"n":1}', "application/json", headers), "")
@@ -80,12 +80,12 @@ def errors(sent: Sequence[Sent | None]) -> list[str]:
 
 
 class Conformance:
-    """The tests. `server` lives for the class; whoever kills it starts it again."""
+    """The shared tests. `server` is class-scoped, so a test that kills it must restart it."""
 
     kind: ClassVar[str]
-    # Whether attributes and signatures can stand beside the body.
+    # Whether messages can carry attributes and signatures in headers.
     has_headers: ClassVar[bool] = True
-    # Bytes of one event that the server refuses; None: it has no limit that a test can reach.
+    # An event size in bytes that the server rejects, or None if it has no practical limit.
     too_large: ClassVar[int | None] = None
 
     @classmethod
@@ -94,19 +94,19 @@ class Conformance:
         raise NotImplementedError
 
     def login(self) -> Login:
-        """Return who may write there."""
+        """Return credentials with write access."""
         return Login()
 
     def make(self, server: Server, name: str) -> str:
-        """Make a queue, topic or stream, and return the URL of a webhook for it."""
+        """Create a queue, topic or stream, and return its endpoint URL."""
         raise NotImplementedError
 
     def read(self, server: Server, name: str) -> list[Found]:
-        """Return all that is in it, the oldest first."""
+        """Return all stored records, oldest first."""
         raise NotImplementedError
 
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
-        """Return URLs and logins that cannot work, by what is wrong, and the error code of each."""
+        """Return invalid URLs and logins with their expected error codes, keyed by description."""
         raise NotImplementedError
 
     @pytest.fixture(scope="class")
@@ -120,7 +120,7 @@ class Conformance:
         settings.WEBHOOKS = {**settings.WEBHOOKS, **chosen}
 
     def config(self, url: str, **values: Any) -> EndpointConfig:
-        """Return a webhook's configuration."""
+        """Return an endpoint configuration."""
         policy = replace(STANDARD, connect_timeout=LIMIT, total_timeout=values.pop("seconds", 30.0))
         key = Key(SigningKey(("v1",), new_key(["v1"], b"k" * 64)), float("inf"))
         given = {"login": self.login(), **values}
@@ -141,7 +141,7 @@ class Conformance:
     def test_event_type_with_punctuation_is_accepted(self, server: Server):
         assert errors(send(self.config(self.make(server, "punctuation")), [punctuated_event()])) == [""]
 
-    def test_attributes_stand_beside_bare_data(self, server: Server):
+    def test_binary_mode_preserves_attributes(self, server: Server):
         if not self.has_headers:
             pytest.skip("the system has no headers")
         config = self.config(self.make(server, "bare"))
@@ -150,7 +150,7 @@ class Conformance:
         assert (found.body, found.media_type) == (b'{"n":1}', "application/json")
         assert found.attributes == {"specversion": "1.0", "id": "evt_1", "subject": SUBJECT}
 
-    def test_one_event_that_is_too_large_harms_no_other(self, server: Server):
+    def test_oversized_event_does_not_fail_the_others(self, server: Server):
         if self.too_large is None:
             pytest.skip("the server takes events of any size")
         config = self.config(self.make(server, "large"))
@@ -160,7 +160,7 @@ class Conformance:
         assert bodies == {each.content.body for each in batch if each is not batch[4]}
         assert errors(send(config, [event(100)])) == [""], "and the next batch goes on"
 
-    def test_each_misfortune_has_its_code(self, server: Server):
+    def test_misconfigurations_have_specific_error_codes(self, server: Server):
         expected, found = {}, {}
         for what, (url, login, code) in self.misfortunes(server).items():
             (sent,) = send(self.config(url, login=login, seconds=LIMIT * 2), [event(1)])
@@ -168,15 +168,16 @@ class Conformance:
             assert login.password not in repr(sent) or not login.password
         assert found == expected
 
-    def test_a_frozen_server_costs_no_more_than_its_time(self, server: Server):
+    def test_frozen_server_times_out(self, server: Server):
         url = self.make(server, "frozen")
         config = self.config(url, seconds=LIMIT)
         assert errors(send(config, [event(1)])) == [""]
-        # 20 MB: more than the buffers of a connection hold.
+        # 20 MB exceeds the socket buffers.
         batch = [event(number, size=200_000) for number in range(100, 200)]
         server.freeze()
         try:
-            for known in (config, replace(config, revision=2)):  # on a kept connection, and on a new one
+            # First on a reused connection, then on a new one.
+            for known in (config, replace(config, revision=2)):
                 started = time.monotonic()
                 found = errors(send(known, batch))
                 assert set(found) - {"not sent"} in ({"timeout"}, {"connect"})
@@ -186,7 +187,7 @@ class Conformance:
             server.thaw()
         assert errors(send(self.config(url), [event(4)])) == [""]
 
-    def test_a_dripping_server_costs_no_more_than_its_time(self, server: Server):
+    def test_slowly_responding_server_times_out(self, server: Server):
         url, port = self.make(server, "drip"), server.port
         with dripping() as other:
             config = self.config(url.replace(f":{port}", f":{other}"), seconds=LIMIT)
@@ -195,7 +196,7 @@ class Conformance:
             assert time.monotonic() - started < LIMIT + GRACE
 
     def test_after_a_crash_the_next_batch_works(self, server: Server):
-        """Also at a webhook that was idle meanwhile, and whose connection the server has closed."""
+        """This includes an idle endpoint whose pooled connection was closed by the crash."""
         url = self.make(server, "killed")
         busy, idle = self.config(url), self.config(url)
         assert errors(send(busy, [event(0)]) + send(idle, [event(1)])) == ["", ""]
@@ -206,7 +207,7 @@ class Conformance:
         for config in (busy, idle):
             assert errors(send(replace(config, url=url), [event(4)])) == [""]
 
-    def test_threads_and_children_do_not_meet(self, server: Server):
+    def test_threads_and_forks_do_not_share_connections(self, server: Server):
         config = self.config(self.make(server, "threads"))
         assert errors(send(config, [event(0)])) == [""]
         found: dict[int, list[str]] = {}
@@ -239,7 +240,7 @@ class Conformance:
 
 @contextmanager
 def dripping(said: bytes = b"\x01") -> Iterator[int]:
-    """A server that says one byte at a time, or whatever else, for ever; yields its port."""
+    """Run a server that sends data endlessly, by default one byte at a time, and yield its port."""
     stopped = threading.Event()
 
     def serve(listener: socket.socket) -> None:
@@ -268,7 +269,7 @@ def dripping(said: bytes = b"\x01") -> Iterator[int]:
 
 
 class Tunnel:
-    """TLS in front of a server without it, with a certificate for `localhost` or another name."""
+    """A TLS-terminating proxy with a certificate for `localhost` or another name."""
 
     def __init__(self, port: int, *, name: str = "localhost") -> None:
         self.authority = trustme.CA()
@@ -280,11 +281,11 @@ class Tunnel:
 
     @property
     def trust(self) -> Certificates:
-        """What a webhook has to trust."""
+        """The CA certificate that the endpoint must trust."""
         return Certificates(trusted=self.authority.cert_pem.bytes().decode())
 
     def close(self) -> None:
-        """Take no more connections."""
+        """Stop accepting connections."""
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
@@ -307,8 +308,7 @@ class Tunnel:
         back.start()
         _copy(client, server)
         back.join(PATIENCE)
-        # Only now: the number of a closed socket may be another connection's, into which the other side
-        # writes.
+        # Close only now, because the other thread could otherwise write to a reused file descriptor.
         for each in (client, server):
             each.close()
 
@@ -337,7 +337,7 @@ Tls = Callable[[str, int], str]
 
 
 def check_tls(case: Conformance, server: Server, encrypted: Tls) -> None:
-    """Check that a certificate is asked for its name and its authority; `encrypted` rewrites a URL."""
+    """Check that the certificate's host name and issuer are verified. `encrypted` converts a URL to TLS."""
     url = case.make(server, "tls")
     good, other = Tunnel(server.port), Tunnel(server.port, name="other.example.com")
     with closing(good), closing(other):

@@ -1,4 +1,4 @@
-"""What the mock cluster lacks: logins, as Kafka brokers ask for them (KIP-43, KIP-152; SCRAM by RFC 5802)."""
+"""SASL authentication for the mock Kafka cluster (KIP-43, KIP-152, and RFC 5802 for SCRAM)."""
 
 import hashlib
 import hmac
@@ -14,11 +14,11 @@ HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 
 
 class Gate:
-    """A broker's port that wants a login before it lets anything through to the mock.
+    """A proxy that requires authentication before it forwards requests to the mock cluster.
 
     Args:
-        rounds: of hashing that a login by SCRAM takes.
-        lifetime: milliseconds after which it wants another login; 0 is never.
+        rounds: The SCRAM iteration count.
+        lifetime: The session lifetime in milliseconds, or 0 for no limit.
     """
 
     def __init__(self, port: int, username: str, password: str, *, rounds: int = 4096, lifetime: int = 0):
@@ -30,7 +30,7 @@ class Gate:
         threading.Thread(target=self._serve, daemon=True).start()
 
     def close(self) -> None:
-        """Take no more connections."""
+        """Stop accepting connections."""
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
@@ -59,7 +59,7 @@ class Gate:
                     answer = _frame(mock)[4:]
                     _answer(client, number, _with_logins(answer) if kind == VERSIONS else answer)
                 else:
-                    return  # brokers hang up as well
+                    return  # Real brokers also disconnect.
 
     def _log_in(self, client: socket.socket, mechanism: str) -> bool:
         number, said = _step(client)
@@ -105,7 +105,7 @@ def _read(connection: socket.socket, size: int) -> bytes:
 
 
 def _request(client: socket.socket) -> tuple[int, int, bytes, bytes]:
-    """Return the kind of a request, its number, its body, and all of it."""
+    """Return a request's API key, correlation ID, body and raw bytes."""
     frame = _frame(client)
     kind, _, number, name = struct.unpack_from(">hhih", frame)
     return kind, number, frame[10 + name :], frame
@@ -126,7 +126,7 @@ def _outcome(code: int, said: bytes, lifetime: int) -> bytes:
 
 
 def _with_logins(versions: bytes) -> bytes:
-    """Add the requests of logins to those that the mock knows."""
+    """Add the SASL APIs to those that the mock cluster advertises."""
     code, count = struct.unpack_from(">hi", versions)
     known = struct.pack(">hi", code, count + 2) + versions[6 : 6 + 6 * count]
     return known + struct.pack(">hhhhhh", HANDSHAKE, 0, 1, AUTHENTICATE, 0, 1)

@@ -1,4 +1,4 @@
-"""Keys of NATS, and what its operators and accounts sign about each other."""
+"""NKeys and JWTs for NATS operators, accounts and users."""
 
 import binascii
 import json
@@ -7,7 +7,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-# The first bytes of public keys, and of seeds.
+# The prefix bytes of public keys and seeds.
 _PREFIXES = {"A": 0 << 3, "O": 14 << 3, "U": 20 << 3}
 _SEED = 18 << 3
 _UNLIMITED = {"subs": -1, "data": -1, "payload": -1}
@@ -28,7 +28,7 @@ class Key:
 
 
 def claims(kind: str, subject: Key, issuer: Key, **more: Any) -> str:
-    """Return a JWT in which the issuer says what the subject may do."""
+    """Return a JWT with the subject's permissions, signed by the issuer."""
     told = {"type": kind, "version": 2, **(_UNLIMITED if kind == "user" else {}), **more}
     parts = (
         {"typ": "JWT", "alg": "ed25519-nkey"},
@@ -44,7 +44,7 @@ def _url(data: bytes) -> str:
 
 _operator, _system, ACCOUNT = Key("O", b"o"), Key("A", b"s"), Key("A", b"a")
 _limits = {**_UNLIMITED, "imports": -1, "exports": -1, "wildcards": True, "conn": -1, "leaf": -1}
-# A server's configuration: its users are those of accounts that the operator has signed for.
+# A server configuration that accepts users of the accounts signed by the operator.
 OPERATOR = f"""
 operator: {claims("operator", _operator, _operator)}
 system_account: {_system.name}

@@ -1,4 +1,4 @@
-"""SQS, SNS, EventBridge and Kinesis take events, as moto plays them; what it never says is said for it."""
+"""The SQS, SNS, EventBridge and Kinesis destinations, tested against moto."""
 
 import json
 from collections.abc import Iterator
@@ -26,13 +26,13 @@ def client(server: Server, service: str) -> Any:
 
 
 class OfAWS(Conformance):
-    """What the services have in common."""
+    """Shared tests for the AWS services."""
 
     service: str
 
     @pytest.fixture(autouse=True)
     def _transport(self) -> Iterator[None]:
-        """It is made anew from the settings of each test."""
+        """Rebuild the transport from each test's settings."""
         https.reset()
         yield
         https.reset()
@@ -47,8 +47,8 @@ class OfAWS(Conformance):
     def url(self, server: Server, path: str) -> str:
         return f"{self.service}+http://localhost:{server.port}/{path}?region=eu-west-1"
 
-    def test_attributes_stand_beside_bare_data(self, server: Server):
-        """There is no room for them: they arrive as one CloudEvent."""
+    def test_binary_mode_preserves_attributes(self, server: Server):
+        """These services receive the attributes and the data as one structured CloudEvent."""
         config = self.config(self.make(server, "bare"))
         assert errors(send(config, [bare_event(1)])) == [""]
         (found,) = self.read(server, "bare")
@@ -70,12 +70,12 @@ class OfAWS(Conformance):
 
 
 class AlsoOfAWS(OfAWS):
-    """The way to all services is the same, so TestSQS alone goes it with every obstacle."""
+    """All services share the same transport, so only TestSQS runs the network failure tests."""
 
-    test_a_frozen_server_costs_no_more_than_its_time = None
-    test_a_dripping_server_costs_no_more_than_its_time = None
+    test_frozen_server_times_out = None
+    test_slowly_responding_server_times_out = None
     test_after_a_crash_the_next_batch_works = None
-    test_threads_and_children_do_not_meet = None
+    test_threads_and_forks_do_not_share_connections = None
 
 
 class TestSQS(OfAWS):
@@ -136,7 +136,7 @@ class TestSNS(AlsoOfAWS):
     too_large = 300_000
 
     def make(self, server: Server, name: str) -> str:
-        """Make a topic, and a queue that gets what is published there."""
+        """Create a topic and a queue that is subscribed to it."""
         client(server, "sqs").create_queue(QueueName=name)
         topics = client(server, "sns")
         topic = topics.create_topic(Name=name)["TopicArn"]
@@ -158,7 +158,7 @@ class TestEventBridge(AlsoOfAWS):
     has_headers = False
 
     def make(self, server: Server, name: str) -> str:
-        """Make a bus, and a queue that gets what is put there."""
+        """Create a bus and a queue that receives its events."""
         client(server, "sqs").create_queue(QueueName=name)
         buses = client(server, "events")
         buses.create_event_bus(Name=name)

@@ -1,4 +1,4 @@
-"""What services of AWS say, and moto never does: each answer has its meaning, whole or for one event."""
+"""Classification of AWS responses that moto does not produce, for whole requests and single events."""
 
 import hmac
 import json
@@ -36,7 +36,7 @@ def _settings(settings: Any) -> None:
 
 
 class Service:
-    """Takes the place of the transport; keeps what was asked."""
+    """A fake transport that records requests."""
 
     def __init__(self, answer: Answer) -> None:
         self.answer = answer
@@ -48,7 +48,7 @@ class Service:
 
 
 def says(status: int, body: str | dict[str, Any], **headers: str) -> Answer:
-    """Return a service that always says the same."""
+    """Return a service with a fixed response."""
     text = body if isinstance(body, str) else json.dumps(body)
     result = AttemptResult(http_status=status, body=text.encode(), headers=tuple(headers.items()))
     return lambda _: result
@@ -101,7 +101,7 @@ def as_xml(code: str, text: str = "") -> str:
         (S3, 200, "<html>Please log in</html>", "invalid_response"),
     ],
 )
-def test_refusals_of_a_whole_request(monkeypatch: Any, url: str, status: int, body: Any, error: str):
+def test_request_errors_are_classified(monkeypatch: Any, url: str, status: int, body: Any, error: str):
     found, service = ask(monkeypatch, url, says(status, body))
     assert found == [error]
     assert len(service.asked) == 1, "nothing is repeated, and nobody followed"
@@ -144,7 +144,7 @@ def _entries(rows: Sequence[str], **more: str) -> list[dict[str, str]]:
         (KINESIS, {"Records": _entries([""], SequenceNumber="1", ShardId="s")}, ["invalid_response"] * 3),
     ],
 )
-def test_each_event_has_its_own_answer(monkeypatch: Any, url: str, body: Any, expected: list[str]):
+def test_each_event_has_its_own_result(monkeypatch: Any, url: str, body: Any, expected: list[str]):
     assert ask(monkeypatch, url, says(200, body), 3)[0] == expected
 
 
@@ -170,7 +170,7 @@ def test_eventbridge_bus_is_checked_if_permitted(monkeypatch: Any, code: str, er
     assert sum(b"Entries" not in request.body for request in service.asked) == checks
 
 
-def test_one_event_that_spoils_a_request_is_found(monkeypatch: Any):
+def test_event_that_fails_a_request_is_isolated(monkeypatch: Any):
     def answer(request: Request) -> AttemptResult:
         entries = json.loads(request.body)["Entries"]
         if any("evt_3" in each["MessageBody"] for each in entries):
@@ -180,8 +180,8 @@ def test_one_event_that_spoils_a_request_is_found(monkeypatch: Any):
     assert ask(monkeypatch, SQS, answer, 6)[0] == ["", "", "", "payload_too_large", "", ""]
 
 
-def test_nothing_of_this_server_gets_into_a_request(monkeypatch: Any, caplog: Any):
-    """Neither its role, nor its settings, nor what it runs on; and no event into its log."""
+def test_server_environment_does_not_leak_into_requests(monkeypatch: Any, caplog: Any):
+    """The server's role, settings and platform are not sent, and events are not logged."""
     caplog.set_level("DEBUG")
     ours = {
         "AWS_ACCESS_KEY_ID": "AKIDOURS",
@@ -217,8 +217,8 @@ def test_each_webhook_signs_with_its_own_login(monkeypatch: Any):
 @pytest.mark.parametrize(
     "url", [SQS, SNS, EVENTS, KINESIS, f"{S3}/it's%20(new)", SQS.replace(".com/", ".com:8443/")]
 )
-def test_what_is_sent_is_what_was_signed(monkeypatch: Any, url: str):
-    """moto checks no signature, so it is made once more from the request that leaves."""
+def test_signature_matches_the_sent_request(monkeypatch: Any, url: str):
+    """moto does not verify signatures, so the test recomputes the signature of the outgoing request."""
     _, service = ask(monkeypatch, url, says(500, ""))
     (request,) = service.asked
     assert (
@@ -228,7 +228,7 @@ def test_what_is_sent_is_what_was_signed(monkeypatch: Any, url: str):
 
 
 def _signature(request: Request, secret: str) -> str:
-    """Return the signature of a request by the rules of AWS, version 4."""
+    """Return the AWS Signature Version 4 of a request."""
     parts = urlsplit(request.url)
     headers = {name.lower(): value for name, value in request.headers} | {"host": parts.netloc}
     said = headers["authorization"]
@@ -246,7 +246,7 @@ def _signature(request: Request, secret: str) -> str:
     return hmac.digest(key, text.encode(), "sha256").hex()
 
 
-def test_objects_have_the_one_checksum_that_every_store_knows(monkeypatch: Any):
+def test_objects_use_only_an_md5_checksum(monkeypatch: Any):
     _, service = ask(monkeypatch, "s3://storage.googleapis.com/bucket?region=auto", says(500, ""))
     (request,) = service.asked
     headers = {name.lower(): value for name, value in request.headers}
@@ -266,7 +266,7 @@ def test_objects_have_the_one_checksum_that_every_store_knows(monkeypatch: Any):
         "s3://s3.eu-west-1.amazonaws.com/",
     ],
 )
-def test_a_url_names_a_place(url: str):
+def test_url_validation(url: str):
     broker = broker_of(url)
     assert broker is not None
     with pytest.raises(Fault, match="must have a path such as"):

@@ -1,4 +1,4 @@
-"""Connections to brokers that are kept: each process has its own."""
+"""Each process has its own pool of broker connections."""
 
 import os
 import signal
@@ -7,13 +7,13 @@ from unittest.mock import Mock
 from webhooks_app.destinations.broker import Connections
 
 
-def test_a_child_does_not_wait_for_a_thread_of_its_parent():
+def test_fork_does_not_inherit_a_held_pool_lock():
     kept, place = Connections(), Mock()
     place.name = "whk_1:1"
     children: list[int] = []
 
     class Forking:
-        """Is looked at while nobody else may take a connection; just then the process forks."""
+        """A connection that forks the process while the pool's lock is held."""
 
         def is_quiet(self) -> bool:
             if (child := os.fork()) == 0:  # pragma: no cover

@@ -1,4 +1,4 @@
-"""What a request carries: golden headers, and custom ones that cannot replace ours."""
+"""The built-in and custom headers of an HTTP request."""
 
 import math
 from dataclasses import replace
@@ -41,10 +41,10 @@ def headers(
     *custom: tuple[str, str], message: Message = MESSAGE, signature: str = "v1,AAAA v1,BBBB"
 ) -> tuple[tuple[str, str], ...]:
     config = replace(CONFIG, headers=custom)
-    return https.request_headers(config, message, (("webhook-signature", signature),))
+    return https.build_request_headers(config, message, (("webhook-signature", signature),))
 
 
-def test_the_headers_are_the_golden_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_headers_match_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(https, "USER_AGENT", "django-webhooks-app/0.1.0")
     assert headers(("Authorization", "Bearer x"), ("X-Team", "blue")) == (
         ("Content-Type", "application/json"),
@@ -61,19 +61,19 @@ def test_the_headers_are_the_golden_ones(monkeypatch: pytest.MonkeyPatch) -> Non
     )
 
 
-def test_no_name_is_sent_twice() -> None:
+def test_no_header_is_sent_twice() -> None:
     names = [name.lower() for name, _ in headers()]
     assert len(set(names)) == len(names)
 
 
 def test_a_signature_wins_over_a_custom_header_of_its_name() -> None:
     config = replace(CONFIG, headers=(("Signature", "mine"), ("X-Team", "blue")))
-    sent = https.request_headers(config, MESSAGE, (("Signature", "ours"),))
+    sent = https.build_request_headers(config, MESSAGE, (("Signature", "ours"),))
     assert [value for name, value in sent if name == "Signature"] == ["ours"]
     assert sent[-1] == ("X-Team", "blue")
 
 
-def test_a_retry_keeps_the_event_and_marks_the_attempt() -> None:
+def test_retry_keeps_the_event_id_and_updates_the_attempt_headers() -> None:
     again = replace(MESSAGE, attempt_id="att_x", number=4, timestamp=1_700_009_000)
     retried = headers(message=again, signature="v1,CCCC")
     changed = {one[0] for one, two in zip(headers(), retried, strict=True) if one != two}
@@ -83,15 +83,15 @@ def test_a_retry_keeps_the_event_and_marks_the_attempt() -> None:
 @pytest.mark.parametrize(
     "custom", [("webhook-id", "evt_x"), ("Host", "x"), ("X", "a\r\nY: b"), ("X\n", "a"), ("X", "é"), ("X", 7)]
 )
-def test_b073_an_old_bad_row_is_an_error_that_names_it(custom: tuple[str, str]) -> None:
+def test_invalid_stored_header_is_reported(custom: tuple[str, str]) -> None:
     with pytest.raises(Fault) as raised:
         headers(("X-Good", "1"), custom)
     assert raised.value.path.startswith("headers/1/")
 
 
 @pytest.mark.parametrize("error", ["tls", "reset", "status_4xx"])
-def test_an_expired_client_certificate_is_named_whatever_the_receiver_says_of_it(error: str) -> None:
-    """Some close the connection, some answer 400."""
+def test_expired_client_certificate_is_reported_for_any_rejection(error: str) -> None:
+    """Some receivers close the connection, and others return 400."""
     key = Key(SigningKey(("v1",), Secret(bytes(32)), "1"), math.inf)
     config = replace(CONFIG, keys=(key,), certified_until=MESSAGE.timestamp - 1.0)
     status = 400 if error == "status_4xx" else None

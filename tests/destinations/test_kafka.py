@@ -1,4 +1,4 @@
-"""Kafka takes events."""
+"""The Kafka destination."""
 
 import json
 import socket
@@ -14,8 +14,8 @@ from webhooks_app.core.ssrf import Refused
 from webhooks_app.destinations import kafka_cluster
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.kafka import Kafka as Destination
-from webhooks_app.destinations.kafka_cluster import MECHANISMS, MOST_ROUNDS
-from webhooks_app.destinations.kinds import options_for
+from webhooks_app.destinations.kafka_cluster import MAX_SCRAM_ITERATIONS, MECHANISMS
+from webhooks_app.destinations.kinds import get_broker_options
 from webhooks_app.net.guard import target_of
 from webhooks_app.net.request import NetOptions
 
@@ -24,7 +24,7 @@ from .kafka_logins import Gate
 
 plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka is not installed")
 SHOP = Login("shop", "hunter2-x")
-# The number of a request that writes, and errors of Kafka's protocol.
+# The API key of Produce requests, and Kafka error codes.
 PRODUCE = 0
 TOO_LARGE, NOT_AUTHORIZED = 10, 29
 
@@ -92,14 +92,14 @@ class TestKafka(Conformance):
             (87, "refused"),
         ],
     )
-    def test_what_the_broker_says_of_a_batch(self, server: Server, code: int, expected: str):
+    def test_broker_errors_are_classified(self, server: Server, code: int, expected: str):
         config = self.config(self.make(server, "errors"))
         server.tell("errors", PRODUCE, code)
         (sent,) = send(config, [event(1)])
         assert (sent.result.error, bool(sent.result.detail)) == (expected, True)
         assert errors(send(config, [event(2)])) == [""]
 
-    def test_an_event_that_is_not_wanted_is_found_by_halving(self, server: Server):
+    def test_rejected_event_is_isolated_by_bisection(self, server: Server):
         config = self.config(self.make(server, "halves"))
         batch = [event(number) for number in range(10)]
         # All ten, the first five, 0 and 1, 2 and 3, 4 and 5, 4, and the rest.
@@ -109,9 +109,7 @@ class TestKafka(Conformance):
         assert [each.body for each in self.read(server, "halves")] == expected
 
     @pytest.mark.parametrize("denied", [[], ["127.0.0.2/32"]])
-    def test_a_broker_that_the_cluster_names_is_checked_too(
-        self, server: Server, settings: Any, denied: list[str]
-    ):
+    def test_advertised_broker_is_validated(self, server: Server, settings: Any, denied: list[str]):
         config = self.config(self.make(server, "elsewhere"), seconds=0.5)
         hosts = {"internal.example.com": ["127.0.0.2"]}
         settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": hosts, "DENY_NETWORKS": denied}
@@ -144,20 +142,22 @@ class TestKafka(Conformance):
         assert "hunter" not in caplog.text
 
     @pytest.mark.parametrize(("lifetime", "logins"), [(0, 1), (1, 2)])
-    def test_a_login_is_shown_again_before_it_ends(self, server: Server, lifetime: int, logins: int):
+    def test_client_reauthenticates_before_the_session_expires(
+        self, server: Server, lifetime: int, logins: int
+    ):
         url = self.make(server, "lifetime")
         with gate(server, lifetime=lifetime) as guarded:
             config = self.config(url.replace(f":{server.port}", f":{guarded.port}"), login=SHOP)
             assert [errors(send(config, [event(number)])) for number in range(2)] == [[""], [""]]
         assert guarded.logins == logins
 
-    def test_no_login_may_cost_much(self, server: Server):
+    def test_scram_iterations_are_limited(self, server: Server):
         url = self.make(server, "costly") + "?sasl_mechanism=SCRAM-SHA-256"
-        with gate(server, rounds=MOST_ROUNDS + 1) as guarded:
+        with gate(server, rounds=MAX_SCRAM_ITERATIONS + 1) as guarded:
             config = self.config(url.replace(f":{server.port}", f":{guarded.port}"), login=SHOP)
             assert errors(send(config, [event(1)])) == ["invalid_response"]
 
-    def test_partitions_are_those_that_other_clients_choose(self):
+    def test_partitioning_matches_other_clients(self):
         batch = [event(number, key=f"order/{number}") for number in range(40)]
         theirs: dict[bytes, int] = {}
         with Kafka(brokers=3) as cluster:
@@ -172,8 +172,8 @@ class TestKafka(Conformance):
         assert ours == [theirs[each.key.encode()] for each in batch]
         assert len(set(ours)) == 7
 
-    def test_a_cluster_cannot_name_brokers_without_end(self, monkeypatch: pytest.MonkeyPatch):
-        monkeypatch.setattr(kafka_cluster, "MOST_BROKERS", 2)
+    def test_number_of_brokers_is_limited(self, monkeypatch: pytest.MonkeyPatch):
+        monkeypatch.setattr(kafka_cluster, "MAX_BROKERS", 2)
         with Kafka(brokers=3) as cluster:
             cluster.tell("topic", "spread", 7)
             config = self.config(f"kafka://localhost:{cluster.port}/spread")
@@ -205,7 +205,7 @@ def _place(message: Any) -> dict[bytes, int]:
 
 @contextmanager
 def advertised(server: Kafka, host: str = "localhost", port: int | None = None) -> Iterator[None]:
-    """Have the cluster name another address of its broker for a while."""
+    """Temporarily make the cluster advertise a different broker address."""
     server.tell("advertise", 1, host, port or server.port)
     try:
         yield
@@ -215,7 +215,7 @@ def advertised(server: Kafka, host: str = "localhost", port: int | None = None) 
 
 @contextmanager
 def gate(server: Kafka, **options: int) -> Iterator[Gate]:
-    """Let clients of a cluster meet a login."""
+    """Require authentication for a cluster."""
     guarded = Gate(server.port, SHOP.username, SHOP.password, **options)
     with closing(guarded), advertised(server, port=guarded.port):
         yield guarded
@@ -230,14 +230,14 @@ def gate(server: Kafka, **options: int) -> Iterator[Gate]:
         ("orders", {"sasl_mechanism": "GSSAPI"}, "another sasl_mechanism"),
     ],
 )
-def test_a_url_that_leads_nowhere_is_refused(path: str, options: dict[str, str], told: str):
+def test_invalid_url_is_rejected(path: str, options: dict[str, str], told: str):
     Destination().check("orders.$type", {"sasl_mechanism": "PLAIN"})
     with pytest.raises(Fault, match=told):
         Destination().check(path, options)
 
 
-def test_brokers_may_be_at_the_usual_ports():
-    options = options_for(Destination(), NetOptions())
+def test_common_broker_ports_are_allowed():
+    options = get_broker_options(Destination(), NetOptions())
     for port in (9092, 9094, 9196):
         assert target_of(f"kafka+tls://b-1.example.com:{port}/orders", options).port == port
     for url in ("kafka+tls://b-1.example.com:443/orders", "kafka://b-1.example.com/orders"):

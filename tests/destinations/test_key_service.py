@@ -1,4 +1,4 @@
-"""Keys that a service holds: it makes them, it signs, and its failures are ours and not the receiver's."""
+"""Creating keys and signing with a key service. Its failures do not count against the endpoint."""
 
 import time
 from typing import Any
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.django_db
 
 
 class Kms:
-    """A service as clouds have them: it gives signatures as DER."""
+    """A fake key service that returns DER signatures, as cloud services do."""
 
     schemes = ("rfc9421-es256",)
     keys: dict[str, ec.EllipticCurvePrivateKey] = {}
@@ -57,9 +57,7 @@ def signed(endpoint: Any) -> dict[str, str]:
     )
 
 
-def test_the_service_makes_its_keys_and_signs(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-):
+def test_service_creates_keys_and_signs(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture):
     endpoint = make_endpoint(signing=["rfc9421-es256", "v1"])
     secret, held = EndpointSecret.objects.order_by("version")
     assert (held.scheme, secret.scheme) == ("rfc9421-es256", "v1")
@@ -74,14 +72,14 @@ def test_the_service_makes_its_keys_and_signs(
     assert "S3CRET" not in caplog.text
 
 
-def test_other_schemes_keep_their_keys_here():
+def test_other_schemes_use_local_keys():
     endpoint = make_endpoint(signing=["v1a"])
     assert open_secret(endpoint.public_id, 1, EndpointSecret.objects.get().sealed).startswith("whsk_")
     rotate_secret(OPERATOR, endpoint, signing=["rfc9421-es256"])
     assert len(signed(endpoint)["Signature"].split("webhook")) == 2
 
 
-def test_no_transaction_waits_for_the_service(monkeypatch: pytest.MonkeyPatch):
+def test_service_is_called_outside_transactions(monkeypatch: pytest.MonkeyPatch):
     depths, create = [], Kms.create_key
 
     def noted(self: Kms, endpoint_id: str) -> tuple[str, bytes]:
@@ -93,7 +91,7 @@ def test_no_transaction_waits_for_the_service(monkeypatch: pytest.MonkeyPatch):
     assert depths == [0, 0], "only the one of the test"
 
 
-def test_a_key_of_ones_own_is_not_replaced_unseen(monkeypatch: pytest.MonkeyPatch):
+def test_supplied_key_is_not_silently_replaced(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Kms, "schemes", ("v1a",))
     with pytest.raises(InvalidRequest, match="cannot be given"):
         make_endpoint(signing=["v1a"], secret=Ed25519.made_from(b"a" * 48).text)

@@ -1,4 +1,4 @@
-"""The example of the page "Add a destination" does what every kind has to do."""
+"""The documented example of a custom destination passes the conformance tests."""
 
 import re
 import sys
@@ -15,7 +15,7 @@ from .conformance import Conformance, Found, check_tls
 
 PAGE = Path(__file__).parents[2] / "docs/howto/add-a-destination.md"
 
-# Stores each line in a file named by its first word, and says so.
+# The server appends each line to the file named by its first word, and acknowledges it.
 PROGRAM = """
 import os, socketserver, sys
 class Handler(socketserver.StreamRequestHandler):
@@ -39,7 +39,7 @@ class LinesServer(Server):
 
     def __init__(self) -> None:
         super().__init__()
-        self.account = None  # another one may not run this Python
+        self.account = None  # Another user may not be able to run this interpreter.
 
     def command(self) -> Sequence[str]:
         return [sys.executable, "-c", f"import os; os.chdir({str(self.folder)!r})\n{PROGRAM}", str(self.port)]
@@ -50,7 +50,7 @@ class LinesServer(Server):
 
 @pytest.fixture(autouse=True, scope="module")
 def _example() -> None:
-    """Make a module of the page's class, as a host would."""
+    """Load the documented class as a module."""
     source = re.search(r"```python\n(.*?class Lines.*?)```", PAGE.read_text(), re.DOTALL)
     assert source is not None
     module = ModuleType("lines_example")

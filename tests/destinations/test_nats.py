@@ -1,4 +1,4 @@
-"""NATS JetStream takes events."""
+"""The NATS JetStream destination."""
 
 import base64
 import json
@@ -73,7 +73,7 @@ class TestNATS(Conformance):
         batch = [event(number, key=key) for number, key in enumerate(["denied", "other"] * 2)]
         assert errors(send(config, batch)) == ["unauthorized", ""] * 2
 
-    def test_a_stream_has_limits_of_its_own(self, server: Server):
+    def test_stream_limit_errors_are_classified(self, server: Server):
         full = self.config(self.make(server, "full", max_msgs=2, discard="new"))
         assert errors(send(full, [event(number) for number in range(4)])) == [
             "",
@@ -84,19 +84,19 @@ class TestNATS(Conformance):
         small = self.config(self.make(server, "small", max_msg_size=2_000))
         assert errors(send(small, [event(1), event(2, size=2_000)])) == ["", "payload_too_large"]
 
-    def test_a_repetition_is_stored_once_for_each_webhook(self, server: Server):
+    def test_retries_are_deduplicated_per_endpoint(self, server: Server):
         url = self.make(server, "again")
         for config in (self.config(url), self.config(f"{url}.more")):
             assert errors(send(config, [event(1)]) + send(config, [event(1)])) == ["", ""]
         assert [each.key for each in self.read(server, "again")] == ["again", "again.more"]
 
-    def test_a_key_is_one_part_of_the_subject(self, server: Server):
+    def test_key_is_one_subject_token(self, server: Server):
         config = self.config(f"{self.make(server, 'keys')}.$type.$key")
         assert errors(send(config, [event(1, key="order/7"), event(2, key="a.b *\r\nPUB >")])) == ["", ""]
         subjects = [each.key for each in self.read(server, "keys")]
         assert subjects == ["keys.order.paid.order/7", "keys.order.paid.a_b____PUB__"]
 
-    def test_a_server_that_talks_without_end_is_left(self):
+    def test_endless_response_is_aborted(self):
         with dripping(b"x" * 100_000) as port:
             sent = send(self.config(f"nats://localhost:{port}/orders"), [event(1)])
         assert errors(sent) == ["invalid_response"]
@@ -106,7 +106,7 @@ class TestNATS(Conformance):
         assert found == {"localhost": ["", "tls", "tls"], "other.example.com": ["tls", "tls", "tls"]}
 
     def _by_tls(self, name: str) -> list[str]:
-        """Return what becomes of events: trusting the right authority, trusting others, and unencrypted."""
+        """Return the results with the correct CA, with other CAs, and without TLS."""
         authority, server = trustme.CA(), Nats(USERS)
         certificate = authority.issue_cert(name)
         (server.folder / "key.pem").write_bytes(certificate.private_key_pem.bytes())
@@ -122,7 +122,7 @@ class TestNATS(Conformance):
 
     @pytest.mark.parametrize("way", ["token", "key", "account"])
     def test_logins_without_a_password(self, way: str):
-        """Those who are let in hear that there is no stream."""
+        """A missing-stream error shows that authentication succeeded."""
         user = Key("U", b"u")
         configuration, login = {
             "token": ('authorization { token: "hunter2" }', Login("", "hunter2")),
@@ -138,14 +138,14 @@ class TestNATS(Conformance):
 
 
 @pytest.mark.parametrize("path", ["", "orders.*", "orders.>", "orders..paid", "two words", ".orders"])
-def test_the_url_names_a_subject(path: str):
+def test_url_requires_a_subject(path: str):
     with pytest.raises(Fault, match="a subject"):
         NATS().check(path, {})
 
 
 @contextmanager
 def administrator(server: Server) -> Iterator[Any]:
-    """A plain client that asks JetStream's API; yields a function for that."""
+    """Yield a function that calls the JetStream API with a separate client."""
     with (
         socket.create_connection(("127.0.0.1", server.port)) as connection,
         connection.makefile("rb") as said,

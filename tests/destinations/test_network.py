@@ -1,4 +1,4 @@
-"""Network options: relaxations need DEBUG or TESTING; the early check of a URL answers in plain words."""
+"""Network options in development and production, and the messages of URL validation."""
 
 import re
 from pathlib import Path
@@ -31,7 +31,7 @@ def app(settings: Any):
 RELAXED = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [8443]}
 
 
-def test_testing_admits_plain_http_loopback_and_static_hosts(app):
+def test_testing_allows_plain_http_loopback_and_static_hosts(app):
     app(**RELAXED)
     options = net_options()
     assert options.rules.schemes == ("https", "http")
@@ -41,7 +41,7 @@ def test_testing_admits_plain_http_loopback_and_static_hosts(app):
     assert check_endpoint_url("http://a.bench:8443/x").host == "a.bench"
 
 
-def test_a_copied_development_setting_opens_nothing_in_production(app):
+def test_development_settings_have_no_effect_in_production(app):
     app(**RELAXED, TESTING=False)
     options = net_options()
     assert options.rules.schemes == ("https",)
@@ -55,14 +55,12 @@ def test_a_copied_development_setting_opens_nothing_in_production(app):
 @pytest.mark.parametrize(
     "url", ["http://localhost:9000/in", "http://shop.localhost/", "https://localhost:8443/"]
 )
-def test_the_development_setting_of_the_documentation_admits_a_local_receiver(
-    app, settings, monkeypatch, url
-):
+def test_documented_development_setting_allows_a_local_receiver(app, settings, monkeypatch, url):
     [block] = re.findall(r"```python\n(if DEBUG:\n.*?)```", PAGE.read_text(), re.DOTALL)
     settings.DEBUG, written = True, {"DEBUG": True, "WEBHOOKS": {}}
     settings.ALLOWED_HOSTS = ["localhost"]
     app(ALLOW_NETWORKS=[], STATIC_HOSTS={}, DENY_HOSTS=[], TESTING=False)
-    with pytest.raises(InvalidRequest, match="DEV_RECEIVERS admits receivers on this machine"):
+    with pytest.raises(InvalidRequest, match="enable DEV_RECEIVERS to allow receivers on this machine"):
         check_endpoint_url(url, by_customer=True)
     exec(block, written)
     app(**written["WEBHOOKS"], DENY_HOSTS=None)
@@ -75,13 +73,13 @@ def test_the_development_setting_of_the_documentation_admits_a_local_receiver(
     assert "DEV_RECEIVERS" not in str(caught.value)
 
 
-def test_debug_relaxes_as_well(app, settings):
+def test_debug_also_relaxes_the_rules(app, settings):
     app(**RELAXED, TESTING=False)
     settings.DEBUG = True
     assert net_options().rules.schemes == ("https", "http")
 
 
-def test_what_the_operator_sets_gets_there(app):
+def test_settings_are_passed_to_network_options(app):
     app(
         DENY_NETWORKS=["198.51.100.0/24"],
         NAT64_PREFIXES=["64:ff9b::/96"],
@@ -94,11 +92,11 @@ def test_what_the_operator_sets_gets_there(app):
     assert options.rules.deny_networks == ("198.51.100.0/24",)
     assert options.rules.nat64_prefixes == ("64:ff9b::/96",)
     assert options.rules.deny_hosts == (".own.com",)
-    # Each sender may keep its connection, or a busy webhook shakes hands anew for one in five deliveries.
+    # Each thread needs an idle connection. Otherwise, a busy endpoint reconnects for one in five deliveries.
     assert (options.ca_bundle, options.per_host) == ("/etc/ca.pem", 700)
 
 
-def test_the_hosts_own_names_are_refused_unless_named_otherwise(app, settings):
+def test_project_host_names_are_blocked_by_default(app, settings):
     settings.ALLOWED_HOSTS = ["*", "shop.customer.com", ".own.com"]
     assert net_options().rules.deny_hosts == ("shop.customer.com", ".own.com")
     for host in ("shop.customer.com", "api.own.com", "own.com"):
@@ -111,18 +109,18 @@ def test_the_hosts_own_names_are_refused_unless_named_otherwise(app, settings):
 @pytest.mark.parametrize(
     ("url", "said"),
     [
-        (None, "must be text"),
-        ("ftp://a.bench/", "https:// and a host; the operator's setting DESTINATIONS decides"),
-        ("http://a.bench/", "https:// and a host; DEV_RECEIVERS admits receivers on this machine"),
+        (None, "must be a string"),
+        ("ftp://a.bench/", "https:// and a host; see the DESTINATIONS setting"),
+        ("http://a.bench/", "https:// and a host; enable DEV_RECEIVERS to allow receivers on this machine"),
         ("https://user@a.bench/", "username:password encoded in Base64"),
-        ("https://a.bench:22/", "port 22 is not allowed; the operator's setting EXTRA_PORTS decides"),
+        ("https://a.bench:22/", "port 22 is not allowed; see the EXTRA_PORTS setting"),
         ("https://10.0.0.1/", "a name, not an IP address"),
-        ("https://billing.internal/", "a local or reserved name; the operator's setting ALLOW_HOSTS decides"),
-        ("https://own.customer.com/", "one of our own; the operator's setting DENY_HOSTS decides"),
+        ("https://billing.internal/", "a local or reserved name; see the ALLOW_HOSTS setting"),
+        ("https://own.customer.com/", "one of our own; see the DENY_HOSTS setting"),
         ("https://a.bench/" + "x" * 2048, "the URL is longer than 2048 characters"),
     ],
 )
-def test_a_refusal_names_the_setting_that_decides(app, url, said):
+def test_error_names_the_relevant_setting(app, url, said):
     app(DENY_HOSTS=["own.customer.com"])
     with pytest.raises(InvalidRequest) as caught:
         check_endpoint_url(url)
@@ -132,16 +130,16 @@ def test_a_refusal_names_the_setting_that_decides(app, url, said):
 
 
 @pytest.mark.parametrize("url", ["https://a.bench:22/", "https://billing.internal/"])
-def test_customers_are_told_to_ask_and_the_log_names_the_setting(app, url, caplog):
+def test_setting_is_logged_but_not_shown_to_customers(app, url, caplog):
     with (
-        pytest.raises(InvalidRequest, match=r"; ask the operator$"),
+        pytest.raises(InvalidRequest, match=r"; contact the administrator$"),
         caplog.at_level("INFO", "webhooks_app.destinations"),
     ):
         check_endpoint_url(url, by_customer=True)
-    assert "the operator's setting" in caplog.messages[0]
+    assert caplog.messages[0].endswith(("see the EXTRA_PORTS setting", "see the ALLOW_HOSTS setting"))
 
 
-def test_a_named_internal_receiver_may_have_a_private_address(app, settings, monkeypatch):
+def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
     answers = {"billing.internal": ("10.1.2.3",), "hooks.customer.com": ("10.1.2.3",)}
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: answers[host])
     app(ALLOW_HOSTS=["Billing.internal"], TESTING=False)
@@ -157,13 +155,13 @@ def test_a_named_internal_receiver_may_have_a_private_address(app, settings, mon
 @pytest.mark.parametrize(
     ("address", "said"),
     [
-        ("10.1.2.3", "(private); the operator's setting ALLOW_NETWORKS decides"),
-        ("fc00::1", "; the operator's setting ALLOW_NETWORKS decides"),
+        ("10.1.2.3", "(private); see the ALLOW_NETWORKS setting"),
+        ("fc00::1", "; see the ALLOW_NETWORKS setting"),
         ("169.254.169.254", "the name resolves to a refused address (cloud metadata)"),
         ("198.51.100.1", "the name resolves to a refused address (denied by the operator)"),
     ],
 )
-def test_a_refused_address_names_the_setting_only_if_that_could_admit_it(app, address, said):
+def test_blocked_address_error_names_a_setting_only_if_it_would_help(app, address, said):
     app(STATIC_HOSTS={"a.bench": [address]}, DENY_NETWORKS=["198.51.100.0/24"])
     with pytest.raises(InvalidRequest) as caught:
         check_endpoint_url("https://a.bench/")
@@ -186,7 +184,7 @@ def test_customers_cannot_tell_internal_names_from_those_that_do_not_exist(app, 
     assert "(private)" in caplog.messages[0]
 
 
-def test_an_inner_address_is_refused_without_being_told(app):
+def test_error_does_not_reveal_a_private_address(app):
     app(STATIC_HOSTS={"a.bench": ["10.1.2.3"]})
     with pytest.raises(InvalidRequest, match="ALLOW_NETWORKS") as caught:
         check_endpoint_url("https://a.bench/")
@@ -210,6 +208,6 @@ def test_the_target_is_returned(app):
     assert check_endpoint_url("https://A.Bench/x?y=1") == Target("https", "a.bench", 443, "/x?y=1")
 
 
-def test_where_a_stored_url_leads(app):
+def test_stored_url_is_normalized(app):
     assert known_target("HTTPS://A.bench:443") == known_target("https://a.bench/")
     assert known_target("https://10.0.0.1/") is None

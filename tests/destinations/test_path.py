@@ -1,4 +1,4 @@
-"""A broker's webhook on the whole path: registered, sent in batches, recorded, replayed like any other."""
+"""Broker endpoints in the delivery pipeline: registration, batching, recording and replay."""
 
 from typing import Any
 
@@ -66,7 +66,7 @@ def test_order_is_kept(ordering: str):
     assert all(ids == sorted(ids) for ids in by_key.values())
 
 
-def test_what_is_sent_again_by_hand_is_no_repetition():
+def test_manual_retry_has_a_new_deduplication_id():
     endpoint = registered()
     emit_many(1)
     inline.run()
@@ -83,17 +83,17 @@ def test_what_is_sent_again_by_hand_is_no_repetition():
 @pytest.mark.parametrize(
     ("url", "told"),
     [
-        ("memory://localhost/orders?wat=1", "has the option wat"),
+        ("memory://localhost/orders?wat=1", "has the unknown option wat"),
         ("kafka://localhost/orders", "must start with"),
         ("memory://10.0.0.1/orders", "must be a name"),
     ],
 )
-def test_a_url_that_leads_nowhere_is_refused(url: str, told: str):
+def test_invalid_url_is_rejected(url: str, told: str):
     with pytest.raises(InvalidRequest, match=told):
         registered(url)
 
 
-def test_a_login_is_sealed_and_does_not_move_to_another_server():
+def test_login_is_encrypted_and_not_sent_to_another_server():
     login = {"username": "shop", "password": "hunter2"}
     endpoint = registered(authentication={"login": login})
     assert "hunter2" not in str(endpoint.authentication)

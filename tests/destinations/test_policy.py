@@ -1,4 +1,4 @@
-"""The policy of an endpoint: by name, with its own values, whatever its row says."""
+"""Resolving an endpoint's policy from its name and its stored overrides."""
 
 import json
 from collections.abc import Iterator
@@ -25,12 +25,12 @@ def test_presets(name: str) -> None:
     assert resolve(name, "{}") == PRESETS[name]
 
 
-def test_a_policy_of_the_operators_own_with_an_endpoints_values() -> None:
+def test_overrides_apply_to_a_custom_policy() -> None:
     found = resolve("patient", json.dumps({"breaker": False}))
     assert found == replace(STRICT, name="patient", jitter=0.0, breaker=None)
 
 
-def test_one_combination_is_one_object() -> None:
+def test_resolved_policies_are_cached() -> None:
     assert resolve("patient", "{}") is resolve("patient", "{}")
 
 
@@ -44,8 +44,8 @@ def test_one_combination_is_one_object() -> None:
         ({"window": None, "time_to_live": 1e9}, {"window": None, "time_to_live": 8 * 86_400.0}),
     ],
 )
-def test_values_taken_under_other_bounds_are_brought_within_the_present_ones(stored: Any, now: Any) -> None:
-    """An endpoint must not lose its schedule because the largest reply has become smaller."""
+def test_stored_overrides_are_clamped_to_current_bounds(stored: Any, now: Any) -> None:
+    """Lowering the response size limit must not discard an endpoint's retry schedule."""
     assert resolve("strict", json.dumps(stored)) == replace(STRICT, **now)
 
 
@@ -56,7 +56,7 @@ def test_values_that_are_no_longer_allowed_are_left_out(overrides: str) -> None:
     assert resolve("strict", overrides) == STRICT
 
 
-def test_a_policy_that_is_gone_is_the_default_one() -> None:
+def test_unknown_policy_falls_back_to_the_default() -> None:
     assert resolve("gone", "{}") == STANDARD
     with override_settings(WEBHOOKS={"DEFAULT_POLICY": "strict"}):
         assert resolve("gone", '{"jitter": 0}') == replace(STRICT, jitter=0.0)
@@ -64,7 +64,7 @@ def test_a_policy_that_is_gone_is_the_default_one() -> None:
         assert resolve("gone", "{}") == STANDARD
 
 
-def test_other_settings_are_other_policies() -> None:
+def test_changing_settings_clears_the_cache() -> None:
     assert resolve("patient", "{}").jitter == 0
     with override_settings(WEBHOOKS={"POLICIES": {"patient": {"base": "strict", "jitter": 0.5}}}):
         assert resolve("patient", "{}").jitter == 0.5

@@ -1,4 +1,4 @@
-"""RabbitMQ takes events."""
+"""The RabbitMQ destination."""
 
 import contextlib
 from dataclasses import replace
@@ -79,7 +79,7 @@ class TestRabbitMQ(Conformance):
         config = replace(self.config(self.make(server, "copies")), headers=(("CC", "not a list"),))
         assert errors(send(config, [event(1)])) == ["unavailable"]
 
-    def test_a_full_queue_is_tried_again(self, server: Server):
+    def test_full_queue_is_retried(self, server: Server):
         with self._client(server) as client:
             limits = {"x-max-length": 2, "x-overflow": "reject-publish"}
             client.channel().queue_declare("short", durable=True, auto_delete=False, arguments=limits)
@@ -87,7 +87,7 @@ class TestRabbitMQ(Conformance):
         found = errors(send(config, [event(number) for number in range(5)]))
         assert sorted(set(found)) == ["", "throttled"]
 
-    def test_a_large_batch_that_no_queue_wants(self, server: Server):
+    def test_large_unroutable_batch(self, server: Server):
         config = self.config(f"amqp://localhost:{server.port}/?queue=nope")
         batch = [event(number, size=20_000) for number in range(200)]
         assert set(errors(send(config, batch))) == {"target_missing"}
@@ -101,15 +101,15 @@ class TestRabbitMQ(Conformance):
 
 
 @pytest.mark.parametrize("options", [{}, {"queue": "a", "exchange": "b"}])
-def test_the_url_names_one_place(options: dict[str, str]):
+def test_url_requires_either_a_queue_or_an_exchange(options: dict[str, str]):
     with pytest.raises(Fault, match="queue or an exchange"):
         Destination().check("", options)
 
 
 @pytest.mark.parametrize(("wanted", "used"), [(0, 131_072), (600_000_000, 131_072), (65_536, 65_536)])
-def test_a_server_does_not_choose_how_much_memory_a_connection_takes(wanted: int, used: int):
+def test_server_frame_size_is_limited(wanted: int, used: int):
     client = Client.__new__(Client)
     client.channel_max, client.frame_max = 0, 0
-    with contextlib.suppress(AttributeError):  # there is nobody to answer
+    with contextlib.suppress(AttributeError):  # There is no server to send to.
         client._on_tune(0, wanted, 0)
     assert client.frame_max == used

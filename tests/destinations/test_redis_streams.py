@@ -1,4 +1,4 @@
-"""Redis takes events in streams."""
+"""The Redis Streams destination."""
 
 import pytest
 import redis
@@ -69,7 +69,7 @@ class TestRedisStreams(Conformance):
         assert errors(send(self.config(f"redis://localhost:{server.port}/$type"), [message])) == [""]
         assert len(self.read(server, message.event_type)) == 1
 
-    def test_what_finds_no_memory_is_tried_again(self, server: Server):
+    def test_out_of_memory_error_is_retried(self, server: Server):
         config = self.config(self.make(server, "full"))
         with self._client(server) as client:
             client.config_set("maxmemory", 1)
@@ -79,7 +79,7 @@ class TestRedisStreams(Conformance):
                 client.config_set("maxmemory", 0)
         assert errors(send(config, [event(3)])) == [""]
 
-    def test_events_count_once_enough_replicas_have_them(self, server: Server):
+    def test_success_requires_enough_replicas(self, server: Server):
         config = self.config(f"{self.make(server, 'copied')}?replicas=1", login=Login())
         assert errors(send(config, [event(1), event(2)])) == ["unavailable"] * 2
         with Redis() as other, self._client(other) as replica, self._client(server) as client:
@@ -91,12 +91,12 @@ class TestRedisStreams(Conformance):
             assert errors(send(config, [event(3)])) == [""]
             assert replica.xlen("copied") == 3
 
-    def test_a_server_that_talks_without_end_is_left(self):
+    def test_endless_response_is_aborted(self):
         with dripping(b"x" * 100_000) as port:
             sent = send(self.config(f"redis://localhost:{port}/orders"), [event(1)])
         assert errors(sent) == ["invalid_response"]
 
-    def test_a_server_cannot_have_a_batch_sent_again_for_each_event(self):
+    def test_false_size_errors_do_not_cause_resends(self):
         with dripping(b"-ERR Protocol error: invalid bulk length\r\n") as port:
             config = self.config(f"redis://localhost:{port}/orders", login=Login())
             assert errors(send(config, [event(1), event(2)])) == ["unavailable"] * 2
@@ -113,6 +113,6 @@ class TestRedisStreams(Conformance):
     ("path", "options", "told"),
     [("", {}, "name a stream"), ("orders", {"db": "x"}, "db"), ("orders", {"replicas": "-1"}, "replicas")],
 )
-def test_the_url_names_a_stream(path: str, options: dict[str, str], told: str):
+def test_url_requires_a_stream(path: str, options: dict[str, str], told: str):
     with pytest.raises(Fault, match=told):
         RedisStreams().check(path, options)

@@ -22,7 +22,7 @@ class TestS3(AlsoOfAWS):
         return self.url(server, f"own-{name}/events")
 
     def read(self, server: Server, name: str) -> list[Found]:
-        """Return the lines of all objects, by their first events."""
+        """Return the lines of all objects, ordered by each object's first event."""
         store = client(server, "s3")
         names = [each["Key"] for each in store.list_objects_v2(Bucket=f"own-{name}").get("Contents", [])]
         texts = [store.get_object(Bucket=f"own-{name}", Key=each)["Body"].read() for each in names]
@@ -32,7 +32,7 @@ class TestS3(AlsoOfAWS):
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
         return {"no such bucket": (self.url(server, "nope/events"), KEYS, "target_missing")}
 
-    def test_a_batch_that_comes_again_is_the_same_object(self, server: Server):
+    def test_resent_batch_overwrites_the_same_object(self, server: Server):
         config = self.config(self.make(server, "again"))
         batch = [_event("b", "2026-03-04T05:59:59.999Z"), _event("a", "2026-03-04T06:00:00.000Z")]
         first, again = send(config, batch), send(config, batch)

@@ -1,4 +1,4 @@
-"""Sealing: what is sealed opens in its own place and nowhere else."""
+"""An encrypted value can be decrypted only for the row and field that it belongs to."""
 
 import base64
 from itertools import permutations
@@ -8,7 +8,7 @@ import pytest
 
 from webhooks_app.core.sealing import SealingError
 from webhooks_app.destinations.sealing import (
-    keyring,
+    get_keyring,
     open_header,
     open_secret,
     seal_header,
@@ -22,7 +22,7 @@ ONE, OTHER = "whk_" + "0" * 26, "whk_" + "1" * 26
 
 @pytest.fixture
 def keys(settings: Any):
-    """Set the master keys by a number each."""
+    """Set the master keys, deriving each from a number."""
 
     def use(*numbers: int) -> None:
         keys = [base64.b64encode(bytes([number]) * 32).decode() for number in numbers]
@@ -31,15 +31,15 @@ def keys(settings: Any):
     return use
 
 
-def test_a_secret_opens_for_its_endpoint_and_version():
+def test_secret_decrypts_for_its_endpoint_and_version():
     assert open_secret(ONE, 1, seal_secret(ONE, 1, "whsec_x")) == "whsec_x"
 
 
-def test_a_header_opens_for_its_endpoint_and_name_in_any_case():
+def test_header_decrypts_with_a_case_insensitive_name():
     assert open_header(ONE, "x-key", seal_header(ONE, "X-Key", "välue")) == "välue"
 
 
-def test_two_seals_of_one_value_differ():
+def test_encryption_is_randomized():
     assert seal_secret(ONE, 1, "same") != seal_secret(ONE, 1, "same")
 
 
@@ -60,29 +60,29 @@ SEALED = {
 
 
 @pytest.mark.parametrize(("made_for", "opened_as"), list(permutations(OPENERS, 2)))
-def test_a_ciphertext_moved_elsewhere_does_not_open(made_for, opened_as):
+def test_moved_ciphertext_cannot_be_decrypted(made_for, opened_as):
     with pytest.raises(SealingError) as caught:
         OPENERS[opened_as](SEALED[made_for]())
     assert caught.value.code == "unreadable"
 
 
-def test_the_first_key_seals_and_all_open(keys):
+def test_first_key_encrypts_and_all_keys_decrypt(keys):
     keys(1)
     old = seal_secret(ONE, 1, "x")
     keys(2, 1)
     assert open_secret(ONE, 1, old) == "x"
-    assert f".{keyring().kid}." not in old
-    assert f".{keyring().kid}." in seal_secret(ONE, 1, "x")
+    assert f".{get_keyring().kid}." not in old
+    assert f".{get_keyring().kid}." in seal_secret(ONE, 1, "x")
     keys(2)
     with pytest.raises(SealingError) as caught:
         open_secret(ONE, 1, old)
     assert caught.value.code == "unknown_key"
 
 
-def test_without_a_key_sealing_says_what_to_do(keys):
+def test_missing_master_key_raises_a_helpful_error(keys):
     keys()
     for sealing in (lambda: seal_secret(ONE, 1, "x"), lambda: seal_header(ONE, "a", "x"), sealing_keyring):
         with pytest.raises(ConfigurationError, match="MASTER_KEYS"):
             sealing()
     with pytest.raises(SealingError):
-        keyring()
+        get_keyring()

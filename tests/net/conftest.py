@@ -1,4 +1,4 @@
-"""A server that lives as long as its test, a fake DNS, and transports with short limits."""
+"""Fixtures for loopback servers, a fake DNS resolver and transports with short timeouts."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -9,7 +9,7 @@ import pytest
 from webhooks_app.core.ssrf import Rules
 from webhooks_app.net import guard
 from webhooks_app.net.curl import CurlTransport
-from webhooks_app.net.guard import Answer
+from webhooks_app.net.guard import LookupResult
 from webhooks_app.net.http import HttpTransport
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.transport import build_transport
@@ -21,7 +21,7 @@ Transport = HttpTransport | CurlTransport
 
 
 class FakeDns:
-    """Answers by name: a list of answers, the last one again and again. Remembers who was asked for."""
+    """A fake resolver that records lookups and returns each name's results in order, repeating the last."""
 
     def __init__(self) -> None:
         self.answers: dict[str, list[tuple[str, ...]]] = {HOST: [("127.0.0.1",)]}
@@ -32,22 +32,22 @@ class FakeDns:
         left = self.answers[host]
         return left.pop(0) if len(left) > 1 else left[0]
 
-    def question(self, host: str, options: NetOptions) -> Future[Answer]:
-        """Answer those who do not wait."""
-        known, found = guard.static_addresses(host, options.static_hosts), Future[Answer]()
+    def question(self, host: str, options: NetOptions) -> Future[LookupResult]:
+        """Resolve a name through the non-blocking interface."""
+        known, found = guard.static_addresses(host, options.static_hosts), Future[LookupResult]()
         try:
-            found.set_result(Answer(self(host, 0) if known is None else known))
+            found.set_result(LookupResult(self(host, 0) if known is None else known))
         except guard.ResolutionError as error:
-            found.set_result(Answer(failure=error.detail))
+            found.set_result(LookupResult(failure=error.detail))
         return found
 
 
 @pytest.fixture(autouse=True)
 def dns(monkeypatch: pytest.MonkeyPatch) -> FakeDns:
-    """The only resolver of these tests."""
+    """Replace the DNS resolver."""
     fake = FakeDns()
     monkeypatch.setattr(guard, "look_up", fake)
-    monkeypatch.setattr(guard, "question", fake.question)
+    monkeypatch.setattr(guard, "start_lookup", fake.question)
     return fake
 
 
@@ -67,7 +67,7 @@ def serve() -> Iterator[Callable[..., Server]]:
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """The authority every transport of these tests trusts."""
+    """The certificate authority that the test transports trust."""
     return Authority(tmp_path_factory.mktemp("ca"))
 
 

@@ -1,4 +1,4 @@
-"""A name server on loopback. What a name is called decides what becomes of questions for it."""
+"""A loopback DNS server whose behavior depends on the queried name."""
 
 import contextlib
 import socket
@@ -9,12 +9,12 @@ from tests import network
 from webhooks_app.net import guard
 
 A = 1
-# By first label; every other name is known and leads to 127.0.0.1.
+# Keyed by the first label. All other names resolve to 127.0.0.1.
 CODES = {"unknown": 3, "broken": 2, "refused": 5}
 
 
 class NameServer:
-    """Keeps silent about names that begin with `silent`, and remembers all that it was asked for."""
+    """A server that records queries and does not respond to names that start with `silent`."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -46,7 +46,7 @@ class NameServer:
 
 
 def _name(question: bytes) -> tuple[str, int]:
-    """Return the name, and where it ends."""
+    """Return the queried name and its end offset."""
     labels, place = [], 12
     while length := question[place]:
         labels.append(question[place + 1 : place + 1 + length].decode())
@@ -63,13 +63,13 @@ def _answer(question: bytes, kind: int, first: str) -> bytes:
 
 @contextlib.contextmanager
 def name_server() -> Iterator[NameServer]:
-    """Let this process ask a name server of its own."""
+    """Make this process use a test DNS server."""
     server = NameServer()
     network.name_servers.append(server.address)
-    guard._start_anew()
+    guard._reset_resolver()
     try:
         yield server
     finally:
         network.name_servers.clear()
-        guard._start_anew()
+        guard._reset_resolver()
         server.close()

@@ -1,4 +1,4 @@
-"""Requests of the transport's tests."""
+"""Request helpers for the transport tests."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from webhooks_app.net.request import Request
 
 from .servers import Server
 
-# About the inside of the `requests` transport, or what only Python pays for.
+# For tests of the `requests` transport's internals or its CPU limits.
 only_requests = pytest.mark.parametrize("transport_to", ["requests"], indirect=True)
 only_curl = pytest.mark.parametrize("transport_to", ["curl"], indirect=True)
 

@@ -1,6 +1,6 @@
-"""Loopback servers with bad manners: a `Server` runs one behaviour, a function of a connection.
+"""Misbehaving loopback servers. A `Server` calls a behavior function for each connection.
 
-Behaviours pace themselves with the server's stop event, so closing a server ends them at once.
+Behaviors sleep on the server's stop event, so closing the server ends them immediately.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ LINGER_NOTHING = struct.pack("ii", 1, 0)
 
 
 class Connection:
-    """One accepted connection, and what the server knows about it."""
+    """An accepted connection and its state."""
 
     def __init__(self, server: "Server", raw: socket.socket) -> None:
         self.server = server
@@ -27,7 +27,10 @@ class Connection:
         self.buffer = b""
 
     def read(self) -> bytes:
-        """Read one request; note it, and return its body. Raises EOFError at the end."""
+        """Read and record one request, and return its body.
+
+        Raises EOFError if the client has disconnected.
+        """
         while b"\r\n\r\n" not in self.buffer:
             self._fill()
         head, _, self.buffer = self.buffer.partition(b"\r\n\r\n")
@@ -52,12 +55,12 @@ class Connection:
         self.server.sent += len(data)
 
     def pause(self, seconds: float) -> None:
-        """Wait, but not beyond the server's life."""
+        """Sleep until the time has elapsed or the server stops."""
         if self.server.stopping.wait(seconds):
             raise EOFError
 
     def until_closed(self) -> None:
-        """Wait until the client goes away."""
+        """Wait until the client disconnects."""
         while self.socket.recv(65536):
             pass
 
@@ -153,7 +156,7 @@ def black_holes(addresses: list[str]) -> Iterator[int]:
 
 
 def answers(*replies: bytes) -> Behaviour:
-    """Answer request after request on a connection, the last reply again and again."""
+    """Send the responses in order on one connection, repeating the last one."""
 
     def behave(connection: Connection) -> None:
         number = 0
@@ -166,7 +169,7 @@ def answers(*replies: bytes) -> Behaviour:
 
 
 def answers_once(reply: bytes) -> Behaviour:
-    """Answer the first request, then close."""
+    """Respond to the first request, then close the connection."""
 
     def behave(connection: Connection) -> None:
         connection.read()
@@ -181,7 +184,7 @@ def reply(status: str = "200 OK", body: bytes = b"ok", *rows: str) -> bytes:
 
 
 def drips(data: bytes, *, first: bytes = b"", pace: float = 0.02) -> Behaviour:
-    """Answer `first` at once, then `data` byte by byte, for ever."""
+    """Send `first` immediately, then repeat `data` endlessly, one byte at a time."""
 
     def behave(connection: Connection) -> None:
         connection.read()
@@ -195,7 +198,7 @@ def drips(data: bytes, *, first: bytes = b"", pace: float = 0.02) -> Behaviour:
 
 
 def pours(head: bytes, block: bytes) -> Behaviour:
-    """Answer `head`, then `block` without end, as fast as the client takes it."""
+    """Send `head`, then repeat `block` as fast as the client reads it."""
 
     def behave(connection: Connection) -> None:
         connection.read()
@@ -207,7 +210,7 @@ def pours(head: bytes, block: bytes) -> Behaviour:
 
 
 def breaks(partial: bytes = b"", *, reset: bool = False) -> Behaviour:
-    """Read a request, answer `partial`, then close, or reset, the connection."""
+    """Read a request, send `partial`, then close or reset the connection."""
 
     def behave(connection: Connection) -> None:
         connection.read()
@@ -219,12 +222,12 @@ def breaks(partial: bytes = b"", *, reset: bool = False) -> Behaviour:
 
 
 def hangs(connection: Connection) -> None:
-    """Read whatever comes, and say nothing."""
+    """Read all data without responding."""
     connection.until_closed()
 
 
 def drips_tls_record(context: ssl.SSLContext) -> Behaviour:
-    """Shake hands, then answer with one large TLS record that arrives byte by byte."""
+    """Complete the handshake, then send one large TLS record one byte at a time."""
 
     def behave(connection: Connection) -> None:
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -266,7 +269,7 @@ class Authority:
         return context
 
     def self_signed(self) -> ssl.SSLContext:
-        """A context that shows an authority's own certificate."""
+        """Return a context that presents a self-signed CA certificate."""
         issuer = trustme.CA()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         with issuer.private_key_pem.tempfile() as key, issuer.cert_pem.tempfile() as certificate:

@@ -1,6 +1,6 @@
-"""A receiver that repeats its request tells nobody what the secret headers of a webhook are.
+"""A receiver that echoes its request must not reveal the endpoint's secret headers.
 
-Whoever may change the webhook chooses its other headers, its limits and, with these, where a reply is cut.
+A user who can edit the endpoint controls its other headers and limits, and so where a response is truncated.
 """
 
 import json
@@ -18,7 +18,7 @@ NOTE = HIDDEN.encode()
 
 
 def echoes(connection: Connection) -> None:
-    """Answer each request with its head, as PHP writes JSON."""
+    """Echo the request headers, with PHP's JSON escaping."""
     while True:
         connection.read()
         head = connection.server.requests[-1][0].decode()
@@ -26,11 +26,11 @@ def echoes(connection: Connection) -> None:
 
 
 def told(result):
-    """All that is kept of a reply's body."""
+    """Return everything that is stored about the response body."""
     return result.error, result.detail, result.body, result.body_complete
 
 
-def test_no_padding_and_no_guess_makes_a_difference(serve, transport_to):
+def test_stored_response_does_not_depend_on_padding_or_guesses(serve, transport_to):
     server = serve(echoes)
     transport = transport_to(server)
     found = set()
@@ -43,8 +43,8 @@ def test_no_padding_and_no_guess_makes_a_difference(serve, transport_to):
 
 
 @pytest.mark.parametrize("reads", ["to a limit of time", "to a limit of bytes", "to its end", "too much"])
-def test_a_reply_that_was_not_read_to_its_end_is_not_kept(serve, transport_to, reads):
-    """Its end may be the first half of a secret."""
+def test_incomplete_body_is_not_stored(serve, transport_to, reads):
+    """A truncated body could end with the first half of a secret."""
     half = f"you sent Bearer {TOKEN[:6]}".encode()
     head = b"HTTP/1.1 200 OK\r\nContent-Length: 90000\r\n\r\n"
     options = {}
@@ -66,13 +66,13 @@ def test_a_reply_that_was_not_read_to_its_end_is_not_kept(serve, transport_to, r
     assert result.http_status == 200
 
 
-def test_neither_is_one_that_cannot_be_looked_through(serve, transport_to):
+def test_unsearchable_body_is_not_stored(serve, transport_to):
     server = serve(answers(reply("200 OK", b"\x1f\x8b packed", "Content-Encoding: gzip")))
     assert transport_to(server).post(request_to(server, secrets=(SECRET,))).body == NOTE
 
 
-def test_headers_too_long_to_look_through_are_left_out_but_for_what_steers(serve, transport_to):
-    """Twenty secrets and twenty long headers cost seconds, which all others had to wait for."""
+def test_only_priority_headers_are_stored_if_too_large_to_search(serve, transport_to):
+    """Searching twenty long headers for twenty secrets would block other requests for seconds."""
     secrets = tuple("a" * 4_000 + f"b{n}" for n in range(20))
     long = [f"X-{n}: {'a' * 6_000}" for n in range(9)]
     server = serve(
@@ -82,7 +82,7 @@ def test_headers_too_long_to_look_through_are_left_out_but_for_what_steers(serve
     assert (result.headers, result.body) == ((("Retry-After", "7"),), NOTE)
 
 
-def test_all_others_are_kept_as_ever(serve, transport_to):
+def test_body_without_secrets_is_stored(serve, transport_to):
     long = b"x" * (SEARCHED - 1)
     server = serve(answers(OK, reply("500 Oops", long), reply("204 No Content", b"")))
     transport = transport_to(server)
@@ -91,7 +91,7 @@ def test_all_others_are_kept_as_ever(serve, transport_to):
     assert server.connections == 1
 
 
-def test_headers_that_repeat_one_are_not_kept(serve, transport_to):
+def test_headers_that_contain_a_secret_are_redacted(serve, transport_to):
     rows = [f"X-Echo: {SECRET}", "X-Escaped: " + TOKEN.replace("/", "%2F"), "X-Long: " + "x" * 600 + TOKEN]
     server = serve(answers(reply("200 OK", b"ok", *rows, "X-Plain: Tk9")))
     result = transport_to(server).post(request_to(server, secrets=(SECRET,)))

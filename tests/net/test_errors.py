@@ -1,4 +1,4 @@
-"""From exceptions to error codes, also for those that mocks of `requests` raise."""
+"""Mapping exceptions to error codes, including those that mocks of `requests` raise."""
 
 import errno
 import http.client
@@ -11,7 +11,7 @@ import urllib3
 
 from webhooks_app.core.ssrf import Refused
 from webhooks_app.net.guard import ResolutionError
-from webhooks_app.net.replies import failure_of
+from webhooks_app.net.replies import classify_network_error
 from webhooks_app.net.request import NetOptions
 from webhooks_app.net.sockets import BODY, CONNECT, DNS, SEND, TLS, WAIT, Budget, TooMuchData
 
@@ -20,7 +20,7 @@ from .servers import OK, answers, hangs
 
 
 def wrapped(error, by):
-    """What urllib3 and requests make of an exception."""
+    """Wrap an exception in the way that urllib3 and requests do."""
     try:
         try:
             raise error
@@ -33,7 +33,7 @@ def wrapped(error, by):
 def failure(error, phase):
     budget = Budget(request_to(80), NetOptions())
     budget.phase = phase
-    return tuple(failure_of(error, budget))
+    return tuple(classify_network_error(error, budget))
 
 
 POOL = urllib3.HTTPConnectionPool(HOST)
@@ -79,16 +79,16 @@ POOL = urllib3.HTTPConnectionPool(HOST)
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )  # fmt: skip
-def test_failures(error, phase, expected):
+def test_exceptions_are_classified(error, phase, expected):
     assert failure(error, phase) == expected
 
 
-def test_a_slip_of_ours_is_not_hidden():
+def test_internal_error_is_reraised():
     with pytest.raises(ZeroDivisionError):
         failure(ZeroDivisionError(), WAIT)
 
 
-def test_what_the_caller_is_handling_is_none_of_our_business(serve, transport_to):
+def test_exception_that_the_caller_is_handling_is_ignored(serve, transport_to):
     server = serve(hangs)
     try:
         raise ssl.SSLError(1, "the database's")
@@ -99,7 +99,7 @@ def test_what_the_caller_is_handling_is_none_of_our_business(serve, transport_to
 
 @only_requests
 class TestResponsesLibrary:
-    """`HTTPAdapter.send` is not overridden: what patches it works. Names and headers are still checked."""
+    """Libraries that patch `HTTPAdapter.send` work, and host names and headers are still validated."""
 
     URL = f"https://{HOST}/in"
 
@@ -113,7 +113,7 @@ class TestResponsesLibrary:
         transport = transport_to(443)
         return lambda **changes: transport.post(request_to(443, **{"url": self.URL} | changes))
 
-    def test_a_reply(self, mock, post, dns):
+    def test_mocked_response(self, mock, post, dns):
         mock.post(self.URL, body=b"x" * 5000, status=429, headers={"Retry-After": "7"})
         result = post()
         assert (result.error, result.http_status, result.header("retry-after")) == ("status_4xx", 429, "7")
@@ -121,7 +121,7 @@ class TestResponsesLibrary:
         assert mock.calls[0].request.headers["webhook-id"] == "evt_1"
         assert dns.asked == []
 
-    def test_a_redirect(self, mock, post):
+    def test_mocked_redirect(self, mock, post):
         mock.post(self.URL, status=302, headers={"Location": f"https://{HOST}/other"})
         assert (post().error, len(mock.calls)) == ("redirect", 1)
 
@@ -134,17 +134,17 @@ class TestResponsesLibrary:
             (ConnectionResetError(), "reset"),
         ],
     )
-    def test_an_exception(self, mock, post, raised, error):
+    def test_mocked_exception(self, mock, post, raised, error):
         mock.post(self.URL, body=raised)
         assert post().error in {error, "dns" if error == "reset" else error}
 
-    def test_the_guard_for_names_still_runs(self, mock, post):
+    def test_host_names_are_still_validated(self, mock, post):
         assert post(url="https://localhost/").error == "ssrf_blocked"
         assert len(mock.calls) == 0
 
 
 @only_requests
-def test_after_the_mock_the_real_thing(serve, transport_to):
+def test_real_requests_work_after_the_mock(serve, transport_to):
     server = serve(answers(OK))
     transport = transport_to(server)
     with responses.RequestsMock() as mock:

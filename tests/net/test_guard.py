@@ -1,4 +1,4 @@
-"""Names, addresses and look-ups: what is dialled is what was checked."""
+"""SSRF protection: connections are made only to validated addresses."""
 
 import pytest
 
@@ -14,7 +14,7 @@ OPTIONS = NetOptions(rules=Rules(allow_networks=LOOPBACK), dns_timeout=0.3)
 URL = f"https://{HOST}/in"
 
 
-class TestDialling:
+class TestConnecting:
     def test_one_look_up_for_each_connection(self, serve, transport_to, dns):
         server = serve(answers_once(OK))
         transport = transport_to(server)
@@ -22,7 +22,7 @@ class TestDialling:
             assert transport.post(request_to(server)).ok
         assert dns.asked == [HOST] * 3
 
-    def test_no_look_up_while_a_connection_is_kept(self, serve, transport_to, dns):
+    def test_reused_connection_needs_no_lookup(self, serve, transport_to, dns):
         server = serve(answers(OK))
         transport = transport_to(server)
         for _ in range(3):
@@ -30,7 +30,7 @@ class TestDialling:
         assert (dns.asked, server.connections) == ([HOST], 1)
 
     def test_rebinding_within_one_send(self, serve, transport_to, dns):
-        """A second answer would lead elsewhere: it is never asked for, and nothing listens there."""
+        """A second lookup would return another address, so it must not happen."""
         dns.answers[HOST] = [("127.0.0.1",), ("127.0.0.2",)]
         server = serve(answers_once(OK))
         other = serve(answers(OK), host="127.0.0.2", port=server.port)
@@ -61,13 +61,13 @@ class TestDialling:
         result = transport.post(request_to(server))
         assert (result.error, result.target_ip) == ("ssrf_blocked", None)
 
-    def test_one_bad_answer_refuses_the_name(self, serve, transport_to, dns):
+    def test_one_blocked_address_blocks_the_host(self, serve, transport_to, dns):
         dns.answers[HOST] = [("127.0.0.1", "10.0.0.1")]
         server = serve(answers(OK))
         result = transport_to(server).post(request_to(server))
         assert (result.error, result.detail, server.connections) == ("ssrf_blocked", "R8", 0)
 
-    def test_a_mapped_answer_is_dialled_as_ipv4(self, serve, transport_to, dns):
+    def test_ipv4_mapped_address_is_connected_as_ipv4(self, serve, transport_to, dns):
         dns.answers[HOST] = [("::ffff:127.0.0.1",)]
         server = serve(answers(OK))
         assert transport_to(server).post(request_to(server)).target_ip == "127.0.0.1"
@@ -79,12 +79,12 @@ class TestDialling:
         assert (result.error, result.target_ip) == ("", "::1")
         assert f"Host: {HOST}:{server.port}".encode() in server.requests[0][0]
 
-    def test_a_dead_first_address_is_stepped_over(self, serve, transport_to, dns):
+    def test_unreachable_first_address_is_skipped(self, serve, transport_to, dns):
         dns.answers[HOST] = [("127.0.0.2", "127.0.0.1")]
         server = serve(answers(OK))
         assert transport_to(server).post(request_to(server)).target_ip == "127.0.0.1"
 
-    def test_black_holes_share_one_connect_time(self, transport_to, dns):
+    def test_unresponsive_addresses_share_the_connect_timeout(self, transport_to, dns):
         addresses = [f"127.0.0.{n}" for n in range(2, 10)]
         dns.answers[HOST] = [tuple(addresses)]
         with black_holes(addresses) as port:
@@ -99,7 +99,7 @@ class TestDialling:
             result = transport_to(port).post(request_to(server, connect_timeout=0.4))
         assert (result.error, result.target_ip) == ("", "127.0.0.1")
 
-    def test_the_total_time_bounds_connecting_too(self, transport_to, dns):
+    def test_total_timeout_applies_to_connecting(self, transport_to, dns):
         dns.answers[HOST] = [("127.0.0.2",)]
         with black_holes(["127.0.0.2"]) as port:
             result = transport_to(port).post(request_to(port, connect_timeout=5, total_timeout=0.2))
@@ -129,28 +129,28 @@ class TestDialling:
         assert (result.error, result.detail, dns.asked) == (error, rule, [])
 
 
-class TestOwnAddresses:
-    def test_refused(self, monkeypatch, dns):
-        monkeypatch.setattr(guard, "is_own", {"93.184.216.34"}.__contains__)
+class TestLocalAddresses:
+    def test_local_address_is_blocked(self, monkeypatch, dns):
+        monkeypatch.setattr(guard, "is_local_address", {"93.184.216.34"}.__contains__)
         dns.answers[HOST] = [("8.8.8.8", "93.184.216.34")]
         with pytest.raises(Refused, match="R12"):
-            guard.verified_addresses(HOST, OPTIONS, timeout=1)
+            guard.resolve_and_validate(HOST, OPTIONS, timeout=1)
 
-    def test_unless_allowed(self, monkeypatch):
-        monkeypatch.setattr(guard, "is_own", lambda address: True)
-        assert guard.verified_addresses(HOST, OPTIONS, timeout=1) == ["127.0.0.1"]
+    def test_local_address_can_be_allowed(self, monkeypatch):
+        monkeypatch.setattr(guard, "is_local_address", lambda address: True)
+        assert guard.resolve_and_validate(HOST, OPTIONS, timeout=1) == ["127.0.0.1"]
 
-    def test_a_name_that_may_be_internal_does_not_lead_home(self, monkeypatch, dns):
+    def test_allowed_host_cannot_resolve_to_this_machine(self, monkeypatch, dns):
         options = NetOptions(rules=Rules(allow_hosts=(".internal",)), dns_timeout=0.3)
         dns.answers["billing.internal"] = [("10.1.2.3",)]
-        assert guard.verified_addresses("billing.internal", options, timeout=1) == ["10.1.2.3"]
-        monkeypatch.setattr(guard, "is_own", {"10.1.2.3"}.__contains__)
+        assert guard.resolve_and_validate("billing.internal", options, timeout=1) == ["10.1.2.3"]
+        monkeypatch.setattr(guard, "is_local_address", {"10.1.2.3"}.__contains__)
         with pytest.raises(Refused, match="R12"):
-            guard.verified_addresses("billing.internal", options, timeout=1)
+            guard.resolve_and_validate("billing.internal", options, timeout=1)
 
     @pytest.mark.parametrize("address", ["127.0.0.1", "127.5.5.5", "::1"])
-    def test_found(self, address):
-        assert guard.is_own(address) == (address != "127.5.5.5")
+    def test_local_address_is_detected(self, address):
+        assert guard.is_local_address(address) == (address != "127.5.5.5")
 
 
 class TestStaticHosts:
@@ -186,7 +186,7 @@ class TestStaticHosts:
         assert transport.post(request_to(server, url=f"http://{name}:{server.port}/")).ok
         assert dns.asked == []
 
-    def test_address_rules_still_decide(self, serve, transport_to):
+    def test_address_rules_still_apply(self, serve, transport_to):
         server = serve(answers(OK))
         transport = transport_to(server, static_hosts=self.HOSTS)
         result = transport.post(request_to(server, url=f"http://bad.bench:{server.port}/"))
@@ -221,7 +221,7 @@ class TestRegistration:
         with pytest.raises(ResolutionError, match="no_address"):
             check_registration(URL, OPTIONS)
 
-    def test_nothing_is_connected(self, serve, authority: Authority):
+    def test_registration_opens_no_connection(self, serve, authority: Authority):
         server = serve(hangs)
         rules = Rules(ports=(server.port,), allow_networks=LOOPBACK)
         check_registration(f"https://{HOST}:{server.port}/", NetOptions(rules=rules))

@@ -1,4 +1,4 @@
-"""Receivers that drip, pour, break off and talk nonsense: every attempt ends in time, with its own code."""
+"""Slow, endless, truncated and malformed responses all end within the timeout with a specific error."""
 
 import time
 import tracemalloc
@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 
-from webhooks_app.net.replies import MAX_HEADER_BYTES, MAX_HEADER_VALUE, MAX_HEADERS
+from webhooks_app.net.replies import MAX_HEADER_BYTES, MAX_HEADER_VALUE_LENGTH, MAX_HEADERS
 
 from .sending import only_requests, request_to
 from .servers import OK, answers, answers_once, breaks, drips, hangs, pours, reply
@@ -16,7 +16,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 def post(transport, server, **changes):
-    """Send, and check that the attempt ended within its total time and what a busy machine adds."""
+    """Send a request, and check that it ends within its timeout plus an allowance for a busy machine."""
     request = request_to(server, **changes)
     started = time.monotonic()
     result = transport.post(request)
@@ -24,7 +24,7 @@ def post(transport, server, **changes):
     return result
 
 
-class TestDrip:
+class TestSlowResponse:
     @pytest.mark.parametrize(
         "behaviour",
         [
@@ -46,7 +46,7 @@ class TestDrip:
         assert not result.body_complete
         assert 0 < len(result.body) < 100
 
-    def test_the_body_has_a_short_leash_of_its_own(self, serve, transport_to):
+    def test_body_has_a_shorter_timeout(self, serve, transport_to):
         server = serve(drips(b"x", first=ENDLESS_HEAD))
         result = transport_to(server, body_timeout=0.2).post(request_to(server, total_timeout=30))
         assert result.ok
@@ -59,7 +59,7 @@ class TestDrip:
         result = post(transport_to(server), server)
         assert (result.error, result.http_status, result.header("retry-after")) == ("status_5xx", 503, "7")
 
-    def test_silence(self, serve, transport_to):
+    def test_no_response(self, serve, transport_to):
         server = serve(hangs)
         result = post(transport_to(server), server, total_timeout=0.3)
         assert (result.error, result.detail) == ("timeout", "wait")
@@ -70,7 +70,7 @@ class TestDrip:
         assert (result.error, result.detail) == ("timeout", "send")
 
 
-class TestPour:
+class TestOversizedResponse:
     @pytest.mark.parametrize(
         ("head", "block"),
         [
@@ -100,7 +100,7 @@ class TestPour:
         ],
         ids=["headers", "header line", "status line", "interim answers", "zeros"],
     )
-    def test_endless_head(self, serve, transport_to, head, block):
+    def test_endless_headers(self, serve, transport_to, head, block):
         server = serve(pours(head, block))
         result = post(transport_to(server), server)
         assert (result.error, result.http_status) == ("invalid_response", None)
@@ -118,8 +118,8 @@ class TestPour:
         ids=["chunks", "lines of an interim answer"],
     )
     @only_requests
-    def test_a_reply_in_thousands_of_pieces_ends_early(self, serve, transport_to, head, block):
-        """Each piece costs CPU, however few bytes it has: all of them took 30 ms, and over TLS 700."""
+    def test_highly_fragmented_response_is_aborted(self, serve, transport_to, head, block):
+        """Every fragment costs CPU time. Without a limit, these take 30 ms, or 700 ms over TLS."""
         server = serve(answers(head + block * 20_000))
         result = post(transport_to(server), server, reply_bytes=65_536)
         assert "too_large" in result.detail
@@ -134,12 +134,12 @@ class TestPour:
         ids=["interim answers", "trailers"],
     )
     @only_requests
-    def test_so_does_one_of_thousands_of_lines(self, serve, transport_to, reply, error):
+    def test_response_with_thousands_of_lines_is_aborted(self, serve, transport_to, reply, error):
         result = post(transport_to(server := serve(answers(reply))), server)
         assert (result.error, "too_large" in result.detail) == (error, True)
 
-    def test_a_return_within_a_line_begins_no_header(self, serve, transport_to):
-        """Where the parser begins a line there, one reply has forty thousand headers."""
+    def test_bare_carriage_return_does_not_start_a_header(self, serve, transport_to):
+        """If the parser treated a bare CR as a line break, one response could have 40,000 headers."""
         head = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nX-A: a" + b"\rb:c" * 25_000 + b"\r\n"
         lines = [head[:60_000] + b"\r\n", b"X-B: b\r\n\r\n"]
         result = post(transport_to(server := serve(answers(b"".join(lines)))), server)
@@ -157,7 +157,7 @@ class TestPour:
         finally:
             tracemalloc.stop()
 
-    def test_a_bomb_is_not_unpacked(self, serve, transport_to):
+    def test_compression_bomb_is_not_decompressed(self, serve, transport_to):
         packer = zlib.compressobj(9, zlib.DEFLATED, 31)
         bomb = b"".join(packer.compress(b"\0" * (1 << 20)) for _ in range(32)) + packer.flush()
         server = serve(answers(reply("200 OK", bomb, "Content-Encoding: gzip")))
@@ -165,13 +165,13 @@ class TestPour:
         assert result.ok
         assert result.body == bomb[:4096]
 
-    def test_bad_gzip_is_only_a_body(self, serve, transport_to):
+    def test_invalid_gzip_is_not_an_error(self, serve, transport_to):
         server = serve(answers(reply("200 OK", b"plain text", "Content-Encoding: gzip")))
         result = post(transport_to(server), server)
         assert (result.error, result.body, result.detail) == ("", b"plain text", "")
 
 
-class TestBreak:
+class TestDisconnect:
     @pytest.mark.parametrize(
         ("partial", "reset", "detail"),
         [
@@ -211,14 +211,14 @@ class TestBreak:
         result = post(transport_to(server), server)
         assert (result.error, result.http_status) in {("", 200), ("reset", None)}
 
-    def test_nobody_listens(self, serve, transport_to):
+    def test_connection_refused(self, serve, transport_to):
         server = serve(hangs)
         server.close()
         result = post(transport_to(server), server)
         assert (result.error, result.detail, result.target_ip) == ("connect", "refused", None)
 
 
-class TestNonsense:
+class TestMalformedResponse:
     @pytest.mark.parametrize(
         "answer",
         [
@@ -243,7 +243,7 @@ class TestNonsense:
         assert (result.error, result.detail, result.http_status) == ("invalid_response", "bad_status", None)
 
     @pytest.mark.parametrize("status", [101, 600, 999])
-    def test_absurd_status(self, serve, transport_to, status):
+    def test_invalid_status(self, serve, transport_to, status):
         server = serve(answers(reply(f"{status} Odd", b""), OK))
         transport = transport_to(server)
         result = post(transport, server)
@@ -262,7 +262,7 @@ class TestNonsense:
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nok\r\n0\r\nX-T: 1\r\n\r\n",
         ],
     )
-    def test_odd_but_clear(self, serve, transport_to, answer):
+    def test_unusual_but_unambiguous_response(self, serve, transport_to, answer):
         server = serve(answers_once(answer))
         result = post(transport_to(server), server)
         assert (result.error, result.http_status, result.body, result.body_complete) == ("", 200, b"ok", True)
@@ -270,14 +270,14 @@ class TestNonsense:
     @pytest.mark.parametrize(
         "row", ["Content-Length: -5", "Content-Length: x", "X-A: a\x00b", "not a header"]
     )
-    def test_a_broken_header_changes_no_verdict(self, serve, transport_to, row):
-        """One transport reads on, the other stops there; the receiver has the event."""
+    def test_malformed_header_does_not_change_the_outcome(self, serve, transport_to, row):
+        """The transports parse it differently, but the receiver has accepted the event in either case."""
         server = serve(answers_once(f"HTTP/1.1 200 OK\r\n{row}\r\n\r\nok".encode()))
         result = post(transport_to(server), server)
         assert (result.error, result.http_status) == ("", 200)
 
     @pytest.mark.parametrize("status", ["204 No Content", "304 Not Modified"])
-    def test_no_body_whatever_the_header_says(self, serve, transport_to, status):
+    def test_bodyless_status_ignores_framing_headers(self, serve, transport_to, status):
         server = serve(answers(f"HTTP/1.1 {status}\r\nTransfer-Encoding: chunked\r\n\r\n".encode()))
         transport = transport_to(server, body_timeout=5)
         for _ in range(2):
@@ -286,7 +286,7 @@ class TestNonsense:
             assert result.duration_ms < 4_000
 
 
-class TestReplyHeaders:
+class TestResponseHeaders:
     @pytest.mark.parametrize(
         ("rows", "detail"),
         [
@@ -294,7 +294,7 @@ class TestReplyHeaders:
             (["X-A: " + "a" * 70_000], "line_too_long"),
         ],
     )
-    def test_monsters(self, serve, transport_to, rows, detail):
+    def test_oversized_headers(self, serve, transport_to, rows, detail):
         server = serve(answers(reply("200 OK", b"ok", *rows)))
         result = post(transport_to(server), server)
         assert (result.error, result.detail) == ("invalid_response", detail)
@@ -306,7 +306,7 @@ class TestReplyHeaders:
         assert result.header("retry-after") == "\xff\xfe"
         assert result.header("x-a") == "a\ufffdb\ufffd\ufffdc"
 
-    def test_many_rows_are_capped_but_steering_ones_are_kept(self, serve, transport_to):
+    def test_header_count_is_capped_but_priority_headers_are_kept(self, serve, transport_to):
         rows = [f"X-{n}: v" for n in range(90)]
         server = serve(answers(reply("429 Slow", b"", *rows, "Retry-After: 5", "webhook-delivery: disable")))
         result = post(transport_to(server), server)
@@ -317,13 +317,13 @@ class TestReplyHeaders:
         rows = [f"X-{n}: " + "v" * 2000 for n in range(20)]
         server = serve(answers(reply("429 Slow", b"", *rows, "Retry-After: 5")))
         result = post(transport_to(server), server)
-        assert max(len(value) for _, value in result.headers) == MAX_HEADER_VALUE
+        assert max(len(value) for _, value in result.headers) == MAX_HEADER_VALUE_LENGTH
         assert sum(len(name) + len(value) for name, value in result.headers) <= MAX_HEADER_BYTES
         assert len(result.headers) == 3
         assert result.header("retry-after") == "5"
 
 
-def test_a_cut_reply_leaves_no_trace(serve, transport_to):
+def test_truncated_response_does_not_affect_the_next_request(serve, transport_to):
     """The rest of the body is in the reader's buffer already, so the socket looks idle."""
     server = serve(answers(reply(body=b"x" * 5000)))
     transport = transport_to(server)
@@ -332,7 +332,7 @@ def test_a_cut_reply_leaves_no_trace(serve, transport_to):
     assert server.connections == 2
 
 
-def test_a_caller_who_wants_no_body(serve, transport_to):
+def test_body_limit_of_zero(serve, transport_to):
     server = serve(answers(reply(body=b"")))
     transport = transport_to(server)
     for _ in range(2):
@@ -341,7 +341,7 @@ def test_a_caller_who_wants_no_body(serve, transport_to):
 
 
 @pytest.mark.parametrize("kept", [0, 1, 2, 3])
-def test_the_reply_is_cut_where_the_caller_says(serve, transport_to, kept):
+def test_body_is_truncated_at_the_requested_size(serve, transport_to, kept):
     server = serve(answers(OK))
     result = post(transport_to(server), server, reply_bytes=kept)
     assert (result.body, result.body_complete) == (b"ok"[:kept], kept >= 2)

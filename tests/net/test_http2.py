@@ -1,4 +1,4 @@
-"""HTTP/2, which libcurl speaks where the receiver does: many requests on one connection, the same limits."""
+"""With HTTP/2, libcurl multiplexes requests on one connection and the same limits apply."""
 
 import ssl
 
@@ -21,7 +21,7 @@ HEADERS = [(":status", "200"), ("x-version", "2")]
 
 
 def speaks_http2(answer):
-    """Answer each stream once its request is whole, by `answer(connection, stream_id, request)`."""
+    """Call `answer(connection, stream_id, request)` for each complete request."""
 
     def behave(connection: Connection) -> None:
         h2 = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
@@ -34,7 +34,7 @@ def speaks_http2(answer):
                 return
             try:
                 events = h2.receive_data(data)
-            except ProtocolError:  # it has closed the connection itself
+            except ProtocolError:  # The callback has closed the connection.
                 return
             for event in events:
                 if isinstance(event, RequestReceived):
@@ -90,14 +90,14 @@ def test_many_requests_share_a_connection(http2, authority):
     assert server.connections == 1
 
 
-def test_a_busy_connection_is_not_taken_for_a_hostile_one(http2, authority, monkeypatch):
-    monkeypatch.setattr(curl, "MOST_NEWS", 40)
+def test_busy_connection_does_not_hit_the_event_limit(http2, authority, monkeypatch):
+    monkeypatch.setattr(curl, "MAX_SOCKET_EVENTS", 40)
     server = http2(echo)
     rules = Rules(schemes=("https",), ports=(server.port,), allow_networks=LOOPBACK)
     loop, ended = Loop(NetOptions(rules=rules, ca_bundle=str(authority.bundle))), list[AttemptResult]()
     started = 0
     while len(ended) < 200:
-        while started < 200 and loop.open < 3:  # it never has nothing to do
+        while started < 200 and loop.open < 3:  # The connection is never idle.
             loop.start(request_to(server, total_timeout=5), ended.append)
             started += 1
         loop.run(1.0)
@@ -116,7 +116,7 @@ def test_a_busy_connection_is_not_taken_for_a_hostile_one(http2, authority, monk
     ],
     ids=["stream reset", "going away", "no body", "silence"],
 )
-def test_what_can_go_wrong(http2, transport_to, answer, error):
+def test_errors_are_classified(http2, transport_to, answer, error):
     server = http2(answer)
     result = transport_to(server).post(request_to(server, total_timeout=0.6))
     assert result.error == error, result

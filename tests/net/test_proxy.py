@@ -1,4 +1,4 @@
-"""The egress proxy: it is told the verified address, and no receiver pays for its faults."""
+"""The egress proxy receives validated addresses, and its failures do not count against endpoints."""
 
 import socket
 import threading
@@ -13,7 +13,7 @@ from .servers import OK, Connection, answers, breaks, hangs, reply
 
 
 def relay(connection: Connection) -> None:
-    """Connect where CONNECT says, and carry bytes both ways."""
+    """Handle CONNECT and relay data in both directions."""
     connection.read()
     line = connection.server.requests[-1][0].partition(b"\r\n")[0]
     if not line.startswith(b"CONNECT"):
@@ -38,9 +38,9 @@ def _carry(source: socket.socket, target: socket.socket) -> None:
 
 @pytest.fixture(autouse=True)
 def _forgotten(monkeypatch):
-    """Each test has a proxy of its own, which may have the port of an earlier one."""
+    """Clear the cached proxies, because a new proxy can reuse an earlier test's port."""
     proxies.proxy_at.cache_clear()
-    monkeypatch.setattr(proxies, "PROBE", 0.2)
+    monkeypatch.setattr(proxies, "PROBE_TIMEOUT_SECONDS", 0.2)
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def https(server, **changes):
     return request_to(server, **{"total_timeout": 5, "connect_timeout": 0.6, **changes})
 
 
-def test_it_is_told_the_address_and_a_connection_is_kept(through, monkeypatch):
+def test_proxy_receives_the_ip_address_and_the_tunnel_is_reused(through, monkeypatch):
     for name in ("no_proxy", "NO_PROXY"):
         monkeypatch.setenv(name, "*")
     proxy, receiver, transport = through(relay, url="http://me:s%40cret@127.0.0.1:{}")
@@ -73,7 +73,7 @@ def test_it_is_told_the_address_and_a_connection_is_kept(through, monkeypatch):
     assert b"s@cret" not in receiver.requests[0][0]
 
 
-def test_what_is_refused_never_reaches_it(through, dns):
+def test_blocked_address_is_not_sent_to_the_proxy(through, dns):
     proxy, receiver, transport = through(relay)
     dns.answers[HOST] = [("10.0.0.1",)]
     assert transport.post(https(receiver)).error == "ssrf_blocked"
@@ -88,7 +88,7 @@ def test_what_is_refused_never_reaches_it(through, dns):
         ("504 Gateway Timeout", ("connect", "proxy_504")),
     ],
 )
-def test_what_it_says_of_a_receiver(through, status, expected):
+def test_tunnel_errors_are_classified(through, status, expected):
     _, receiver, transport = through(answers(reply(status)))
     result = transport.post(https(receiver))
     assert (result.error, result.detail, result.http_status) == (*expected, None)
@@ -99,14 +99,14 @@ def test_what_it_says_of_a_receiver(through, status, expected):
     [answers(reply("407 Proxy Authentication Required")), breaks(), breaks(b"garbage\r\n\r\n"), hangs],
     ids=["wants a login", "hangs up", "speaks no HTTP", "is frozen"],
 )
-def test_its_own_faults_are_no_attempt(through, behaviour):
+def test_proxy_failure_does_not_count_as_an_attempt(through, behaviour):
     _, receiver, transport = through(behaviour)
     with pytest.raises(ProxyUnavailable):
         transport.post(https(receiver))
     assert receiver.connections == 0
 
 
-def test_nobody_listens(serve, transport_to):
+def test_proxy_refuses_the_connection(serve, transport_to):
     receiver = serve(answers(OK))
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -115,7 +115,7 @@ def test_nobody_listens(serve, transport_to):
             transport_to(receiver, proxy=url).post(https(receiver))
 
 
-def test_a_receiver_that_does_not_answer_is_told_from_a_frozen_proxy(through):
+def test_unresponsive_receiver_is_distinguished_from_a_frozen_proxy(through):
     def behave(connection: Connection) -> None:
         connection.read()
         if connection.server.requests[-1][0].startswith(b"CONNECT"):
@@ -127,11 +127,11 @@ def test_a_receiver_that_does_not_answer_is_told_from_a_frozen_proxy(through):
     assert (result.error, result.detail) == ("connect", "connect_timeout")
 
 
-def test_without_a_free_thread_the_proxy_is_asked_later(monkeypatch: pytest.MonkeyPatch):
+def test_probe_is_postponed_if_no_thread_can_start(monkeypatch: pytest.MonkeyPatch):
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(proxies.Thread, "start", start)
     proxy = proxies.Proxy("http://127.0.0.1:1")
-    proxy.watch()
-    assert not proxy.is_silent
+    proxy.schedule_probe()
+    assert not proxy.is_unresponsive

@@ -1,4 +1,4 @@
-"""Look-ups through a name server on loopback: silent names hold up nobody else."""
+"""DNS lookups against a loopback server. A lookup that hangs does not delay others."""
 
 import errno
 import os
@@ -22,7 +22,7 @@ PATIENCE = 30.0
 
 @pytest.fixture(autouse=True)
 def dns() -> Iterator[NameServer]:
-    """Take the place of the fake one."""
+    """Override the fake resolver fixture."""
     with name_server() as server:
         yield server
 
@@ -32,65 +32,67 @@ def look_up(host: str, timeout: float = PATIENCE) -> tuple[str, ...]:
 
 
 def test_names_are_absolute(dns):
-    """Neither a search domain nor the machine's own table of hosts is tried."""
+    """Neither search domains nor the hosts file are used."""
     assert look_up("known") == ("127.0.0.1",)
     with pytest.raises(ResolutionError):
         look_up("unknown")
     assert dns.asked == ["known", "unknown"]
 
 
-def test_answered_questions_are_forgotten():
-    """Whoever waits for one holds a request, with its secrets."""
-    look_ups = guard.LookUps()
-    assert look_ups.ask("known").result(PATIENCE).addresses == ("127.0.0.1",)
+def test_completed_lookups_are_removed():
+    """A lookup's callbacks reference the request, including its secrets."""
+    look_ups = guard.Resolver()
+    assert look_ups.start_lookup("known").result(PATIENCE).addresses == ("127.0.0.1",)
     assert look_ups._open == {}
 
 
-def test_questions_and_answers_do_not_wait_for_each_other():
-    """The thread that answers holds a lock of its own, which each question needs."""
-    look_ups = guard.LookUps()
+def test_queries_and_callbacks_do_not_deadlock():
+    """The resolver's thread holds its own lock, which every new query also needs."""
+    look_ups = guard.Resolver()
     with ThreadPoolExecutor(8) as pool:
-        questions = pool.map(lambda number: look_ups.ask(f"n{number}").result(PATIENCE), range(3_000))
+        questions = pool.map(
+            lambda number: look_ups.start_lookup(f"n{number}").result(PATIENCE), range(3_000)
+        )
         assert {answer.failure for answer in questions} == {""}
 
 
-def test_no_thread_for_a_question_is_no_answer_to_it(monkeypatch):
+def test_resolver_startup_failure_is_not_a_dns_error(monkeypatch):
     def refuse(**_):
         raise pycares.AresError("no more threads")
 
     monkeypatch.setattr(pycares, "Channel", refuse)
     with pytest.raises(OutOfResources):
-        guard.LookUps().wait_for("known", PATIENCE)
+        guard.Resolver().wait_for("known", PATIENCE)
 
 
-def test_an_answer_of_thousands_of_addresses_is_cut():
-    """To check and try them all would keep a worker busy, again with each attempt."""
+def test_number_of_addresses_is_limited():
+    """Validating and trying all of them would keep a worker busy on every attempt."""
 
     class Channel:
         def getaddrinfo(self, *_, callback, **__):
             nodes = [SimpleNamespace(addr=(b"192.0.2.1", 0)) for _ in range(4_000)]
             callback(SimpleNamespace(nodes=nodes), None)
 
-    look_ups = guard.LookUps()
+    look_ups = guard.Resolver()
     look_ups._channel = Channel()
     assert len(look_ups.wait_for("many", PATIENCE)) == 32
 
 
-def test_no_file_for_a_socket_is_no_fault_of_the_receiver(monkeypatch):
+def test_descriptor_exhaustion_is_not_an_endpoint_failure(monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, "too many open files")
 
     monkeypatch.setattr(sockets, "GuardedSocket", refuse)
     with pytest.raises(OutOfResources):
-        sockets.dial(["127.0.0.1"], 443, until=monotonic() + PATIENCE)
+        sockets.open_connection(["127.0.0.1"], 443, until=monotonic() + PATIENCE)
     with monkeypatch.context() as patch:
         patch.setattr(guard.socket, "socket", refuse)
         with pytest.raises(OutOfResources):
-            guard.is_own("127.0.0.1")
+            guard.is_local_address("127.0.0.1")
 
 
-def test_no_file_for_a_question_is_no_answer_to_it(monkeypatch):
-    """c-ares tells of a name server that does not answer."""
+def test_descriptor_exhaustion_is_not_a_dns_error(monkeypatch):
+    """c-ares reports this as an unreachable DNS server."""
 
     class Channel:
         def getaddrinfo(self, *_, callback, **__):
@@ -99,7 +101,7 @@ def test_no_file_for_a_question_is_no_answer_to_it(monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, "too many open files")
 
-    look_ups = guard.LookUps()
+    look_ups = guard.Resolver()
     look_ups._channel = Channel()
     with pytest.raises(ResolutionError):
         look_ups.wait_for("known", PATIENCE)
@@ -125,12 +127,12 @@ def test_failures(host, detail):
     assert caught.value.detail == detail
 
 
-def test_a_silent_name_is_waited_for_no_longer_than_allowed():
+def test_lookup_times_out():
     with pytest.raises(ResolutionError, match="dns_timeout"):
         check_registration("https://silent.customer.com/", NetOptions(dns_timeout=0.05))
 
 
-def test_any_number_of_silent_names_holds_up_no_other():
+def test_hanging_lookups_do_not_delay_others():
     with ThreadPoolExecutor(100) as others:
         silent = [others.submit(look_up, f"silent-{n}.example", 2) for n in range(100)]
         for n in range(20):
@@ -138,15 +140,15 @@ def test_any_number_of_silent_names_holds_up_no_other():
         assert not any(each.done() for each in silent)
 
 
-def test_equal_look_ups_are_one_question(dns):
+def test_concurrent_lookups_share_one_query(dns):
     with ThreadPoolExecutor(20) as others:
         waiting = [others.submit(look_up, "silent.example", 0.2) for _ in range(20)]
     assert {type(each.exception()) for each in waiting} == {ResolutionError}
-    assert len(dns.asked) <= guard.QUESTIONS
+    assert len(dns.asked) <= guard.MAX_DNS_TRIES
 
 
-def test_a_forked_process_asks_for_itself():
-    """The threads of its parent, who wait for answers, are not there."""
+def test_forked_process_has_its_own_resolver():
+    """The parent's resolver thread does not exist in the child."""
     look_up("known.example")
     with ThreadPoolExecutor(1) as other:
         other.submit(look_up, "silent.example", 0.5)

@@ -1,4 +1,4 @@
-"""Kept connections: reused, replaced when stale, never shared between processes, never tainted."""
+"""Connections are reused unless they are stale, have trailing data or belong to another process."""
 
 import errno
 import gc
@@ -28,8 +28,8 @@ from .servers import OK, Connection, answers, answers_once, breaks, reply
 ROUNDS = 20
 
 
-def test_libcurl_repeats_nothing_by_itself(serve):
-    """It would try one kept connection after the other, and a rude receiver gets the event each time."""
+def test_libcurl_does_not_retry_automatically(serve):
+    """By default, libcurl retries on every idle connection, so a receiver could get the event many times."""
     together = threading.Barrier(5)
 
     def behave(connection: Connection) -> None:
@@ -68,7 +68,7 @@ class TestStale:
     @pytest.mark.parametrize("tls", [False, True])
     @pytest.mark.parametrize("reset", [False, True])
     def test_closed_on_the_next_request(self, serve, transport_to, authority, tls, reset):
-        """The worst moment: the request is on its way when the receiver gives the connection up."""
+        """The receiver closes the connection while the request is in transit."""
 
         def behave(connection: Connection) -> None:
             connection.read()
@@ -101,20 +101,20 @@ class TestStale:
         assert server.connections == 3
 
     @only_requests
-    def test_a_replacement_refuses_every_kept_connection(self, serve, transport_to):
+    def test_retry_does_not_use_an_idle_connection(self, serve, transport_to):
         server = serve(answers(OK))
         transport = transport_to(server)
         request = request_to(server)
         assert transport.post(request).ok
-        kept = transport._adapter._pools.pool_of(transport._target(request.url)).pool.get()
+        kept = transport._adapter._pools.get_pool(transport._target(request.url)).pool.get()
         budget = sockets.Budget(request, NetOptions())
-        token = sockets.running.set(budget)
+        token = sockets.current_budget.set(budget)
         try:
             assert kept.is_connected
-            budget.start_afresh()
+            budget.reset_for_retry()
             assert not kept.is_connected
         finally:
-            sockets.running.reset(token)
+            sockets.current_budget.reset(token)
             kept.close()
 
     def test_replaced_only_once(self, serve, transport_to):
@@ -134,7 +134,7 @@ class TestStale:
         assert (result.error, result.detail) == ("reset", "closed")
         assert server.connections == 2
 
-    def test_not_once_a_byte_of_the_reply_came(self, serve, transport_to):
+    def test_not_replaced_after_the_response_has_started(self, serve, transport_to):
         def behave(connection: Connection) -> None:
             connection.read()
             connection.write(OK)
@@ -153,7 +153,7 @@ class TestStale:
         assert transport_to(server).post(request_to(server)).error == "reset"
         assert server.connections == 1
 
-    def test_a_silent_kept_connection_is_not_replaced(self, serve, transport_to):
+    def test_not_replaced_after_a_timeout(self, serve, transport_to):
         server = serve(answers(OK, b""))
         transport = transport_to(server)
         assert transport.post(request_to(server)).ok
@@ -161,9 +161,9 @@ class TestStale:
         assert server.connections == 1
 
 
-class TestSurplus:
+class TestTrailingData:
     @pytest.mark.parametrize("extra", [b"HTTP/1.1 500 Smuggled\r\nContent-Length: 0\r\n\r\n", b"x"])
-    def test_bytes_in_the_same_piece(self, serve, transport_to, extra):
+    def test_data_in_the_same_packet(self, serve, transport_to, extra):
         server = serve(answers(OK + extra))
         transport = transport_to(server)
         for _ in range(3):
@@ -208,8 +208,8 @@ class TestBounds:
         assert server.connections == 3
 
     @only_requests
-    def test_what_a_busy_moment_has_opened_does_not_stay(self, serve, transport_to, monkeypatch):
-        """The last one used goes first: those below it would wait for ever, too old to be used."""
+    def test_connections_from_a_traffic_peak_are_closed(self, serve, transport_to, monkeypatch):
+        """The pool is LIFO, so older connections would otherwise stay open indefinitely."""
         together, closed = threading.Barrier(3), threading.Semaphore(0)
 
         def behave(connection: Connection) -> None:
@@ -231,7 +231,7 @@ class TestBounds:
         assert server.connections == 4
         assert all(closed.acquire(timeout=PATIENCE) for _ in range(3))
 
-    def test_connection_close_is_honoured(self, serve, transport_to):
+    def test_connection_close_is_honored(self, serve, transport_to):
         server = serve(answers(reply("200 OK", b"ok", "Connection: close")))
         transport = transport_to(server)
         for _ in range(2):
@@ -239,7 +239,7 @@ class TestBounds:
         assert server.connections == 2
 
     @only_requests
-    def test_the_least_used_host_makes_room(self, serve, transport_to, dns):
+    def test_least_recently_used_host_is_evicted(self, serve, transport_to, dns):
         server = serve(answers(OK))
         transport = transport_to(server, pools=2)
         for name in ("a.de", "b.de", "c.de", "a.de"):
@@ -250,7 +250,7 @@ class TestBounds:
 
     @only_requests
     def test_unused_hosts_are_dropped(self, serve, transport_to, dns, monkeypatch):
-        monkeypatch.setattr(connections, "_SWEEP_EVERY", 0.0)
+        monkeypatch.setattr(connections, "_SWEEP_INTERVAL_SECONDS", 0.0)
         dns.answers["other.de"] = [("127.0.0.1",)]
         closed = threading.Event()
 
@@ -291,7 +291,7 @@ class TestBounds:
     def test_guarded_connections_do_not_work_outside_an_attempt(self, serve, transport_to):
         server = serve(answers(OK))
         transport = transport_to(server)
-        pool = transport._adapter._pools.pool_of(transport._target(request_to(server).url))
+        pool = transport._adapter._pools.get_pool(transport._target(request_to(server).url))
         with pytest.raises(RuntimeError, match="inside an attempt"):
             pool.urlopen("POST", "/", retries=False)
         assert server.connections == 0
@@ -305,12 +305,12 @@ class TestBounds:
         server = serve(answers(OK))
         plain = socket.create_connection(("127.0.0.1", server.port))
         monkeypatch.setattr(GuardedConnection, "_new_conn", lambda self: plain)
-        with pytest.raises(RuntimeError, match="has not seen"):
+        with pytest.raises(RuntimeError, match="bypasses the address guard"):
             transport_to(server).post(request_to(server))
         assert server.requests == []
 
 
-def test_threads(serve, transport_to):
+def test_transport_is_thread_safe(serve, transport_to):
     def echo(connection: Connection) -> None:
         while True:
             connection.write(reply(body=connection.read()))
@@ -330,7 +330,7 @@ def test_threads(serve, transport_to):
 
 @pytest.mark.filterwarnings("ignore:This process.*fork:DeprecationWarning")
 @only_requests
-def test_without_files_left_the_idle_connections_are_closed(serve, transport_to, monkeypatch):
+def test_descriptor_exhaustion_closes_idle_connections(serve, transport_to, monkeypatch):
     server, other = serve(answers(OK)), serve(answers(OK))
     transport = transport_to(server, other)
     assert transport.post(request_to(server)).ok
@@ -347,8 +347,8 @@ def test_without_files_left_the_idle_connections_are_closed(serve, transport_to,
 
 
 @only_curl
-def test_hosts_are_forgotten_with_their_connections(serve, transport_to, dns):
-    """Their names have certificates and keys in them, and a busy process never begins anew."""
+def test_hosts_without_connections_are_evicted(serve, transport_to, dns):
+    """The cache keys contain certificates and private keys, and a busy loop never resets the cache."""
     server = serve(answers(reply("200 OK", b"", "Connection: close")))
     transport = transport_to(server)
     for number in range(20):
@@ -359,7 +359,7 @@ def test_hosts_are_forgotten_with_their_connections(serve, transport_to, dns):
 
 
 @only_curl
-def test_no_files_are_left_for_libcurl(serve, transport_to, monkeypatch):
+def test_descriptor_exhaustion_with_libcurl(serve, transport_to, monkeypatch):
     server = serve(answers(OK))
     transport = transport_to(server)
 
@@ -404,9 +404,9 @@ def test_an_adapter_sends_only_checked_targets(transport_to):
 
     adapter: GuardedAdapter = transport_to(80)._adapter
     plain = requests.Request("POST", f"http://{HOST}/").prepare()
-    with pytest.raises(TypeError, match="checked target"):
+    with pytest.raises(TypeError, match="validated target"):
         adapter.send(plain)
-    with pytest.raises(TypeError, match="checked target"):
+    with pytest.raises(TypeError, match="validated target"):
         adapter.request_url(plain, {})
     with pytest.raises(TypeError, match="proxies"):
         adapter.proxy_manager_for("http://127.0.0.1:1")
@@ -432,7 +432,7 @@ def test_memory_stays_flat_over_many_requests(serve, transport_to):
 
 
 class _Forgetful(list):
-    """Notes nothing, so that the server's own memory stays flat."""
+    """Record nothing, so that the server's memory use stays constant."""
 
     def append(self, item: object) -> None:
         pass

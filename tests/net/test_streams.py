@@ -1,4 +1,4 @@
-"""Connections of brokers' clients."""
+"""Connections for broker clients."""
 
 import socket
 from contextlib import closing
@@ -6,7 +6,7 @@ from contextlib import closing
 from webhooks_app.net.sockets import GuardedSocket
 
 
-def test_a_read_takes_no_memory_for_what_a_server_only_announces():
+def test_read_does_not_allocate_the_announced_size():
     ours, theirs = socket.socketpair()
     with closing(theirs), GuardedSocket(fileno=ours.detach()) as stream:
         theirs.sendall(b"hello")

@@ -28,7 +28,7 @@ def https(server: Server | int, **changes):
     return request_to(port, url=f"https://{HOST}:{port}/in", **changes)
 
 
-def test_a_good_certificate_and_a_kept_connection(serve, transport_to, authority):
+def test_valid_certificate_and_connection_reuse(serve, transport_to, authority):
     server = serve(answers(OK), context=authority.context(HOST))
     transport = transport_to(server)
     for _ in range(3):
@@ -66,7 +66,7 @@ def test_old_protocol(serve, transport_to, authority):
 
 
 def client_certificate(authority, **dates):
-    """Return a certificate of ours, as its owner would upload it."""
+    """Return a client certificate in the form in which an endpoint owner uploads it."""
     made = authority.trusted.issue_cert("sender.example.com", **dates)
     own = b"".join(each.bytes() for each in made.cert_chain_pems)
     return Certificates(own=own.decode(), key=made.private_key_pem.bytes().decode())
@@ -74,7 +74,7 @@ def client_certificate(authority, **dates):
 
 @pytest.fixture
 def strict(serve, authority):
-    """A receiver that lets nobody in without a certificate."""
+    """A receiver that requires a client certificate."""
     context = authority.context(HOST)
     context.verify_mode = ssl.CERT_REQUIRED
     authority.trusted.configure_trust(context)
@@ -103,13 +103,13 @@ def test_a_client_certificate_is_presented(strict, transport_to, authority):
     ],
     ids=["none", "expired", "of an unknown authority"],
 )
-def test_what_a_receiver_says_of_our_certificate(strict, transport_to, authority, make, details):
+def test_client_certificate_rejection_is_classified(strict, transport_to, authority, make, details):
     result = transport_to(strict).post(https(strict, certificates=make(authority)))
-    # Whether its last words are still heard when it hangs up is a matter of luck.
+    # The TLS alert may or may not arrive before the connection is reset.
     assert (result.error, result.detail) in {("reset", "reset"), *(("tls", each) for each in details)}
 
 
-def test_an_authority_of_the_receivers_own(serve, transport_to, authority):
+def test_custom_ca_is_trusted(serve, transport_to, authority):
     server = serve(answers(OK), context=authority.context(HOST, issuer=authority.unknown))
     known = Certificates(trusted=authority.unknown.cert_pem.bytes().decode())
     transport = transport_to(server)
@@ -119,7 +119,7 @@ def test_an_authority_of_the_receivers_own(serve, transport_to, authority):
     assert transport.post(https(server, certificates=other)).detail == "unknown_ca"
 
 
-def test_it_is_trusted_alone_also_beside_a_folder(serve, transport_to, authority, tmp_path):
+def test_custom_ca_replaces_a_certificate_directory(serve, transport_to, authority, tmp_path):
     named = ["openssl", "x509", "-hash", "-noout", "-in", str(authority.bundle)]
     name = subprocess.run(named, capture_output=True, text=True, check=True).stdout.strip()
     (tmp_path / f"{name}.0").write_bytes(authority.bundle.read_bytes())
@@ -137,13 +137,13 @@ def test_plain_http_behind_https(serve, transport_to):
 
 
 class TestSlowHandshake:
-    def test_silence(self, serve, transport_to):
+    def test_no_response(self, serve, transport_to):
         server = serve(hangs)
         result = transport_to(server).post(https(server, connect_timeout=0.3, total_timeout=5))
         assert (result.error, result.detail) == ("tls", "tls_timeout")
         assert result.duration_ms < 4_000
 
-    def test_drip(self, serve, transport_to):
+    def test_one_byte_at_a_time(self, serve, transport_to):
         def behave(connection):
             for byte in b"\x16\x03\x03\x40\x00" + b"\x02" * 10_000:
                 connection.write(bytes([byte]))
@@ -155,7 +155,7 @@ class TestSlowHandshake:
         assert result.duration_ms < 4_000
 
     @pytest.mark.parametrize(("reset", "detail"), [(False, "closed"), (True, "reset")])
-    def test_broken_off(self, serve, transport_to, reset, detail):
+    def test_disconnect(self, serve, transport_to, reset, detail):
         def behave(connection):
             connection.socket.recv(65536)
             if reset:
@@ -166,7 +166,7 @@ class TestSlowHandshake:
         assert (result.error, result.detail) == ("tls", detail)
 
 
-# Its key is a point on a curve of its own, which takes 0.2 s of CPU to decode.
+# The key uses a custom curve, which takes 0.2 seconds of CPU time to decode.
 SLOW_CERTIFICATE = base64.b64decode(
     "MIIB6TCCAdWgAwIBAgIBATAKBggqhkjOPQQDAjAMMQowCAYDVQQDDAFhMB4XDTI1MDEwMTAwMDAwMFoXDTM1MDEwMTAwMDAw"
     "MFowDDEKMAgGA1UEAwwBYTCCAYEwggEmBgcqhkjOPQIBMIIBGQIBATBeBgcqhkjOPQEBAlMdcAAAAAAAAAAAAAAAAAAAAAAA"
@@ -198,10 +198,10 @@ def handshake_with(certificate: bytes):
 
 
 class TestHostileHandshakes:
-    def test_a_costly_one_closes_tls_to_its_owner_for_a_while(
+    def test_expensive_handshake_temporarily_blocks_the_owner(
         self, serve, transport_to, authority, monkeypatch
     ):
-        monkeypatch.setattr(tls, "COSTLY", 0.01)
+        monkeypatch.setattr(tls, "MAX_HANDSHAKE_CPU_SECONDS", 0.01)
         slow = serve(handshake_with(SLOW_CERTIFICATE))
         good = serve(answers(OK), context=authority.context(HOST))
         transport = transport_to(slow, good)
@@ -209,7 +209,7 @@ class TestHostileHandshakes:
         assert transport.post(https(good, owner="tenant:a")).detail == "handshake_too_costly"
         assert transport.post(https(good, owner="tenant:b")).ok
 
-    def test_messages_without_end(self, serve, transport_to):
+    def test_endless_handshake_messages(self, serve, transport_to):
         def behave(connection):
             connection.socket.recv(65536)
             while True:
@@ -218,13 +218,13 @@ class TestHostileHandshakes:
         server = serve(behave)
         result = transport_to(server).post(https(server, total_timeout=5, connect_timeout=5))
         assert result.error == "tls"
-        # On a busy machine the watchdog cuts it before it has had much CPU.
-        is_cut = 1_000 * watchdog.LONGEST <= result.duration_ms < 4_000
+        # On a busy machine, the watchdog closes the socket before it reaches the CPU limit.
+        is_cut = 1_000 * watchdog.MAX_BLOCKED_SECONDS <= result.duration_ms < 4_000
         assert result.detail in {"handshake_too_large", "handshake_too_costly"} or is_cut
         assert result.duration_ms < 4_000
 
     @only_requests
-    def test_tickets_count_as_received(self, serve, transport_to, authority):
+    def test_session_tickets_count_toward_the_size_limit(self, serve, transport_to, authority):
         context = authority.context(HOST)
         context.num_tickets = 2_000
         server = serve(answers(OK), context=context)
@@ -233,8 +233,8 @@ class TestHostileHandshakes:
 
 
 @only_requests
-def test_an_answer_in_a_thousand_records(serve, transport_to, authority):
-    """They may arrive in one piece, and each costs a little."""
+def test_response_in_a_thousand_records(serve, transport_to, authority):
+    """The records can arrive in one read, and each of them costs CPU time."""
 
     def behave(connection):
         connection.read()
@@ -247,7 +247,7 @@ def test_an_answer_in_a_thousand_records(serve, transport_to, authority):
     assert (result.error, result.detail) == ("invalid_response", "too_large")
 
 
-def test_a_drip_inside_one_record(serve, transport_to, authority):
+def test_slow_data_within_one_record(serve, transport_to, authority):
     server = serve(drips_tls_record(authority.context(HOST)))
     result = transport_to(server).post(https(server, total_timeout=0.5))
     assert (result.error, result.detail) == ("timeout", "wait")
@@ -262,19 +262,19 @@ class TestBundle:
         assert transport_to(server, ca_bundle=str(other)).post(https(server)).detail == "unknown_ca"
         assert transport_to(server, ca_bundle=None).post(https(server)).detail == "unknown_ca"
 
-    def test_no_server_chooses_the_numbers_of_the_key_exchange(self, authority):
-        exchanges = {each["kea"] for each in tls.client_context(str(authority.bundle)).get_ciphers()}
+    def test_dhe_ciphers_are_disabled(self, authority):
+        exchanges = {each["kea"] for each in tls.get_client_context(str(authority.bundle)).get_ciphers()}
         assert exchanges == {"kx-ecdhe", "kx-any"}
 
-    def test_a_folder(self, tmp_path):
-        assert tls.client_context(str(tmp_path)).verify_mode is ssl.CERT_REQUIRED
+    def test_certificate_directory(self, tmp_path):
+        assert tls.get_client_context(str(tmp_path)).verify_mode is ssl.CERT_REQUIRED
 
-    def test_a_missing_bundle_is_an_error_at_once(self, tmp_path):
+    def test_missing_bundle_fails_immediately(self, tmp_path):
         with pytest.raises(OSError, match="No such file"):
             build_transport(NetOptions(ca_bundle=str(tmp_path / "nothing.pem")))
 
-    def test_it_is_not_needed_for_plain_http(self, tmp_path):
+    def test_bundle_is_not_needed_for_plain_http(self, tmp_path):
         build_transport(NetOptions(rules=Rules(schemes=("http",)), ca_bundle=str(tmp_path / "nothing.pem")))
 
-    def test_read_once(self, authority):
-        assert tls.client_context(str(authority.bundle)) is tls.client_context(str(authority.bundle))
+    def test_bundle_is_loaded_once(self, authority):
+        assert tls.get_client_context(str(authority.bundle)) is tls.get_client_context(str(authority.bundle))

@@ -1,4 +1,4 @@
-"""OAuth clients: where tokens come from, how long they are used, and who is to blame without one."""
+"""Fetching, caching and renewing OAuth access tokens."""
 
 import json
 import threading
@@ -15,7 +15,7 @@ from .servers import Connection, reply
 
 
 class Issuer:
-    """A token server and the receiver that knows its tokens, behind one address."""
+    """A token server and a receiver that accepts its tokens, on the same address."""
 
     def __init__(self, serve) -> None:
         self.asked: list[bytes] = []
@@ -51,13 +51,13 @@ class Issuer:
 @pytest.fixture
 def issuer(serve, monkeypatch):
     monkeypatch.setattr(oauth, "_tokens", {})
-    monkeypatch.setattr(oauth, "_refused", {})
+    monkeypatch.setattr(oauth, "_failures", {})
     return Issuer(serve)
 
 
 @pytest.fixture
 def post(issuer, transport_to):
-    """Send an event to the receiver, with tokens of its server."""
+    """Send an event to the receiver with an access token."""
     transport = transport_to(issuer.server)
     client = Client(f"http://{HOST}:{issuer.server.port}/token", "me & co", "s3:cret", "events.write", "")
 
@@ -87,14 +87,14 @@ def test_a_token_that_was_revoked_is_renewed_in_the_same_attempt(issuer, post):
     assert len(issuer.asked) == 2
 
 
-def test_a_receiver_that_refuses_every_token_is_asked_once(issuer, post):
+def test_rejected_new_token_is_not_retried(issuer, post):
     issuer.good = type("Nothing", (set,), {"add": lambda self, name: None})()
     result = post()
     assert (result.error, result.detail, result.http_status) == ("token_unavailable", "token_refused", 401)
     assert len(issuer.server.requests) == 2
 
 
-def test_the_next_is_fetched_before_the_end(issuer, post, monkeypatch):
+def test_token_is_renewed_before_it_expires(issuer, post, monkeypatch):
     now = [1_000.0]
     monkeypatch.setattr(oauth, "monotonic", lambda: now[0])
     assert post().ok
@@ -122,8 +122,8 @@ def test_the_next_is_fetched_before_the_end(issuer, post, monkeypatch):
         (b"garbage\r\n\r\n", "invalid_response"),
     ],
 )
-def test_what_is_no_token(issuer, post, answer, detail):
-    """None of it is the receiver's answer, so that no 401 of a token server ends a delivery."""
+def test_invalid_token_response(issuer, post, answer, detail):
+    """A token server's status is not recorded as the receiver's, so its 401 cannot end the delivery."""
     issuer.answer = answer
     result = post()
     assert (result.error, result.detail, result.http_status) == ("token_unavailable", detail, None)
@@ -131,8 +131,8 @@ def test_what_is_no_token(issuer, post, answer, detail):
     assert len(issuer.server.requests) == len(issuer.asked) == 1
 
 
-def test_of_several_new_tokens_only_the_newest_is_good(issuer, post):
-    """Some servers revoke the older one: whoever has it takes the newer."""
+def test_request_is_retried_with_the_newest_token(issuer, post):
+    """Some servers revoke the older token, so a request that used it switches to the newer one."""
 
     def fetched_by_another() -> None:
         issuer.good = {"newer"}
@@ -145,7 +145,7 @@ def test_of_several_new_tokens_only_the_newest_is_good(issuer, post):
 
 
 @pytest.mark.parametrize("life", [-5, None, True, "3600", 10**400])
-def test_an_odd_life_is_a_short_one(issuer, post, life):
+def test_invalid_lifetime_falls_back_to_the_default(issuer, post, life):
     issuer.life = life
     assert post().ok
 

@@ -1,4 +1,4 @@
-"""What leaves the process, byte for byte, and what never does."""
+"""The exact bytes of outgoing requests, and the data that must never be sent."""
 
 import http.client
 import logging
@@ -51,8 +51,8 @@ def test_method_and_empty_body(serve, transport_to, method):
     assert body == b""
 
 
-def test_tools_that_watch_the_process_add_no_headers(serve, transport_to, monkeypatch: pytest.MonkeyPatch):
-    """OpenTelemetry's instruments wrap urllib3, Sentry wraps http.client: both send `baggage` to anybody."""
+def test_monitoring_tools_cannot_add_headers(serve, transport_to, monkeypatch: pytest.MonkeyPatch):
+    """OpenTelemetry wraps urllib3 and Sentry wraps http.client. Both add `baggage` to every request."""
     urlopen, putrequest = urllib3.HTTPConnectionPool.urlopen, http.client.HTTPConnection.putrequest
 
     def with_baggage(self: Any, *args: Any, headers: dict[str, str], **rest: Any) -> Any:
@@ -73,7 +73,7 @@ def test_tools_that_watch_the_process_add_no_headers(serve, transport_to, monkey
     assert sent == expected.replace(str(plain.port).encode(), str(server.port).encode())
 
 
-def test_a_user_agent_of_the_caller_stays(serve, transport_to):
+def test_custom_user_agent_is_preserved(serve, transport_to):
     server = serve(answers(OK))
     transport_to(server).post(request_to(server, headers=(("user-agent", "shop/1"),)))
     assert server.requests[0][0].lower().count(b"user-agent: shop/1") == 1
@@ -89,7 +89,7 @@ def test_a_large_body_arrives_whole(serve, transport_to):
 
 @pytest.mark.parametrize("status", REDIRECTS)
 @pytest.mark.parametrize("location", ["canary", "/other", "", "same"])
-def test_redirects_are_answers(serve, transport_to, status, location):
+def test_redirects_are_not_followed(serve, transport_to, status, location):
     canary = serve(answers(OK))
     server = serve(lambda connection: answers(reply(status, b"", f"Location: {where}"))(connection))
     where = {
@@ -161,7 +161,7 @@ def test_cookies_are_never_sent(serve, transport_to):
         ("Webhook-Id", "evt_2"),
     ],
 )
-def test_bad_header_rows_send_nothing(serve, transport_to, row):
+def test_invalid_headers_send_nothing(serve, transport_to, row):
     server = serve(answers(OK))
     result = transport_to(server).post(request_to(server, headers=(*HEADERS, row)))
     assert (result.error, result.detail) == ("invalid_url", "header")

@@ -1,4 +1,4 @@
-"""Genuine requests of each provider, signed by its own library where it has one."""
+"""Valid requests from each provider, signed with the provider's library where one exists."""
 
 import json
 from dataclasses import dataclass
@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Final
 
 _TOLD: Final = json.loads((Path(__file__).parent.parent / "vectors" / "inbound.json").read_text())
-# When all of them were signed, and the certificate that stands for Amazon's and PayPal's.
+# The signing time, and a test certificate that replaces Amazon's and PayPal's.
 NOW: Final[int] = _TOLD["now"]
 CERTIFICATE: Final[str] = _TOLD["certificate"]
 
 
 @dataclass(frozen=True)
 class Genuine:
-    """A request, and the events (id, type) that it brings. `body_is_signed`: some providers sign less."""
+    """A request and the `(id, type)` of its events. Some providers do not sign the whole body."""
 
     name: str
     provider: str

@@ -197,7 +197,7 @@ def twilio_headers(tail: str) -> dict[str, str]:
 
 def post_twilio(tail: str, **extra: Any) -> Any:
     extra.setdefault("headers", twilio_headers(tail))
-    return Client().post(f"/webhooks/in/twilio/{tail}", urlencode(SMS), handlers.FORM, **extra)
+    return Client().post(f"/webhooks/in/twilio/{tail}", urlencode(SMS), handlers.FORM_CONTENT_TYPE, **extra)
 
 
 def test_twilio_receives_twiml() -> None:

@@ -1,4 +1,4 @@
-"""Handlers: called at least once, again when they fail, never twice at once."""
+"""Handlers are called at least once, are retried on failure, and never run concurrently for one event."""
 
 import threading
 import time
@@ -42,12 +42,12 @@ def received(**values: Any) -> InboundEvent:
 
 
 def later(event: InboundEvent) -> None:
-    """Let the time of the next attempt come."""
+    """Make the next attempt due."""
     InboundEvent.objects.filter(pk=event.pk).update(next_at=db_now("default") - timedelta(seconds=1))
 
 
 @pytest.mark.django_db
-def test_handlers_get_what_they_asked_for() -> None:
+def test_handlers_receive_matching_events() -> None:
     seen: list[tuple[str, InboundWebhook]] = []
     for name, types in (
         ("all", ()),
@@ -75,16 +75,16 @@ def test_handlers_get_what_they_asked_for() -> None:
 
 
 @pytest.mark.django_db
-def test_what_nobody_handles_is_ignored() -> None:
+def test_event_without_a_handler_is_ignored() -> None:
     event = received()
     processing.process_due()
     event.refresh_from_db()
     assert event.state == State.IGNORED
 
 
-def test_a_handler_is_an_ordinary_function() -> None:
+def test_async_handler_is_rejected() -> None:
     async def handler(webhook: InboundWebhook) -> None:
-        """Would never run."""
+        """This coroutine would never be awaited."""
 
     with pytest.raises(ConfigurationError, match="asynchronous"):
         webhook_handler("stripe")(handler)
@@ -132,7 +132,7 @@ def test_a_handler_cannot_end_its_thread(fault: type[BaseException]) -> None:
 
 
 @pytest.mark.django_db
-def test_after_days_it_is_set_aside() -> None:
+def test_event_fails_after_its_last_retry() -> None:
     @webhook_handler("stripe")
     def paid(webhook: InboundWebhook) -> None:
         raise RuntimeError
@@ -149,7 +149,7 @@ def test_after_days_it_is_set_aside() -> None:
 
 
 @pytest.mark.django_db
-def test_after_a_crash_in_the_middle_it_is_handled_again() -> None:
+def test_event_is_processed_again_after_a_worker_crash() -> None:
     seen: list[int] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.attempt))
     event = received()
@@ -159,14 +159,14 @@ def test_after_a_crash_in_the_middle_it_is_handled_again() -> None:
     later(event)
     processing.process_due()
     assert seen == [2]
-    # The worker was only frozen: what it notes now is not of interest.
+    # The first worker was only stalled, and its late result must be ignored.
     processing.process("default", lost)
     event.refresh_from_db()
     assert (event.state, event.attempts) == (State.PROCESSED, 2)
 
 
 @pytest.mark.django_db
-def test_an_event_that_ends_every_worker_is_set_aside() -> None:
+def test_event_that_crashes_every_worker_fails_permanently() -> None:
     seen: list[int] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.attempt))
     event = received(attempts=13)
@@ -198,7 +198,7 @@ def until(condition: Callable[[], bool]) -> None:
 
 @pytest.mark.django_db(transaction=True)
 def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> None:
-    """None is handled twice, and a slow handler holds up itself alone."""
+    """No event is handled twice, and a slow handler does not delay the others."""
     seen: list[str] = []
     go_on = threading.Event()
 
@@ -222,8 +222,8 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_message_has_the_handlers_called(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At a warm shutdown the one that is running ends first."""
+def test_wakeup_message_runs_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A warm shutdown waits for the running handler."""
     running, go_on = threading.Event(), threading.Event()
 
     @webhook_handler("stripe")
@@ -245,7 +245,7 @@ def test_a_message_has_the_handlers_called(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.django_db(transaction=True)
-def test_one_process_without_celery_calls_them_too() -> None:
+def test_standalone_worker_runs_handlers() -> None:
     seen: list[str] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.id))
     received()
@@ -261,7 +261,7 @@ def test_one_process_without_celery_calls_them_too() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_claim_of_a_slow_handler_is_kept(
+def test_claim_is_extended_for_a_slow_handler(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processing, "CLAIM", timedelta(seconds=1))
@@ -287,7 +287,7 @@ def test_the_claim_of_a_slow_handler_is_kept(
 
 @pytest.mark.pg
 @pytest.mark.django_db
-def test_claims_are_kept_without_reading_what_waits() -> None:
+def test_extending_claims_does_not_scan_pending_events() -> None:
     waiting = (InboundEvent(provider="stripe", event_id=str(number)) for number in range(5_000))
     InboundEvent.objects.bulk_create(waiting)
     with connection.cursor() as cursor:
@@ -299,7 +299,7 @@ def test_claims_are_kept_without_reading_what_waits() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_hung_handlers_give_their_places_to_others(
+def test_hung_handlers_release_their_slots(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(processing, "CLAIM", timedelta(seconds=1))

@@ -1,4 +1,4 @@
-"""What is genuine, by the way of each provider, and what is not."""
+"""Signature verification for each provider."""
 
 import json
 from dataclasses import replace
@@ -14,58 +14,58 @@ from django.test import override_settings
 from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
 from webhooks_app.actions.retention.prune import REMEMBERED
 from webhooks_app.core.inbound import Account
-from webhooks_app.inbound.accounts import is_genuine
-from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, Incoming, certificates
-from webhooks_app.inbound.providers.base import OLDEST, hmac_base64
-from webhooks_app.inbound.store import events_of
+from webhooks_app.inbound.accounts import verify_request
+from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, InboundRequest, certificates
+from webhooks_app.inbound.providers.base import MAX_SIGNATURE_AGE_SECONDS, hmac_base64
+from webhooks_app.inbound.store import parse_events
 
 ALL = pytest.mark.parametrize("request_", REQUESTS.values(), ids=REQUESTS)
-# Ends of the names of headers without which nothing is proven.
+# The name suffixes of the headers that verification requires.
 SIGNED = ("signature", "256", "timestamp", "authorization", "-sig", "-cert-url", "transmission-id")
 FRESH = {"stripe", "slack", "standard", "resend"}
-# They sign no time.
+# These providers do not sign a timestamp.
 UNDATED = {"adyen", "github", "postmark", "shopify", "twilio"}
 
 
 @pytest.fixture(autouse=True)
 def fetched(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Answer with the certificate of these requests, and note for which URLs."""
+    """Serve the test certificate and record the requested URLs."""
     urls: list[str] = []
 
     def fetch(url: str) -> bytes:
         urls.append(url)
         return CERTIFICATE.encode()
 
-    monkeypatch.setattr(certificates, "fetch", fetch)
+    monkeypatch.setattr(certificates, "fetch_certificate", fetch)
     monkeypatch.setattr(certificates, "_keys", {})
     cache.clear()
     return urls
 
 
 def unavailable(url: str) -> bytes:
-    """Stand for a fetch that fails."""
+    """Simulate a failed download."""
     raise CertificateUnavailable
 
 
-def incoming(request: Genuine, *, late: int = 0) -> Incoming:
-    return Incoming(request.body.encode(), request.headers, url=request.url, now=NOW + late)
+def incoming(request: Genuine, *, late: int = 0) -> InboundRequest:
+    return InboundRequest(request.body.encode(), request.headers, url=request.url, now=NOW + late)
 
 
 def is_taken(request: Genuine, *secrets: str, late: int = 0) -> bool:
     account = Account(request.provider, secrets or (request.secret,))
-    return is_genuine(PROVIDERS[request.provider], account, incoming(request, late=late))
+    return verify_request(PROVIDERS[request.provider], account, incoming(request, late=late))
 
 
 @ALL
-def test_a_genuine_request_is_taken(request_: Genuine) -> None:
+def test_valid_request_is_accepted(request_: Genuine) -> None:
     assert is_taken(request_)
     assert is_taken(request_, "another", request_.secret), "a secret is being rotated"
-    found = events_of(PROVIDERS[request_.provider], incoming(request_))
+    found = parse_events(PROVIDERS[request_.provider], incoming(request_))
     assert [[event.id, event.type] for event in found] == request_.events
 
 
 @ALL
-def test_anything_else_is_refused(request_: Genuine) -> None:
+def test_tampered_request_is_rejected(request_: Genuine) -> None:
     body = request_.body
     if request_.body_is_signed:
         changed = [body.replace(old, new) for old, new in (("hi", "ho"), ("1", "2"), ("o", "0"), ("7", "8"))]
@@ -84,20 +84,20 @@ def test_anything_else_is_refused(request_: Genuine) -> None:
 
 
 @ALL
-def test_an_old_request_is_refused_where_each_attempt_is_signed_anew(request_: Genuine) -> None:
+def test_old_request_is_rejected_if_each_attempt_is_signed(request_: Genuine) -> None:
     assert is_taken(request_, late=299)
     for late in (301, -301):
         assert is_taken(request_, late=late) is (request_.provider not in FRESH)
 
 
 @ALL
-def test_a_request_is_refused_before_its_event_is_forgotten(request_: Genuine) -> None:
-    assert timedelta(seconds=OLDEST) < REMEMBERED
-    assert is_taken(request_, late=OLDEST + 1) is (request_.provider in UNDATED)
+def test_signature_expires_before_its_event_is_pruned(request_: Genuine) -> None:
+    assert timedelta(seconds=MAX_SIGNATURE_AGE_SECONDS) < REMEMBERED
+    assert is_taken(request_, late=MAX_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
 
 
-def test_a_signed_text_cannot_be_cut_into_other_fields() -> None:
-    """Amazon signs what strangers publish to topics of their own."""
+def test_signed_string_cannot_be_split_into_other_fields() -> None:
+    """Amazon also signs the messages that an attacker publishes to another topic."""
     theirs, ours = REQUESTS["sns, a text that looks signed"], REQUESTS["sns, version 2"]
     assert is_taken(theirs)
     genuine = json.loads(theirs.body)
@@ -118,7 +118,7 @@ def test_a_signed_text_cannot_be_cut_into_other_fields() -> None:
         {"merchantAccountCode": "A:5", "merchantReference": "R"},
     ],
 )
-def test_adyen_signs_an_item_for_one_order(changes: dict[str, Any]) -> None:
+def test_adyen_signature_cannot_be_moved_to_another_order(changes: dict[str, Any]) -> None:
     told = REQUESTS["adyen"]
     item = json.loads(told.body)["notificationItems"][0]["NotificationRequestItem"]
     signature = hmac_base64(bytes.fromhex(told.secret), b"7914::A:5:R:1130:EUR:CAPTURE:true")
@@ -136,8 +136,8 @@ def test_adyen_signs_an_item_for_one_order(changes: dict[str, Any]) -> None:
         "eyJhbGci.eyJpc3Mi",
     ],
 )
-def test_what_shopify_signs_for_merchants_is_no_webhook(shown: str) -> None:
-    """Their browsers are sent to the app with it, signed with the same secret."""
+def test_shopify_signed_query_string_is_rejected(shown: str) -> None:
+    """Shopify signs the query string of merchants' redirects with the same secret."""
     told = REQUESTS["shopify"]
     for body, is_webhook in ((shown, False), ('{"id": 1}', True)):
         signature = hmac_base64(told.secret.encode(), body.encode())
@@ -146,7 +146,7 @@ def test_what_shopify_signs_for_merchants_is_no_webhook(shown: str) -> None:
 
 
 @pytest.mark.parametrize("region", ["us-east-1", "us-gov-west-1", "ap-southeast-5", "cn-north-1"])
-def test_each_region_of_amazon_has_certificates(region: str, fetched: list[str]) -> None:
+def test_certificate_urls_of_all_aws_regions_are_accepted(region: str, fetched: list[str]) -> None:
     told = REQUESTS["sns, version 2"]
     host = f"{region}.amazonaws.com{'.cn' if region.startswith('cn-') else ''}"
     assert is_taken(replace(told, body=told.body.replace("eu-west-1.amazonaws.com", host)))
@@ -167,7 +167,7 @@ def test_each_region_of_amazon_has_certificates(region: str, fetched: list[str])
         "https://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem\\n",
     ],
 )
-def test_certificates_are_fetched_from_amazon_alone(url: str, fetched: list[str]) -> None:
+def test_sns_certificates_are_fetched_only_from_amazon(url: str, fetched: list[str]) -> None:
     told = REQUESTS["sns, version 2"]
     body = told.body.replace("https://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem", url)
     assert body != told.body
@@ -175,7 +175,7 @@ def test_certificates_are_fetched_from_amazon_alone(url: str, fetched: list[str]
     assert not fetched
 
 
-def test_certificates_are_fetched_from_paypal_alone(fetched: list[str]) -> None:
+def test_paypal_certificates_are_fetched_only_from_paypal(fetched: list[str]) -> None:
     told = REQUESTS["paypal"]
     for url in (
         "https://api.paypal.com.evil.example/c",
@@ -192,28 +192,28 @@ def test_a_certificate_is_fetched_once(fetched: list[str]) -> None:
     assert len(fetched) == 1
 
 
-def test_a_known_certificate_stays_good_while_it_cannot_be_fetched_again(
+def test_cached_certificate_is_used_if_the_refresh_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Strangers can keep the one place for fetching busy, with URLs that they invent."""
-    monkeypatch.setattr(certificates, "KEPT", 0.0)
+    """An attacker can occupy the download lock with made-up URLs."""
+    monkeypatch.setattr(certificates, "CACHE_SECONDS", 0.0)
     assert is_taken(REQUESTS["paypal"])
-    monkeypatch.setattr(certificates, "fetch", unavailable)
+    monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
     assert is_taken(REQUESTS["paypal"])
 
 
-def test_a_certificate_is_known_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_cache_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     assert is_taken(REQUESTS["sns, version 1"])
     monkeypatch.setattr(certificates, "_keys", {})
-    monkeypatch.setattr(certificates, "fetch", unavailable)
+    monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
     assert is_taken(REQUESTS["sns, version 1"])
     monkeypatch.setattr(certificates, "_keys", {})
-    monkeypatch.setattr(certificates, "cache", None)  # one that raises whatever is asked of it
+    monkeypatch.setattr(certificates, "cache", None)  # Every cache operation now raises an exception.
     with pytest.raises(CertificateUnavailable):
         is_taken(REQUESTS["sns, version 1"])
 
 
-def test_a_certificate_comes_by_the_transport_of_webhooks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_is_fetched_with_the_guarded_transport(monkeypatch: pytest.MonkeyPatch) -> None:
     class Amazon(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(200 if self.path == "/c.pem" else 404)
@@ -222,9 +222,9 @@ def test_a_certificate_comes_by_the_transport_of_webhooks(monkeypatch: pytest.Mo
             self.wfile.write(CERTIFICATE.encode())
 
         def log_message(self, *_: object) -> None:
-            """Be quiet."""
+            """Suppress logging."""
 
-    monkeypatch.undo()  # nobody stands in for `fetch`
+    monkeypatch.undo()  # Restore the real download function.
     with HTTPServer(("127.0.0.1", 0), Amazon) as server:
         thread = Thread(target=server.serve_forever)
         thread.start()
@@ -233,16 +233,16 @@ def test_a_certificate_comes_by_the_transport_of_webhooks(monkeypatch: pytest.Mo
         reachable = {"ALLOW_NETWORKS": ["127.0.0.0/8"], "STATIC_HOSTS": {"sns.test": ["127.0.0.1"]}}
         try:
             with override_settings(WEBHOOKS={**settings, **reachable}):
-                assert certificates.fetch(f"http://sns.test:{port}/c.pem") == CERTIFICATE.encode()
+                assert certificates.fetch_certificate(f"http://sns.test:{port}/c.pem") == CERTIFICATE.encode()
                 with pytest.raises(CertificateUnavailable, match="status_4xx"):
-                    certificates.fetch(f"http://sns.test:{port}/other.pem")
+                    certificates.fetch_certificate(f"http://sns.test:{port}/other.pem")
         finally:
             server.shutdown()
             thread.join()
 
 
-def test_without_its_certificate_nobody_knows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(certificates, "fetch", unavailable)
+def test_unavailable_certificate_raises_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
     for _ in range(2):
         with pytest.raises(CertificateUnavailable):
             is_taken(REQUESTS["paypal"])

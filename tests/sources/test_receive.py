@@ -1,4 +1,4 @@
-"""The URL that providers call: what is genuine is written down once, then answered."""
+"""The inbound view verifies a request and stores its events once before it responds."""
 
 import hmac
 import json
@@ -13,7 +13,7 @@ from django.test import Client, override_settings
 
 from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
 from webhooks_app.inbound import handlers, views, webhook_handler
-from webhooks_app.inbound.providers import certificates, digest_of
+from webhooks_app.inbound.providers import certificates, compute_digest_id
 from webhooks_app.models import InboundEvent
 from webhooks_app.pipeline import publisher
 
@@ -21,7 +21,7 @@ STRIPE = REQUESTS["stripe"]
 
 
 def secrets_of(provider: str, tenant: str | None) -> Any:
-    """Stand for a host's function: each tenant has a secret of its own."""
+    """A project's lookup function that returns a different secret for each tenant."""
     if tenant == "acme":
         return {"scheme": "stripe", "secrets": [STRIPE.secret]}
     return None if tenant else "common"
@@ -33,7 +33,7 @@ def configured(**secrets: Any) -> Any:
 
 @pytest.fixture(autouse=True)
 def then(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let it be the moment at which the requests were signed."""
+    """Set the clock to the time at which the requests were signed."""
     monkeypatch.setattr(views, "now", lambda: float(NOW))
 
 
@@ -47,7 +47,7 @@ def send(request: Genuine = STRIPE, path: str = "/webhooks/in/stripe/", **more: 
 
 
 @pytest.mark.django_db
-def test_an_event_is_written_down_once() -> None:
+def test_event_is_stored_once() -> None:
     with configured(stripe=STRIPE.secret):
         assert [send().status_code for _ in range(3)] == [200, 200, 200]
         assert send(path="/webhooks/in/stripe").status_code == 200
@@ -61,7 +61,7 @@ def test_an_event_is_written_down_once() -> None:
 @pytest.mark.django_db
 @pytest.mark.parametrize("request_", REQUESTS.values(), ids=REQUESTS)
 def test_each_provider_is_served(request_: Genuine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(certificates, "fetch", lambda url: CERTIFICATE.encode())
+    monkeypatch.setattr(certificates, "fetch_certificate", lambda url: CERTIFICATE.encode())
     path = request_.url.removeprefix("https://shop.example").replace("/in/x/", f"/in/{request_.provider}/")
     settings = {"INBOUND_SECRETS": {request_.provider: request_.secret}, "SITE_URL": "https://shop.example"}
     with override_settings(WEBHOOKS={**settings, "TESTING": True}):
@@ -70,7 +70,7 @@ def test_each_provider_is_served(request_: Genuine, monkeypatch: pytest.MonkeyPa
         assert send(request_, path).status_code == 200
     stored = list(InboundEvent.objects.order_by("event_id").values_list("event_id", "type"))
     assert [list(each) for each in stored] == [
-        [key or digest_of(request_.body.encode()), kind] for key, kind in request_.events
+        [key or compute_digest_id(request_.body.encode()), kind] for key, kind in request_.events
     ]
     for headers in InboundEvent.objects.values_list("headers", flat=True):
         assert "authorization" not in headers
@@ -78,7 +78,7 @@ def test_each_provider_is_served(request_: Genuine, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.django_db
-def test_what_is_not_genuine_is_refused() -> None:
+def test_invalid_request_is_rejected() -> None:
     with configured(stripe=STRIPE.secret, github="", slack=["", " "], svix="not base64", adyen="xyz"):
         assert send(body=STRIPE.body + " ").status_code == 401
         assert send(body="").status_code == 401
@@ -105,7 +105,7 @@ def test_what_is_not_genuine_is_refused() -> None:
         ("[" * 50_000, None, ""),
     ],
 )
-def test_a_genuine_event_of_any_shape_is_kept(body: str, id: str | None, kind: str) -> None:
+def test_verified_event_of_any_format_is_stored(body: str, id: str | None, kind: str) -> None:
     signature = hmac.digest(b"k", f"{NOW}.{body}".encode(), "sha256").hex()
     with configured(stripe="k"):
         answer = send(body=body, **{"stripe-signature": f"t={NOW},v1={signature}"})
@@ -131,7 +131,7 @@ def test_tenants_have_secrets_of_their_own() -> None:
 
 
 @pytest.mark.django_db
-def test_slack_is_told_that_the_url_is_ours() -> None:
+def test_slack_challenge_is_echoed() -> None:
     body = '{"type": "url_verification", "challenge": "3eZb"}'
     signature = hmac.digest(b"k", f"v0:{NOW}:{body}".encode(), "sha256").hex()
     with configured(slack="k"):
@@ -142,14 +142,14 @@ def test_slack_is_told_that_the_url_is_ours() -> None:
 
 
 @pytest.mark.django_db
-def test_a_certificate_that_cannot_be_fetched_lets_it_come_again(
+def test_unavailable_certificate_returns_a_retryable_status(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Amazon does not repeat what was refused with 4xx."""
+    """Amazon does not retry after a 4xx response."""
     monkeypatch.setattr(certificates, "_keys", {})
     cache.clear()
     sns = REQUESTS["sns, version 2"]
-    # Certificates are fetched as webhooks are sent: no name leads to this machine.
+    # SSRF protection also applies to certificate downloads.
     settings = {"TESTING": True, "STATIC_HOSTS": {"sns.eu-west-1.amazonaws.com": ["127.0.0.1"]}}
     with override_settings(WEBHOOKS={**settings, "INBOUND_SECRETS": {"sns": sns.secret}}):
         assert send(sns, "/webhooks/in/sns/").status_code == 503
@@ -157,7 +157,7 @@ def test_a_certificate_that_cannot_be_fetched_lets_it_come_again(
 
 
 @pytest.mark.django_db(transaction=True)
-def test_ten_at_once_make_one_row() -> None:
+def test_concurrent_duplicates_create_one_row() -> None:
     batch = REQUESTS["sendgrid"]
 
     def one(number: int) -> int:
@@ -175,7 +175,7 @@ def test_ten_at_once_make_one_row() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_with_the_inline_queue_the_handler_has_run_before_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inline_queue_runs_the_handler_before_the_response(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handlers, "_entries", [])
     seen: list[str] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.id))

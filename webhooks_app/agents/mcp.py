@@ -1,7 +1,7 @@
-"""The webhook mode of MCP Events (SEP-3415): a subscription is a webhook that its client keeps alive.
+"""The webhook mode of MCP Events (SEP-3415). Each subscription is an endpoint that its client refreshes.
 
-An MCP server written in Django gives `answer` the requests whose methods begin with `events/`. What it emits
-reaches its subscribers like everybody else.
+In your MCP server, pass requests for the `events/*` methods to `answer()`. Subscribers receive emitted events
+in the same way as other endpoints.
 """
 
 import hmac
@@ -73,28 +73,28 @@ SERVER_ERROR: Final = -32000
 METHOD_NOT_FOUND: Final = -32601
 
 COMPLETE: Final = {"resultType": "complete"}
-# A subscription may name the identities whose events it wants.
+# A subscription can be limited to specific identities.
 ARGUMENTS: Final[dict[str, Any]] = {
     "type": "object",
     "properties": {"identityIds": {"type": "array", "items": {"type": "string"}}},
     "additionalProperties": False,
 }
-# Each time that one is kept alive is in the audit.
+# The bounds of a subscription's TTL. The minimum limits the audit entries that refreshes create.
 SHORTEST, LONGEST = timedelta(hours=1), timedelta(days=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
-# For so long one that has lapsed is kept, unless its client needs the room.
+# How long an expired subscription is kept, unless its client reaches the endpoint limit.
 RESUMABLE: Final = timedelta(days=7)
 LAPSED: Final = Q(state__enabled=False, state__disabled_reason=EXPIRED)
-# A client that calls again is alive; what a person has stopped, only a person lets go on.
-_WHY: Final = EndpointState.DisabledReason
-RESUMED: Final = frozenset({EXPIRED, _WHY.FAILING, _WHY.GONE, _WHY.CONSUMER})
-# An answer 410 is about one event there, and 413, too.
+# A refresh re-enables a subscription that was disabled for these reasons, but not a manually disabled one.
+_Reason: Final = EndpointState.DisabledReason
+RESUMED: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONSUMER})
+# In MCP, the statuses 410 and 413 reject a single event.
 RETRIED: Final = [status for status in range(300, 600) if status not in (410, 413)]
 POLICY: Final = {"retried": RETRIED, "gone_disables": False, "breaker": False}
 
 
 class Refusal(ActionError):
-    """An error that the protocol has a code for, and `data` about it."""
+    """An error with an MCP error code and additional `data`."""
 
     def __init__(self, message: str, rpc_code: int, **data: object) -> None:
         super().__init__(message)
@@ -102,7 +102,7 @@ class Refusal(ActionError):
 
 
 def list_types(actor: Actor, params: Json) -> dict[str, Any]:
-    """Answer `events/list`: the registered event types, always in one page."""
+    """Handle `events/list`. The result contains all registered event types and is not paginated."""
     found = [
         {
             "name": each.name,
@@ -117,107 +117,114 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
 
 
 def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
-    """Answer `events/subscribe`: begin a subscription, keep it alive, or resume it by its cursor.
+    """Handle `events/subscribe`, which creates or refreshes a subscription, or resumes it from a cursor.
 
-    Nothing is sent before the URL has repeated a nonce, once for each client and URL.
+    No events are sent until the URL has echoed a challenge, which is required once per client and URL.
 
-    Raises ActionError: one of the classes in CODES, or a Refusal.
+    Raises Refusal or one of the ActionError classes in CODES.
     """
-    key, until, start = Key.of(params), _until(params.get("ttlMs")), Start.of(params)
+    key, expires_at, start = Key.of(params), _compute_expiry(params.get("ttlMs")), Start.of(params)
     if known_type(key.name) is None:
-        raise Refusal("there is no such event", NOT_FOUND, kind="event")
-    secret = _secret(params["delivery"])
+        raise Refusal("unknown event type", NOT_FOUND, kind="event")
+    secret = _parse_secret(params["delivery"])
     require_reading(actor, [key.name])
     has_gap = start.cursor is not None and _has_missed_a_gap(actor, key)
-    endpoint = _webhook(actor, key, secret=secret, until=until, cursor=start.cursor)
-    has_skipped = _keep(actor, endpoint, {"events": [key.name], "expires_at": until}, start)
+    endpoint = _get_or_create_subscription(
+        actor, key, secret=secret, expires_at=expires_at, cursor=start.cursor
+    )
+    has_skipped = _renew_subscription(
+        actor, endpoint, {"events": [key.name], "expires_at": expires_at}, start
+    )
     return {
         **COMPLETE,
         "id": key.id(actor),
-        "refreshBefore": timestamp(until),
+        "refreshBefore": timestamp(expires_at),
         "cursor": endpoint.source or None,
         "truncated": has_gap or has_skipped or start.cursor not in (None, endpoint.source),
     }
 
 
 def _has_missed_a_gap(actor: Actor, key: "Key") -> bool:
-    """Whether a `gap` was given up in its turn since the subscription was last refreshed."""
-    found = webhooks_of(actor, _prefix(actor) + key.id(actor)).first()
+    """Return whether a `gap` notification has itself failed permanently since the last refresh."""
+    found = webhooks_of(actor, _get_client_prefix(actor) + key.id(actor)).first()
     if found is None or found.expires_at is None:
         return False
-    # Edits by people move `updated_at` too; a refresh is at least SHORTEST before the expiry.
+    # Manual edits also change `updated_at`, but the last refresh was at least SHORTEST before the expiry.
     refreshed = min(found.updated_at, found.expires_at - SHORTEST)
     dead = visible_deliveries(actor).filter(endpoint=found, state__in=sorted(each.value for each in DEAD))
     return dead.filter(finished_at__gt=refreshed, event__type=GIVEN_UP).exists()
 
 
-def _webhook(actor: Actor, key: "Key", *, secret: str, until: datetime, cursor: str | None) -> Endpoint:
-    """Find or make the webhook of a subscription, with this secret and a URL that has confirmed.
+def _get_or_create_subscription(
+    actor: Actor, key: "Key", *, secret: str, expires_at: datetime, cursor: str | None
+) -> Endpoint:
+    """Get or create a subscription's endpoint, update its secret and verify its URL.
 
-    One that has lapsed goes on only for a client that brings its cursor.
+    An expired subscription is resumed only if the client provides its cursor.
     """
-    ours = webhooks_of(actor, _prefix(actor))
-    named = ours.filter(description=_prefix(actor) + key.id(actor))
-    delete_all(actor, ours.filter(LAPSED, state__disabled_at__lt=_now() - RESUMABLE))
-    delete_all(actor, [each for each in named.filter(LAPSED) if each.source != cursor])
-    register = partial(_register, actor, key, secret, until)
+    client_endpoints = webhooks_of(actor, _get_client_prefix(actor))
+    matching = client_endpoints.filter(description=_get_client_prefix(actor) + key.id(actor))
+    delete_all(actor, client_endpoints.filter(LAPSED, state__disabled_at__lt=_now() - RESUMABLE))
+    delete_all(actor, [each for each in matching.filter(LAPSED) if each.source != cursor])
+    register = partial(_register_subscription, actor, key, secret, expires_at)
     try:
-        endpoint, is_new = found_or_made(actor, named, register)
+        endpoint, is_new = found_or_made(actor, matching, register)
     except LimitReached:
-        delete_all(actor, ours.filter(LAPSED).order_by("state__disabled_at")[:1])
-        endpoint, is_new = found_or_made(actor, named, register)
+        delete_all(actor, client_endpoints.filter(LAPSED).order_by("state__disabled_at")[:1])
+        endpoint, is_new = found_or_made(actor, matching, register)
     if not is_new:
-        _rotate(actor, endpoint, secret)
+        _update_secret(actor, endpoint, secret)
     if not endpoint.events or endpoint.state.disabled_reason == EXPIRED:
-        if not ours.filter(url=key.url, state__enabled=True).exclude(events=[]).exists():
-            _verify(actor, endpoint)
+        if not client_endpoints.filter(url=key.url, state__enabled=True).exclude(events=[]).exists():
+            _verify_url(actor, endpoint)
         confirm(actor, endpoint, key.url, attempt=key.id(actor))
     return get_endpoint(actor, endpoint.public_id)
 
 
-def _keep(actor: Actor, endpoint: Endpoint, changes: Json, start: "Start") -> bool:
-    """Renew a subscription; one that was away gets what it has missed. Return whether some is skipped."""
+def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: "Start") -> bool:
+    """Renew a subscription and recover the events that it missed. Return whether any were skipped."""
 
-    def unless_stopped_since(_: Endpoint, state: EndpointState) -> None:
+    def check_not_disabled(_: Endpoint, state: EndpointState) -> None:
         if not state.enabled and state.generation != endpoint.state.generation:
             raise Refusal("the subscription was disabled during this request; subscribe again", SERVER_ERROR)
 
     if endpoint.state.enabled:
-        update_endpoint(actor, endpoint, changes, check=unless_stopped_since)
+        update_endpoint(actor, endpoint, changes, check=check_not_disabled)
         return False
     if endpoint.state.disabled_reason not in RESUMED:
         raise Refusal("the subscription was stopped", FORBIDDEN, reason="stopped")
     try:
         total, has_skipped = count_catch_up(actor, endpoint, since=start.since)
-    except InvalidRequest:  # too many: the protocol lets it go on from now
+    except InvalidRequest:  # There are too many events to recover. MCP allows resuming from the present.
         total, has_skipped = None, True
     with transaction.atomic(using=conf.current().DATABASE):
-        update_endpoint(actor, endpoint, {**changes, "enabled": True}, check=unless_stopped_since)
+        update_endpoint(actor, endpoint, {**changes, "enabled": True}, check=check_not_disabled)
         if total is not None:
             catch_up(actor, endpoint, since=start.since, total=total)
     return has_skipped
 
 
 def unsubscribe(actor: Actor, params: Json) -> dict[str, Any]:
-    """Answer `events/unsubscribe`. Raises NotFound."""
-    found = list(webhooks_of(actor, _prefix(actor) + Key.of(params).id(actor)))
+    """Handle `events/unsubscribe`. Raises NotFound."""
+    found = list(webhooks_of(actor, _get_client_prefix(actor) + Key.of(params).id(actor)))
     if not found:
-        raise NotFound("there is no such subscription")
+        raise NotFound("subscription not found")
     delete_all(actor, found)
     return dict(COMPLETE)
 
 
 def terminate(actor: Actor, reason: str) -> int:
-    """End all subscriptions of a client that has lost its access, and tell it once; return how many.
+    """Delete all subscriptions of a client that has lost access, and return their number.
 
-    Each may take some seconds. Call it outside of a transaction.
+    Each active subscription is notified once, which can take several seconds. Call this outside of
+    transactions.
     """
-    found = list(webhooks_of(actor, _prefix(actor)))
-    configs = [_config(each) for each in found if each.events and each.state.disabled_reason != EXPIRED]
+    found = list(webhooks_of(actor, _get_client_prefix(actor)))
+    configs = [_load_config(each) for each in found if each.events and each.state.disabled_reason != EXPIRED]
     delete_all(actor, found)
     error = {"code": FORBIDDEN, "message": "Forbidden", "data": {"reason": reason}}
     for config in configs:
-        _post(config, {"type": "terminated", "error": error})
+        _send_control_message(config, {"type": "terminated", "error": error})
     return len(found)
 
 
@@ -229,31 +236,31 @@ METHODS: Final[Mapping[str, Callable[[Actor, Json], dict[str, Any]]]] = {
 
 
 def answer(actor: Actor, request: Json) -> dict[str, Any]:
-    """Answer a JSON-RPC request; never raises what is the caller's fault.
+    """Return the response to a JSON-RPC request. Client errors become error responses.
 
-    Without the setting MCP_EVENTS there are no such methods.
+    Unless the MCP_EVENTS setting is enabled, every method returns "Method not found".
     """
-    reply = {"jsonrpc": "2.0", "id": request.get("id")}
+    response = {"jsonrpc": "2.0", "id": request.get("id")}
     name = request.get("method")
     method = METHODS.get(name) if isinstance(name, str) else None
     if method is None or not conf.current().MCP_EVENTS:
-        return {**reply, "error": {"code": METHOD_NOT_FOUND, "message": "Method not found"}}
+        return {**response, "error": {"code": METHOD_NOT_FOUND, "message": "Method not found"}}
     params = request.get("params") or {}
     try:
         if not isinstance(params, Mapping):
             raise InvalidRequest([("params", "must be an object")])
-        return {**reply, "result": method(actor, params)}
+        return {**response, "result": method(actor, params)}
     except Refusal as error:
-        told = {"code": error.rpc_code, "message": error.told, "data": error.data}
+        payload = {"code": error.rpc_code, "message": error.told, "data": error.data}
     except ActionError as error:
-        told = {"code": CODES.get(type(error), SERVER_ERROR), "message": error.told}
-        if told["code"] == EXHAUSTED:
-            told["data"] = {"limit": getattr(error, "limit", "subscriptions")}
-    return {**reply, "error": told}
+        payload = {"code": CODES.get(type(error), SERVER_ERROR), "message": error.told}
+        if payload["code"] == EXHAUSTED:
+            payload["data"] = {"limit": getattr(error, "limit", "subscriptions")}
+    return {**response, "error": payload}
 
 
 class Key(NamedTuple):
-    """What a subscription is known by, beside its client. `identity_ids` None: it wants those of all."""
+    """The values that identify one of a client's subscriptions. `identity_ids=None` means all identities."""
 
     url: str
     name: str
@@ -261,64 +268,64 @@ class Key(NamedTuple):
 
     @classmethod
     def of(cls, params: Json) -> "Key":
-        """Read it from a request. Raises InvalidRequest."""
+        """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
         arguments, faults = {} if arguments is None else arguments, Faults()
         if not isinstance(name, str):
-            faults.add("name", "must be text")
+            faults.add("name", "must be a string")
         if not isinstance(url, str):
-            faults.add("delivery/url", "must be text")
+            faults.add("delivery/url", "must be a string")
         if not isinstance(arguments, Mapping) or arguments.keys() - ARGUMENTS["properties"].keys():
-            faults.add("arguments", "must fit the inputSchema of the event")
+            faults.add("arguments", "must match the inputSchema of the event")
         else:
             found = faults.check(identity_ids, arguments.get("identityIds"))
         faults.finish()
         return cls(url, name, found)  # type: ignore[arg-type]
 
     def id(self, actor: Actor) -> str:
-        """Return the id of this client's subscription."""
+        """Return the ID of this client's subscription."""
         text = json.dumps([caller_mark(actor), *self])
         return "sub_" + sha256(text.encode()).hexdigest()[:32]
 
 
 class Start(NamedTuple):
-    """Where a client wants to go on: at its cursor, but with no event from before `since`."""
+    """The cursor from which a client resumes. Events older than `since` are skipped."""
 
     cursor: str | None
     since: datetime | None
 
     @classmethod
     def of(cls, params: Json) -> "Start":
-        """Read it from a request. Raises InvalidRequest."""
+        """Parse the request parameters. Raises InvalidRequest."""
         cursor, age = params.get("cursor"), params.get("maxAgeMs")
         if not isinstance(cursor, str | None):
-            raise InvalidRequest([("cursor", "must be text or null")])
+            raise InvalidRequest([("cursor", "must be a string or null")])
         if cursor is None or age is None:
             return cls(cursor, None)
         if isinstance(age, bool) or not isinstance(age, int) or age < 0:
-            raise InvalidRequest([("maxAgeMs", "must be a whole number, 0 or more")])
+            raise InvalidRequest([("maxAgeMs", "must be a non-negative integer")])
         try:
             return cls(cursor, _now() - age * MILLISECOND)
-        except OverflowError:  # older than any event
+        except OverflowError:  # The age limit is too large to exclude any event.
             return cls(cursor, None)
 
 
-def _secret(delivery: Json) -> str:
-    """Return the secret that a client brings, where it wants what there is."""
+def _parse_secret(delivery: Json) -> str:
+    """Check that the delivery mode is supported, and return the client's secret."""
     if (mode := delivery.get("mode", "webhook")) != "webhook":
-        raise Refusal("there is no such delivery mode here", UNSUPPORTED, feature="deliveryMode", value=mode)
+        raise Refusal("the delivery mode is not supported", UNSUPPORTED, feature="deliveryMode", value=mode)
     if not isinstance(delivery.get("secret"), str):
         raise InvalidRequest([("delivery/secret", "is required")])
     return str(delivery["secret"])
 
 
-def _until(milliseconds: object) -> datetime:
-    """Return until when a subscription is granted; null asks for one without an end, which nobody gets."""
+def _compute_expiry(milliseconds: object) -> datetime:
+    """Return the expiry time for a requested TTL. A request for no expiry (null) gets the maximum TTL."""
     if milliseconds is None:
         milliseconds = LONGEST // MILLISECOND
     if isinstance(milliseconds, bool) or not isinstance(milliseconds, int):
-        raise InvalidRequest([("ttlMs", "must be a whole number or null")])
+        raise InvalidRequest([("ttlMs", "must be an integer or null")])
     granted = min(max(milliseconds, SHORTEST // MILLISECOND), LONGEST // MILLISECOND)
     return _now() + granted * MILLISECOND
 
@@ -327,19 +334,19 @@ def _now() -> datetime:
     return transactions.db_now(conf.current().DATABASE)
 
 
-def _prefix(actor: Actor) -> str:
+def _get_client_prefix(actor: Actor) -> str:
     return f"mcp/{caller_mark(actor)[:16]}/"
 
 
-def _register(actor: Actor, key: Key, secret: str, until: datetime) -> Endpoint:
-    """Register a webhook that gets nothing yet."""
+def _register_subscription(actor: Actor, key: Key, secret: str, expires_at: datetime) -> Endpoint:
+    """Register an endpoint that is not yet subscribed to any events."""
     subscription_id = key.id(actor)
     return register_endpoint(
         actor,
         url=key.url,
         events=[],
         identity_ids=key.identity_ids,
-        description=_prefix(actor) + subscription_id,
+        description=_get_client_prefix(actor) + subscription_id,
         secret=secret,
         signing=["v1"],
         headers=[{"name": "X-MCP-Subscription-Id", "value": subscription_id}],
@@ -347,18 +354,18 @@ def _register(actor: Actor, key: Key, secret: str, until: datetime) -> Endpoint:
         source=CURSOR + secrets.token_hex(16),
         ordering=NONE,
         policy_overrides=POLICY,
-        expires_at=until,
+        expires_at=expires_at,
     ).endpoint
 
 
-def _rotate(actor: Actor, endpoint: Endpoint, secret: str) -> None:
-    """Take over a new secret; for an hour the one before signs, too."""
-    keys = _config(endpoint).keys
+def _update_secret(actor: Actor, endpoint: Endpoint, secret: str) -> None:
+    """Rotate the secret if it has changed. The previous secret also signs for one more hour."""
+    keys = _load_config(endpoint).keys
     if not keys or keys[0].signing.key.text != secret:
         rotate_secret(actor, endpoint, secret=secret, signing=["v1"], overlap_hours=1)
 
 
-# The protocol's words for why a URL could not be reached; the others are `connection_refused`.
+# The MCP reasons for a failed verification request. Other errors map to `connection_refused`.
 REASONS: Final = {
     "timeout": "timeout",
     "tls": "tls_error",
@@ -368,20 +375,23 @@ REASONS: Final = {
 }
 
 
-def _verify(actor: Actor, endpoint: Endpoint) -> None:
-    """Ask whoever runs the URL to repeat a nonce. Raises Refusal, and a new webhook is gone."""
+def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
+    """Check that the URL echoes a challenge.
+
+    Otherwise, delete the endpoint if it is new and raise Refusal.
+    """
     nonce = proof.new_challenge()
     with waiting(actor, LONGEST_WAIT):
-        result = _post(_config(endpoint), {"type": "verification", "challenge": nonce})
-    if result.ok and _repeats(result.body, nonce):
+        result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})
+    if result.ok and _echoes_challenge(result.body, nonce):
         return
     if not endpoint.events:
         delete_all(actor, [endpoint])
     reason = "challenge_failed" if result.ok else REASONS.get(result.error, "connection_refused")
-    raise Refusal("the URL does not confirm that it wants events", CALLBACK_ERROR, reason=reason)
+    raise Refusal("the URL failed the verification challenge", CALLBACK_ERROR, reason=reason)
 
 
-def _repeats(body: bytes, nonce: str) -> bool:
+def _echoes_challenge(body: bytes, nonce: str) -> bool:
     try:
         found = json.loads(body)["challenge"]
     except (ValueError, RecursionError, LookupError, TypeError):
@@ -389,12 +399,12 @@ def _repeats(body: bytes, nonce: str) -> bool:
     return isinstance(found, str) and hmac.compare_digest(found.encode("utf-8", "replace"), nonce.encode())
 
 
-def _post(config: EndpointConfig, told: Json) -> AttemptResult:
-    """Send a message about a subscription, once, signed like its events."""
+def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResult:
+    """Send a control message without retries, signed in the same way as the subscription's events."""
     message = Message(
-        event_id=f"msg_{told['type']}_{secrets.token_hex(16)}",
-        event_type=told["type"],
-        content=Content(json.dumps(told).encode()),
+        event_id=f"msg_{payload['type']}_{secrets.token_hex(16)}",
+        event_type=payload["type"],
+        content=Content(json.dumps(payload).encode()),
         attempt_id=format_id("att", new_token().int),
         number=1,
         timestamp=int(_now().timestamp()),
@@ -402,8 +412,8 @@ def _post(config: EndpointConfig, told: Json) -> AttemptResult:
     return https.send(proof.listening(config.within(LONGEST_WAIT)), message).result
 
 
-def _config(endpoint: Endpoint) -> EndpointConfig:
+def _load_config(endpoint: Endpoint) -> EndpointConfig:
     found = load_configs(conf.current().DATABASE, [endpoint.pk]).get(endpoint.pk)
     if found is None:
-        raise NotFound("there is no such subscription")
+        raise NotFound("subscription not found")
     return found

@@ -1,4 +1,4 @@
-"""The webhooks that clients ask for by protocols of their own, with names by which these find them again."""
+"""Find, create and delete the endpoints that back A2A and MCP subscriptions."""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -14,33 +14,33 @@ from ..models import Endpoint
 
 
 def webhooks_of(actor: Actor, named: str) -> QuerySet[Endpoint]:
-    """Return the actor's own webhooks whose names begin so, the oldest first.
+    """Return the actor's own endpoints whose descriptions start with `named`, oldest first.
 
-    The name is the webhook's description: so people see what it is for.
+    The description serves as the lookup key and also shows users what the endpoint is for.
     """
-    own = visible_endpoints(actor).filter(**owner_for(actor, None, None))
-    return own.filter(description__startswith=named).select_related("state").order_by("pk")
+    endpoints = visible_endpoints(actor).filter(**owner_for(actor, None, None))
+    return endpoints.filter(description__startswith=named).select_related("state").order_by("pk")
 
 
 def found_or_made(
     actor: Actor, named: QuerySet[Endpoint], make: Callable[[], Endpoint]
 ) -> tuple[Endpoint, bool]:
-    """Return the webhook of a name, and whether it is new.
+    """Return the first endpoint in `named`, or create one with `make()`. Also return whether it is new.
 
-    When several requests make one at the same moment, the oldest stays; keys rise with the commits.
+    If concurrent requests create several, only the oldest is kept. Primary keys increase in commit order.
     """
-    found = named.first()
-    if found is None:
-        made = make()
-        found = named.first() or made
-        if found.pk == made.pk:
-            return made, True
-        delete_all(actor, [made])
-    return found, False
+    existing = named.first()
+    if existing is None:
+        created = make()
+        existing = named.first() or created
+        if existing.pk == created.pk:
+            return created, True
+        delete_all(actor, [created])
+    return existing, False
 
 
 def delete_all(actor: Actor, webhooks: Iterable[Endpoint]) -> None:
-    """Delete webhooks, of which somebody else may delete some at the same time."""
-    for each in webhooks:
+    """Delete endpoints, ignoring any that another request has already deleted."""
+    for endpoint in webhooks:
         with suppress(NotFound):
-            delete_endpoint(actor, each)
+            delete_endpoint(actor, endpoint)

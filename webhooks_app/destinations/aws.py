@@ -1,8 +1,7 @@
-"""What the services of AWS have in common, and all that speak like them.
+"""The base class for AWS services and compatible servers.
 
-botocore builds, signs and reads the requests, and our transport sends them: so addresses are checked, and
-answers bounded, as for every webhook. botocore itself opens no connection, repeats nothing and follows
-nobody.
+botocore builds and signs requests and parses responses. The HTTP transport sends the requests, so SSRF
+protection and response limits apply. botocore does not open connections, retry or follow redirects.
 """
 
 import logging
@@ -34,28 +33,28 @@ from ..net.sockets import Budget
 from . import https
 from .broker import Broker, Place, Record, refused
 
-# Of an answer; the longest names the places of 200 records.
-MOST_READ: Final = 120_000
-# As it stands in the names of hosts, such as `sqs.eu-west-1.amazonaws.com`.
+# The largest expected response lists the positions of 200 records.
+MAX_RESPONSE_BYTES: Final = 120_000
+# A region in a host name, such as `sqs.eu-west-1.amazonaws.com`.
 _REGION: Final = re.compile(r"[a-z]{2,4}(?:-[a-z]+)+-[0-9]{1,3}")
 _DEFAULT_REGION: Final = "us-east-1"
-# botocore's own tells strangers about this machine.
-_LEFT_OUT: Final = OF_TRANSPORT | {"user-agent"}
+# botocore's User-Agent would reveal details of this machine to third parties.
+_OMITTED_HEADERS: Final = OF_TRANSPORT | {"user-agent"}
 
 
-class Unanswered(Exception):
-    """No answer came from the service."""
+class NoResponseError(Exception):
+    """The service did not respond."""
 
     def __init__(self, result: AttemptResult) -> None:
         super().__init__(result.error)
         self.failure = Failure(result.error, result.detail)
 
 
-# What the codes of the services mean, by the words in them; the first that fits counts.
-_MEANINGS: Final = tuple(
-    (re.compile(words), error)
-    for words, error in (
-        ("Skewed|Expired", "unavailable"),  # a clock is wrong
+# Patterns that map AWS error codes to attempt error codes. The first match is used.
+_ERRORS_BY_CODE: Final = tuple(
+    (re.compile(pattern), error)
+    for pattern, error in (
+        ("Skewed|Expired", "unavailable"),  # One of the clocks is wrong.
         ("Thrott|SlowDown|Exceeded|TooMany", "throttled"),
         ("TooLong|TooLarge", "payload_too_large"),
         ("NonExistent|DoesNotExist|NotFound|NoSuch|Redirect|AuthorizationHeader", "target_missing"),
@@ -63,56 +62,58 @@ _MEANINGS: Final = tuple(
         ("InvalidMessageContents|MalformedDetail", "refused"),
     )
 )
-_OF_STATUSES: Final = {
+_ERRORS_BY_STATUS: Final = {
     401: "unauthorized",
     403: "unauthorized",
     404: "target_missing",
     413: "payload_too_large",
     429: "throttled",
 }
-# Several services have no code for it.
-_SAYS_TOO_LARGE: Final = re.compile("too long|too large|shorter than|less than or equal|over the limit", re.I)
-_PERMANENT: Final = ("payload_too_large", "refused")
+# Several services report an oversized message only in the error text.
+_TOO_LARGE_MESSAGE: Final = re.compile(
+    "too long|too large|shorter than|less than or equal|over the limit", re.I
+)
+_PERMANENT_ERRORS: Final = ("payload_too_large", "refused")
 # Codes for invalid input, as opposed to a failure of the service.
 INVALID_INPUT: Final = re.compile("Validation|InvalidParameter|ParameterValueInvalid|InvalidArgument")
 
 
-def meaning_of(code: str, text: str = "", *, status: int = 0, otherwise: str = "unavailable") -> Failure:
+def classify_error(code: str, text: str = "", *, status: int = 0, default: str = "unavailable") -> Failure:
     """Classify the error of a request or of one entry. Unknown errors and server errors are temporary."""
-    known = [error for words, error in _MEANINGS if words.search(code)]
+    matches = [error for pattern, error in _ERRORS_BY_CODE if pattern.search(code)]
     # The text alone proves nothing: a timeout is also described as "too long".
-    if not known and INVALID_INPUT.search(code) and _SAYS_TOO_LARGE.search(text):
-        known = ["payload_too_large"]
-    error = known[0] if known else _OF_STATUSES.get(status, otherwise)
-    return Failure("unavailable" if status >= 500 and error in _PERMANENT else error, code)
+    if not matches and INVALID_INPUT.search(code) and _TOO_LARGE_MESSAGE.search(text):
+        matches = ["payload_too_large"]
+    error = matches[0] if matches else _ERRORS_BY_STATUS.get(status, default)
+    return Failure("unavailable" if status >= 500 and error in _PERMANENT_ERRORS else error, code)
 
 
-def whole(record: Record) -> bytes:
-    """Return an event as one JSON object: these services have no room for attributes beside the data."""
+def serialize_record(record: Record) -> bytes:
+    """Return an event as one JSON object, because these services cannot carry all CloudEvents attributes."""
     if not record.attributes:
         return record.body
     attributes = {**record.attributes, "datacontenttype": record.media_type}
-    members = ",".join(f"{dumps(name)}:{dumps(value)}" for name, value in attributes.items())
-    return b'{%b,"data":%b}' % (members.encode(), record.body)
+    fields = ",".join(f"{dumps(name)}:{dumps(value)}" for name, value in attributes.items())
+    return b'{%b,"data":%b}' % (fields.encode(), record.body)
 
 
-def media_type_of(record: Record) -> str:
-    """Return what `whole` returns."""
+def get_media_type(record: Record) -> str:
+    """Return the media type of the output of `serialize_record()`."""
     return STRUCTURED if record.attributes else record.media_type
 
 
 class AWS(Broker):
-    """A service that takes the events of one call in one request."""
+    """An AWS service that accepts a batch of events in one request."""
 
-    # botocore's name for it.
+    # The service name in botocore.
     service: ClassVar[str]
-    # What the URL's path has to be, and what people are told who write another.
+    # The pattern for the URL's path, and an example for the validation error.
     path: ClassVar[re.Pattern[str]]
     example: ClassVar[str]
     options: ClassVar[Collection[str]] = ("region",)
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL whose path names no place of this service."""
+        """Validate the resource path and the region. Raises Fault."""
         if not self.path.fullmatch(path):
             raise Fault("url", say("must have a path such as {example}", example=f"/{self.example}"))
         if not re.fullmatch(r"[A-Za-z0-9-]{1,63}", options.get("region", _DEFAULT_REGION)):
@@ -121,18 +122,18 @@ class AWS(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Send the records in one request; if one spoils it for all, in smaller ones."""
+        """Send the records in one request. If one record fails the whole request, retry in halves."""
         if not (place.login.username and place.login.password):
-            raise Unanswered(refused("unauthorized", "no login"))
-        client = _client(self.service, _region(place), self.endpoint(place))
-        token = _under_way.set((place, budget))
+            raise NoResponseError(refused("unauthorized", "no login"))
+        client = _get_client(self.service, _get_region(place), self.endpoint(place))
+        token = _current_request.set((place, budget))
         try:
             self._send(client, place, dict(enumerate(records)), results)
         finally:
-            _under_way.reset(token)
+            _current_request.reset(token)
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
-        """Make one request, and return what became of each record."""
+        """Send one request and return the result for each record."""
         raise NotImplementedError
 
     def endpoint(self, place: Place) -> str:
@@ -141,123 +142,124 @@ class AWS(Broker):
         return replace(place.target, scheme=scheme, path="").url
 
     def failure(self, error: Exception) -> Failure | None:
-        """Return what an error of a whole request means."""
-        if isinstance(error, Unanswered):
+        """Classify an error that affects the whole request."""
+        if isinstance(error, NoResponseError):
             return error.failure
-        return _meaning(error) if isinstance(error, ClientError) else None
+        return _classify_client_error(error) if isinstance(error, ClientError) else None
 
     def _send(
         self, client: Any, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult]
     ) -> None:
         try:
-            found = self.put(client, place, list(records.values()))
+            batch_results = self.put(client, place, list(records.values()))
         except ClientError as error:
-            if _meaning(error).error not in _PERMANENT:
+            if _classify_client_error(error).error not in _PERMANENT_ERRORS:
                 raise
             if len(records) == 1:
-                results.update(dict.fromkeys(records, refused(*_meaning(error))))
+                results.update(dict.fromkeys(records, refused(*_classify_client_error(error))))
                 return
-            for half in _halves(records):
+            for half in _split_in_half(records):
                 self._send(client, place, half, results)
         else:
-            results.update(dict(zip(records, found, strict=True)))  # all of them, or none
+            # Building the dict first prevents a partial update if the lengths differ.
+            results.update(dict(zip(records, batch_results, strict=True)))
 
 
-def _meaning(error: ClientError) -> Failure:
-    said, status = error.response["Error"], error.response["ResponseMetadata"]["HTTPStatusCode"]
-    return meaning_of(str(said.get("Code", "")), str(said.get("Message", "")), status=status)
+def _classify_client_error(error: ClientError) -> Failure:
+    details, status = error.response["Error"], error.response["ResponseMetadata"]["HTTPStatusCode"]
+    return classify_error(str(details.get("Code", "")), str(details.get("Message", "")), status=status)
 
 
-def _halves(records: Mapping[int, Record]) -> Iterator[dict[int, Record]]:
-    rows = list(records.items())
-    yield dict(rows[: len(rows) // 2])
-    yield dict(rows[len(rows) // 2 :])
+def _split_in_half(records: Mapping[int, Record]) -> Iterator[dict[int, Record]]:
+    items = list(records.items())
+    yield dict(items[: len(items) // 2])
+    yield dict(items[len(items) // 2 :])
 
 
-def _region(place: Place) -> str:
+def _get_region(place: Place) -> str:
     """Return the region that requests are signed for."""
-    named = (label for label in place.target.host.split(".") if _REGION.fullmatch(label))
-    return place.options.get("region") or next(named, _DEFAULT_REGION)
+    regions = (label for label in place.target.host.split(".") if _REGION.fullmatch(label))
+    return place.options.get("region") or next(regions, _DEFAULT_REGION)
 
 
-# For whom this thread makes a request, and what is left for it.
-_under_way: ContextVar[tuple[Place, Budget]] = ContextVar("webhooks_aws_call")
+# The destination and the budget of this thread's current request.
+_current_request: ContextVar[tuple[Place, Budget]] = ContextVar("webhooks_aws_call")
 
 
-def _post(request: Any, **_: object) -> AWSResponse:
-    """Send a signed request of botocore's, and return the answer. Raises Unanswered."""
-    place, budget = _under_way.get()
-    headers = ((name, _text(value)) for name, value in request.headers.items())
+def _send_request(request: Any, **_: object) -> AWSResponse:
+    """Send a request that botocore has signed, and return the response. Raises NoResponseError."""
+    place, budget = _current_request.get()
+    headers = ((name, _to_text(value)) for name, value in request.headers.items())
     result = https.transport().post(
         Request(
             url=request.url,
             method=request.method,
-            headers=tuple(row for row in headers if row[0].lower() not in _LEFT_OUT),
-            body=_bytes(request.body),
+            headers=tuple((name, value) for name, value in headers if name.lower() not in _OMITTED_HEADERS),
+            body=_to_bytes(request.body),
             connect_timeout=place.connect_timeout,
             total_timeout=budget.left(),
-            reply_bytes=MOST_READ,
+            reply_bytes=MAX_RESPONSE_BYTES,
             owner=place.owner,
             certificates=place.certificates,
         )
     )
     budget.peer = result.target_ip
     if result.http_status is None:
-        raise Unanswered(result)
+        raise NoResponseError(result)
     return AWSResponse(request.url, result.http_status, dict(result.headers), _Body(result.body))
 
 
-def _text(value: str | bytes) -> str:
+def _to_text(value: str | bytes) -> str:
     return value.decode("latin-1") if isinstance(value, bytes) else value
 
 
-def _bytes(body: Any) -> bytes:
+def _to_bytes(body: Any) -> bytes:
     if hasattr(body, "read"):
         body = body.read()
     return body.encode() if isinstance(body, str) else bytes(body or b"")
 
 
 class _Body:
-    """The body of an answer, as botocore reads it."""
+    """A response body with the interface that botocore expects."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
 
     def stream(self, **_: object) -> Iterator[bytes]:
-        """Yield all of it."""
+        """Yield the whole body."""
         yield self._data
 
 
-class _Login(Credentials):
-    """The login of the webhook that a request is made for. So one client serves all, and none has ours."""
+class _EndpointCredentials(Credentials):
+    """Credentials that resolve to the current endpoint's login, so that endpoints can share a client."""
 
     def __init__(self) -> None:
         super().__init__("", "")
 
     def load_credentials(self) -> Credentials:
-        """Return itself: botocore asks here instead of looking for the role of this server."""
+        """Act as the credential provider, so that botocore never uses this server's IAM role."""
         return self
 
     def get_frozen_credentials(self) -> ReadOnlyCredentials:
-        """Return what to sign with."""
-        place, _ = _under_way.get()
+        """Return the current endpoint's access key."""
+        place, _ = _current_request.get()
         return Credentials(place.login.username, place.login.password).get_frozen_credentials()
 
 
-class _Silent(logging.Filter):
-    """botocore logs events, signatures and answers; an attempt's record has the facts."""
+class _AttemptLogFilter(logging.Filter):
+    """Suppress botocore's logs during attempts, because they contain events, signatures and responses."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        return _under_way.get(None) is None
+        return _current_request.get(None) is None
 
 
-_silent = _Silent()
+_log_filter = _AttemptLogFilter()
 for _name in ("botocore.auth", "botocore.endpoint", "botocore.parsers"):
-    logging.getLogger(_name).addFilter(_silent)
+    logging.getLogger(_name).addFilter(_log_filter)
 
-# Descriptions of the services; they are large, and the same for all clients.
+# The service models are large, so all clients share one loader.
 _loader: Final = Loader()
-# botocore's settings without what this server's environment and files say: they are not the webhook's.
+# This server's AWS environment variables and configuration files must not affect endpoints.
 _SETTINGS: Final = {
     **{
         name: (None, None, default, convert)
@@ -269,11 +271,11 @@ _SETTINGS: Final = {
 
 
 @lru_cache(maxsize=256)
-def _client(service: str, region: str, url: str) -> Any:
-    """Return a client, which all threads may use."""
+def _get_client(service: str, region: str, url: str) -> Any:
+    """Return a cached, thread-safe client."""
     session = Session(session_vars=_SETTINGS)
     session.register_component("data_loader", _loader)
-    session.register_component("credential_provider", _Login())
+    session.register_component("credential_provider", _EndpointCredentials())
     client = session.create_client(
         service,
         region,
@@ -281,17 +283,17 @@ def _client(service: str, region: str, url: str) -> Any:
         config=Config(
             retries={"total_max_attempts": 1, "mode": "standard"},
             parameter_validation=False,
-            # Many stores besides Amazon's refuse what newer versions add.
+            # Many S3-compatible servers reject the checksums that newer botocore versions add.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
             s3={"addressing_style": "path"},
         ),
     )
-    client.meta.events.register("before-send", _post)
-    client.meta.events.register_last("before-parameter-build.s3", _stay)
+    client.meta.events.register("before-send", _send_request)
+    client.meta.events.register_last("before-parameter-build.s3", _disable_redirect)
     return client
 
 
-def _stay(context: dict[str, Any], **_: object) -> None:
-    """Tell botocore that it has followed a redirect to another region already: it follows one alone."""
+def _disable_redirect(context: dict[str, Any], **_: object) -> None:
+    """Mark the request as redirected, which stops botocore from following a redirect to another region."""
     context.setdefault("s3_redirect", {})["redirected"] = True

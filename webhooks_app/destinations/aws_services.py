@@ -1,6 +1,6 @@
-"""SQS, SNS, EventBridge and Kinesis: what a request to each looks like, and what it answers for each event.
+"""The SQS, SNS, EventBridge and Kinesis destinations.
 
-Their URLs are those of AWS with another scheme: `sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders`.
+Each uses the service's URL with its own scheme: `sqs://sqs.eu-west-1.amazonaws.com/123456789012/orders`.
 """
 
 import json
@@ -14,84 +14,87 @@ from typing import Any, Final
 from ..core.headers import EVENT_TYPE
 from ..core.states import AttemptResult
 from ..core.untrusted import shown
-from .aws import AWS, INVALID_INPUT, meaning_of, media_type_of, whole
+from .aws import AWS, INVALID_INPUT, classify_error, get_media_type, serialize_record
 from .broker import Place, Record, refused, stored
 
 logger = logging.getLogger("webhooks_app.destinations")
 
 # Seconds between two checks that an EventBridge bus exists.
-BUS_CHECK_INTERVAL: Final = 300
-# Of a message; SQS and SNS take no more, and no other names.
-MOST_ATTRIBUTES: Final = 10
+BUS_CHECK_INTERVAL_SECONDS: Final = 300
+# SQS and SNS limit the number of attributes per message and the characters in their names.
+MAX_ATTRIBUTES: Final = 10
 _ATTRIBUTE: Final = re.compile(r"[A-Za-z0-9_-]+")
-# The characters of JSON that SQS and SNS refuse, and how JSON writes them otherwise.
+# JSON escapes for the characters that are valid in JSON but rejected by SQS and SNS.
 _NONCHARACTERS: Final = {0xFFFE: "\\ufffe", 0xFFFF: "\\uffff"}
 _GROUP: Final = re.compile(r"[!-~]{1,128}")
 
 
-def _text(record: Record) -> str:
-    return whole(record).decode().translate(_NONCHARACTERS)
+def _serialize_as_text(record: Record) -> str:
+    return serialize_record(record).decode().translate(_NONCHARACTERS)
 
 
-def _attributes(record: Record) -> dict[str, Any]:
-    """Return the headers of a webhook as attributes of a message.
+def _build_attributes(record: Record) -> dict[str, Any]:
+    """Return the webhook headers as message attributes.
 
-    Without the signatures if attributes went into the body: they are those of the data alone.
+    If CloudEvents attributes were merged into the body, the signatures no longer match it, so only the
+    content type and the event type are returned.
     """
-    own = (("content-type", media_type_of(record)), (EVENT_TYPE, record.type))
-    rows = [*own, *(() if record.attributes else record.headers)]
-    fitting = [row for row in rows if _ATTRIBUTE.fullmatch(row[0])][:MOST_ATTRIBUTES]
-    return {name: {"DataType": "String", "StringValue": value} for name, value in fitting}
+    type_headers = (("content-type", get_media_type(record)), (EVENT_TYPE, record.type))
+    rows = [*type_headers, *(() if record.attributes else record.headers)]
+    valid = [(name, value) for name, value in rows if _ATTRIBUTE.fullmatch(name)][:MAX_ATTRIBUTES]
+    return {name: {"DataType": "String", "StringValue": value} for name, value in valid}
 
 
-def _entries(place: Place, records: Sequence[Record], body: str) -> list[dict[str, Any]]:
-    """Return messages as SQS and SNS take them; `body` is the service's name for the text."""
+def _build_entries(place: Place, records: Sequence[Record], body_field: str) -> list[dict[str, Any]]:
+    """Return the entries of an SQS or SNS batch. `body_field` is the name of the message body field."""
     return [
         {
-            "Id": str(number),
-            body: _text(record),
-            "MessageAttributes": _attributes(record),
-            **_order(place, record),
+            "Id": str(index),
+            body_field: _serialize_as_text(record),
+            "MessageAttributes": _build_attributes(record),
+            **_build_fifo_fields(place, record),
         }
-        for number, record in enumerate(records)
+        for index, record in enumerate(records)
     ]
 
 
-def _order(place: Place, record: Record) -> dict[str, str]:
-    """Return what FIFO queues and topics keep the order by, and know an event by that comes again."""
+def _build_fifo_fields(place: Place, record: Record) -> dict[str, str]:
+    """Return the message group and the deduplication ID for a FIFO queue or topic."""
     if not place.path.endswith(".fifo"):
         return {}
     key = record.key if _GROUP.fullmatch(record.key) else sha256(record.key.encode()).hexdigest()
-    unique = sha256(f"{place.webhook}/{record.unique}".encode()).hexdigest()
-    return {"MessageGroupId": key, "MessageDeduplicationId": unique}
+    deduplication_id = sha256(f"{place.webhook}/{record.unique}".encode()).hexdigest()
+    return {"MessageGroupId": key, "MessageDeduplicationId": deduplication_id}
 
 
-def _entry_failure(code: str, message: str) -> AttemptResult:
+def _classify_failed_entry(code: str, message: str) -> AttemptResult:
     """Return the result of a failed entry. Only an error about the entry's own content is permanent."""
-    otherwise = "refused" if INVALID_INPUT.search(code) else "unavailable"
-    return refused(*meaning_of(code, message, otherwise=otherwise))
+    default = "refused" if INVALID_INPUT.search(code) else "unavailable"
+    return refused(*classify_error(code, message, default=default))
 
 
-def _by_id(reply: Mapping[str, Any], count: int) -> list[AttemptResult]:
-    """Return what an answer says of each message, by the numbers that they were sent under."""
-    found = {each["Id"]: stored({"message_id": each["MessageId"]}) for each in reply.get("Successful", ())}
-    for each in reply.get("Failed", ()):
-        found[each["Id"]] = _entry_failure(each["Code"], each.get("Message", ""))
-    return [found[str(number)] for number in range(count)]
+def _parse_results_by_id(response: Mapping[str, Any], count: int) -> list[AttemptResult]:
+    """Return the results from a response that identifies messages by their entry IDs."""
+    results = {
+        entry["Id"]: stored({"message_id": entry["MessageId"]}) for entry in response.get("Successful", ())
+    }
+    for entry in response.get("Failed", ()):
+        results[entry["Id"]] = _classify_failed_entry(entry["Code"], entry.get("Message", ""))
+    return [results[str(index)] for index in range(count)]
 
 
-def _in_order(rows: Sequence[Mapping[str, Any]], receipt: str) -> list[AttemptResult]:
-    """Return what an answer says of the events, in order; `receipt` names what it has of stored ones."""
+def _parse_ordered_results(rows: Sequence[Mapping[str, Any]], receipt_fields: str) -> list[AttemptResult]:
+    """Return the results from an ordered response. `receipt_fields` lists the fields to record."""
     return [
-        _entry_failure(each["ErrorCode"], each.get("ErrorMessage", ""))
-        if each.get("ErrorCode")
-        else stored({name: each[name] for name in receipt.split()})
-        for each in rows
+        _classify_failed_entry(entry["ErrorCode"], entry.get("ErrorMessage", ""))
+        if entry.get("ErrorCode")
+        else stored({name: entry[name] for name in receipt_fields.split()})
+        for entry in rows
     ]
 
 
 class SQS(AWS):
-    """Sends messages to a queue."""
+    """Send messages to an SQS queue."""
 
     kind = service = "sqs"
     ports = {"sqs": 443, "sqs+http": 80}
@@ -103,13 +106,13 @@ class SQS(AWS):
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Send one batch of messages."""
-        entries = _entries(place, records, "MessageBody")
+        entries = _build_entries(place, records, "MessageBody")
         queue = f"{self.endpoint(place)}/{place.path}"
-        return _by_id(client.send_message_batch(QueueUrl=queue, Entries=entries), len(records))
+        return _parse_results_by_id(client.send_message_batch(QueueUrl=queue, Entries=entries), len(records))
 
 
 class SNS(AWS):
-    """Publishes messages to a topic."""
+    """Publish messages to an SNS topic."""
 
     kind = service = "sns"
     ports = {"sns": 443, "sns+http": 80}
@@ -121,13 +124,13 @@ class SNS(AWS):
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Publish one batch of messages."""
-        entries = _entries(place, records, "Message")
-        reply = client.publish_batch(TopicArn=place.path, PublishBatchRequestEntries=entries)
-        return _by_id(reply, len(records))
+        entries = _build_entries(place, records, "Message")
+        response = client.publish_batch(TopicArn=place.path, PublishBatchRequestEntries=entries)
+        return _parse_results_by_id(response, len(records))
 
 
 class EventBridge(AWS):
-    """Puts events on a bus."""
+    """Send events to an EventBridge bus."""
 
     kind = "eventbridge"
     service = "events"
@@ -144,16 +147,16 @@ class EventBridge(AWS):
         self._interval_ends = 0.0
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
-        """Put some events on the bus."""
+        """Send one batch of events."""
         if self._is_bus_missing(client, place):
             return [refused("target_missing", "ResourceNotFoundException")] * len(records)
-        entries = [{"EventBusName": place.path, **_entry(record)} for record in records]
-        return _in_order(client.put_events(Entries=entries)["Entries"], "EventId")
+        entries = [{"EventBusName": place.path, **_build_eventbridge_entry(record)} for record in records]
+        return _parse_ordered_results(client.put_events(Entries=entries)["Entries"], "EventId")
 
     def _is_bus_missing(self, client: Any, place: Place) -> bool:
         """Check the bus, because PutEvents reports success for a bus that does not exist."""
         if monotonic() >= self._interval_ends:
-            self._checked, self._interval_ends = set(), monotonic() + BUS_CHECK_INTERVAL
+            self._checked, self._interval_ends = set(), monotonic() + BUS_CHECK_INTERVAL_SECONDS
         if place.path == "default" or place.name in self._checked:
             return False
         try:
@@ -169,21 +172,24 @@ class EventBridge(AWS):
         return False
 
 
-def _entry(record: Record) -> dict[str, Any]:
-    """Return an event as EventBridge has it: its rules see source and type beside the detail."""
-    detail = _text(record)
-    said = json.loads(detail)
-    is_cloudevent = isinstance(said, dict) and "specversion" in said
+def _build_eventbridge_entry(record: Record) -> dict[str, Any]:
+    """Return an EventBridge entry.
+
+    The source and the type are separate fields so that rules can match them.
+    """
+    detail = _serialize_as_text(record)
+    event = json.loads(detail)
+    is_cloudevent = isinstance(event, dict) and "specversion" in event
     return {
-        "Source": (is_cloudevent and said.get("source")) or "webhooks",
-        **({"Time": said["time"]} if is_cloudevent and "time" in said else {}),
+        "Source": (is_cloudevent and event.get("source")) or "webhooks",
+        **({"Time": event["time"]} if is_cloudevent and "time" in event else {}),
         "DetailType": record.type,
         "Detail": detail,
     }
 
 
 class Kinesis(AWS):
-    """Puts records into a data stream."""
+    """Write records to a Kinesis data stream."""
 
     kind = service = "kinesis"
     ports = {"kinesis": 443, "kinesis+http": 80}
@@ -192,7 +198,7 @@ class Kinesis(AWS):
     example = "orders"
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
-        """Put some records into the stream; those with the same key go to the same shard."""
-        rows = [{"Data": whole(record), "PartitionKey": record.key[:256]} for record in records]
-        reply = client.put_records(StreamName=place.path, Records=rows)
-        return _in_order(reply["Records"], "ShardId SequenceNumber")
+        """Write one batch of records. Records with the same key go to the same shard."""
+        rows = [{"Data": serialize_record(record), "PartitionKey": record.key[:256]} for record in records]
+        response = client.put_records(StreamName=place.path, Records=rows)
+        return _parse_ordered_results(response["Records"], "ShardId SequenceNumber")

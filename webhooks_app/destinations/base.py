@@ -1,4 +1,4 @@
-"""What every kind of destination is given and gives back."""
+"""The input and output types that all destinations share."""
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
@@ -13,46 +13,48 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """Work that waits for somebody else than an HTTP server, and so needs a thread; `owner` is for whom."""
+    """A blocking call that needs a thread. `owner` identifies whose share of the threads it uses."""
 
     owner: str
     work: Callable[[], Any]
 
     def __call__(self) -> Any:
-        """Do it."""
+        """Run the call."""
         return self.work()
 
 
-# Work that gives out requests and takes in their results, and opens no connection itself. So one thread may
-# have thousands of them under way, or each a thread of its own.
+# A generator that yields requests and receives their results, without doing I/O itself. An event loop can run
+# thousands of them in one thread, or each can run in its own thread.
 Steps: TypeAlias = Generator[Request | Waiting, Any, T]
 
 
 def carry_out(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
-    """Do some work with a transport that waits for each answer."""
+    """Run a generator to completion with a blocking transport, and return its result."""
     try:
         request = next(steps)
         while True:
             try:
                 result = request() if callable(request) else post(request)
-            except Exception as error:  # no result of the receiver's: what to make of it, the work knows
+            except Exception as error:  # The generator decides how to handle the exception.
                 request = steps.throw(error)
             else:
                 request = steps.send(result)
     except StopIteration as end:
-        found: T = end.value
-        return found
+        value: T = end.value
+        return value
 
 
 @dataclass(slots=True)
 class Message:
     """One event for one endpoint, ready to send.
 
-    `attempt_id` is the text form `att_…`; `number` counts requests from 1; `timestamp` is seconds since 1970
-    at the moment of sending. `traceparent` names the span of this attempt, if there is one.
-
-    Brokers want to know two things more: events with the same `key` belong in the same partition or group,
-    and `unique` is by what they may recognise an event that comes again.
+    Attributes:
+        attempt_id: The public ID of the attempt, `att_…`.
+        number: The attempt number, starting at 1.
+        timestamp: The Unix time at which the message is sent.
+        traceparent: The trace context of the attempt's span, if any.
+        key: Brokers put events with the same key in the same partition or group.
+        unique: The deduplication ID for brokers.
     """
 
     event_id: str
@@ -68,10 +70,11 @@ class Message:
 
 @dataclass(slots=True)
 class Sent:
-    """The evidence of one request: what came back, and what was signed (`body_sha256` is the raw digest).
+    """The result of one request, with a record of what was signed.
 
-    `signature` is the value of `webhook-signature`; other headers that sign follow, a line each with its
-    name.
+    Attributes:
+        signature: The value of `webhook-signature`, and a `name: value` line for each other signature header.
+        body_sha256: The raw SHA-256 digest of the request body.
     """
 
     result: AttemptResult

@@ -1,4 +1,4 @@
-"""How events get to brokers: signed like any other webhook, many at once, with an outcome for each."""
+"""Sign events, send them to brokers in batches, and return a result for each event."""
 
 import hashlib
 import logging
@@ -17,7 +17,7 @@ from ..core.ssrf import Refused
 from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from ..net.guard import target_of
-from ..net.replies import Failure, failure_of
+from ..net.replies import Failure, classify_network_error
 from ..net.sockets import Budget
 from ..net.streams import budget_for
 from . import https
@@ -25,21 +25,21 @@ from .base import Message, Sent, Steps, Waiting, carry_out
 from .broker import Broker, Place, Record, query_of, refused
 from .config import EndpointConfig
 from .kinds import broker_of
-from .network import options_of_url
+from .network import get_url_options
 
 logger = logging.getLogger("webhooks_app.destinations")
 
 
-def place_of(config: EndpointConfig, broker: Broker) -> Place:
-    """Return where an endpoint's events go. Raises Refused and Fault for a URL that leads nowhere."""
-    options = options_of_url(config.url)
+def build_place(config: EndpointConfig, broker: Broker) -> Place:
+    """Return the broker address and credentials of an endpoint. Raises Refused or Fault for a bad URL."""
+    options = get_url_options(config.url)
     target = target_of(config.url, options)
-    path, given = query_of(target, broker.options)
+    path, query = query_of(target, broker.options)
     return Place(
         name=f"{config.public_id}:{config.revision}",
         target=target,
         path=path,
-        options=given,
+        options=query,
         login=config.login,
         certificates=config.certificates,
         owner=config.owner,
@@ -49,7 +49,7 @@ def place_of(config: EndpointConfig, broker: Broker) -> Place:
 
 
 def send(config: EndpointConfig, message: Message) -> Sent:
-    """Send one message wherever the endpoint wants it, and wait for the answer."""
+    """Send one message to an HTTP or broker endpoint and wait for the result."""
     if broker_of(config.url) is None:
         return https.send(config, message)
     (sent,) = carry_out(exchange(config, [message]), https.transport().post)
@@ -63,63 +63,67 @@ def exchange(
     begins_by: float = math.inf,
     in_order: bool = False,
 ) -> Steps[list[Sent | None]]:
-    """Hand events to an endpoint's broker, as many at once as it takes, and take in what it said of each.
+    """Send messages to an endpoint's broker in batches, and return a result for each message.
 
-    No portion begins once half of the time is over, for it might fail for want of time alone. The result of
-    what is not sent is None.
+    No batch starts after half of the timeout has elapsed, because it could fail only for lack of time. The
+    result of an unsent message is None.
 
     Args:
-        begins_by: a `time.monotonic()` moment; OutOfResources is raised if no thread was free before.
-        in_order: what comes behind a failure is not sent.
+        begins_by: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
+        in_order: Whether to stop after a batch that contains a failure.
     """
     if config.fault:
         return [Sent(AttemptResult(error=config.fault)) for _ in messages]
     broker = broker_of(config.url)
     try:
         if broker is None:
-            raise Fault("url", "its kind is not among DESTINATIONS any more")
-        place = place_of(config, broker)
-        records = yield from _records(config, messages)
+            raise Fault("url", "its destination type is no longer in DESTINATIONS")
+        place = build_place(config, broker)
+        records = yield from _build_records(config, messages)
     except SigningError as error:
         return [Sent(AttemptResult(error="secret_unavailable", detail=error.code)) for _ in messages]
-    except Refused as refusal:
-        return [Sent(AttemptResult(error=refusal.code, detail=refusal.rule)) for _ in messages]
+    except Refused as blocked:
+        return [Sent(AttemptResult(error=blocked.code, detail=blocked.rule)) for _ in messages]
     except Fault:
         return [Sent(AttemptResult(error="invalid_url")) for _ in messages]
     results, seconds = list[AttemptResult](), config.policy.total_timeout
-    for portion in _portions(broker, records):
-        if seconds < config.policy.total_timeout / 2 or (in_order and not all(each.ok for each in results)):
+    for batch in _split_into_batches(broker, records):
+        if seconds < config.policy.total_timeout / 2 or (
+            in_order and not all(result.ok for result in results)
+        ):
             break
-        work = partial(_hand_over, broker, place, portion, seconds=seconds, begins_by=begins_by)
+        work = partial(_send_batch, broker, place, batch, seconds=seconds, begins_by=begins_by)
         try:
-            found: list[AttemptResult] = yield Waiting(config.owner, work)
+            batch_results: list[AttemptResult] = yield Waiting(config.owner, work)
         except OutOfResources:
             if not results:
                 raise
-            break  # what is stored must be recorded, or it is sent again
-        results += found
-        # All share the time of one request, and end before the claim lapses.
-        took = found[0].duration_ms / 1000
-        seconds, begins_by = seconds - took, begins_by + took
-    sent: list[Sent | None] = [_sent(record, each) for record, each in zip(records, results, strict=False)]
+            break  # The earlier results must be recorded, or those events would be sent again.
+        results += batch_results
+        # The batches share one request timeout, so that they finish before the lease expires.
+        elapsed = batch_results[0].duration_ms / 1000
+        seconds, begins_by = seconds - elapsed, begins_by + elapsed
+    sent: list[Sent | None] = [
+        _build_send_result(record, result) for record, result in zip(records, results, strict=False)
+    ]
     return sent + [None] * (len(records) - len(sent))
 
 
-def _records(config: EndpointConfig, messages: Sequence[Message]) -> Steps[list[Record]]:
+def _build_records(config: EndpointConfig, messages: Sequence[Message]) -> Steps[list[Record]]:
     def sign() -> list[Record]:
-        return [_record(config, message) for message in messages]
+        return [_build_record(config, message) for message in messages]
 
     return (yield from https.sign_in_thread(config, sign)) if https.uses_key_service(config) else sign()
 
 
-def _record(config: EndpointConfig, message: Message) -> Record:
-    signatures = https.signatures(config, message)
-    content, attributes, others = message.content, dict[str, str](), list[tuple[str, str]]()
+def _build_record(config: EndpointConfig, message: Message) -> Record:
+    signatures = https.sign_message(config, message)
+    content, attributes, other_headers = message.content, dict[str, str](), list[tuple[str, str]]()
     for name, value in content.headers:
         if name.startswith("ce-"):
             attributes[name[3:]] = unquote(value)
         else:
-            others.append((name, value))
+            other_headers.append((name, value))
     return Record(
         id=message.event_id,
         type=message.event_type,
@@ -127,68 +131,73 @@ def _record(config: EndpointConfig, message: Message) -> Record:
         body=content.body,
         media_type=content.media_type,
         attributes=attributes,
-        headers=(*https.marks(config, message, signatures), *others, *config.headers),
+        headers=(*https.build_webhook_headers(config, message, signatures), *other_headers, *config.headers),
         unique=message.unique or message.event_id,
     )
 
 
-def _portions(broker: Broker, records: Sequence[Record]) -> Iterator[list[Record]]:
-    """Divide records into what one call takes; one that is too large by itself is the broker's to refuse."""
-    portion, size = list[Record](), 0
+def _split_into_batches(broker: Broker, records: Sequence[Record]) -> Iterator[list[Record]]:
+    """Split records according to the broker's limits. An oversized record is sent as its own batch."""
+    batch, size = list[Record](), 0
     for record in records:
-        if portion and (len(portion) == broker.most_events or size + len(record.body) > broker.most_bytes):
-            yield portion
-            portion, size = [], 0
-        portion.append(record)
+        if batch and (len(batch) == broker.most_events or size + len(record.body) > broker.most_bytes):
+            yield batch
+            batch, size = [], 0
+        batch.append(record)
         size += len(record.body)
-    if portion:
-        yield portion
+    if batch:
+        yield batch
 
 
-def _hand_over(
+def _send_batch(
     broker: Broker, place: Place, records: Sequence[Record], *, seconds: float, begins_by: float
 ) -> list[AttemptResult]:
-    """Have the broker store the records; what goes wrong on the way is the result of all. Never raises.
+    """Send one batch. An exception becomes the result of every record that has no result yet.
 
-    Only OutOfResources gets out: a fault of ours is nobody's result.
+    If no record has a result, OutOfResources is re-raised because it is not a failure of the endpoint.
     """
     if monotonic() > begins_by:
         raise OutOfResources
     until = monotonic() + seconds
     budget = budget_for(place.net, until=until, connect_timeout=place.connect_timeout, owner=place.owner)
-    results, rest = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
+    results, fallback = dict[int, AttemptResult](), refused("invalid_response", "unsettled")
     try:
         broker.send(place, records, results, budget)
     except OutOfResources:
         if not results:
             raise
-        rest = refused("unavailable")
+        fallback = refused("unavailable")
     except KeyboardInterrupt:
         raise
-    except BaseException as error:  # also `sys.exit()`, which would end the thread without a result
-        rest = what_failed(broker, error, budget)
-    took = budget.duration_ms()
+    except BaseException as error:  # This includes SystemExit, which would end the thread without a result.
+        fallback = classify_broker_error(broker, error, budget)
+    elapsed = budget.duration_ms()
     return [
-        replace(results.get(place, rest), duration_ms=took, target_ip=budget.peer)
-        for place in range(len(records))
+        replace(results.get(index, fallback), duration_ms=elapsed, target_ip=budget.peer)
+        for index in range(len(records))
     ]
 
 
-def what_failed(broker: Broker, error: BaseException, budget: Budget) -> AttemptResult:
-    """Return what an exception of a broker's library, or of the network, means."""
-    found = broker.failure(error) if isinstance(error, Exception) else None
-    if found is None:
+def classify_broker_error(broker: Broker, error: BaseException, budget: Budget) -> AttemptResult:
+    """Convert an exception from a broker's library or from the network into a failed result."""
+    failure = broker.failure(error) if isinstance(error, Exception) else None
+    if failure is None:
         try:
-            found = failure_of(error, budget)
-        except Exception:  # an answer that neither the broker's library nor we understand, or a slip
-            found = Failure("invalid_response", NOT_UNDERSTOOD)
-    if found.error == "invalid_response":
-        # Of our own kinds the type alone: what libraries say may hold what the server answered.
-        told = None if type(broker).__module__.startswith(__package__ or "") else error
-        logger.error("the destination %s met %s", broker.kind, type(error).__name__, exc_info=told)
-    return refused(*found)
+            failure = classify_network_error(error, budget)
+        except Exception:  # The cause is an unexpected response or a bug.
+            failure = Failure("invalid_response", NOT_UNDERSTOOD)
+    if failure.error == "invalid_response":
+        # Built-in destinations log only the exception type, because the message can quote the response.
+        exc_info = None if type(broker).__module__.startswith(__package__ or "") else error
+        logger.error(
+            "The %s destination raised an unexpected %s.",
+            broker.kind,
+            type(error).__name__,
+            exc_info=exc_info,
+        )
+    return refused(*failure)
 
 
-def _sent(record: Record, result: AttemptResult) -> Sent:
-    signatures = tuple(row for row in record.headers if row[0] == names.SIGNATURE)
-    return Sent(result, https.evidence(signatures), hashlib.sha256(record.body).digest())
+def _build_send_result(record: Record, result: AttemptResult) -> Sent:
+    signatures = tuple((name, value) for name, value in record.headers if name == names.SIGNATURE)
+    return Sent(result, https.serialize_signatures(signatures), hashlib.sha256(record.body).digest())

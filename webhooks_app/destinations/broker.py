@@ -1,6 +1,6 @@
-"""What brokers, queues and stores have in common: how their URLs are read, and what they are given.
+"""The interface for destinations other than HTTP: brokers, queues and object storage.
 
-To add a kind, write a file with a subclass of `Broker`, and name it in `kinds`.
+To add a destination, subclass `Broker` and add its dotted path to the DESTINATIONS setting.
 """
 
 import json
@@ -23,15 +23,19 @@ from ..net.request import Certificates, NetOptions
 from ..net.sockets import Budget
 from .config import Login
 
-# Of the text of a code that a server gives.
+# The maximum length of a broker's error code in an attempt.
 MAX_WORD: Final = 40
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """One webhook at a broker. `name` tells it, and each of its revisions, from all others.
+    """The address and credentials of one endpoint on a broker.
 
-    `path` and `options` are those of its URL, decoded. `owner` is whose webhook it is.
+    Attributes:
+        name: A unique name for the endpoint and its revision.
+        path: The decoded path of the URL, without the leading slash.
+        options: The decoded query parameters of the URL.
+        owner: The endpoint owner.
     """
 
     name: str
@@ -46,17 +50,20 @@ class Place:
 
     @property
     def webhook(self) -> str:
-        """The webhook's id: several may send the same event to one queue, and each of them counts."""
+        """The endpoint's ID. Include it in deduplication IDs, because endpoints can share a queue."""
         return self.name.partition(":")[0]
 
 
 @dataclass(slots=True)
 class Record:
-    """One event as a broker stores it.
+    """One event to store on a broker.
 
-    `body` is a whole CloudEvent, or its data alone; then `attributes` has the others. `headers` are those of
-    a webhook: id, time and signatures, and the customer's own. `unique` is the same whenever the schedule
-    repeats the event, and another where a person sends it again.
+    Attributes:
+        key: The partition or group key.
+        body: The whole event, or only its data in CloudEvents binary mode.
+        attributes: The CloudEvents attributes in binary mode. Otherwise empty.
+        headers: The webhook headers, including the ID, the timestamp, signatures and custom headers.
+        unique: A deduplication ID. It stays the same for automatic retries and changes for manual ones.
     """
 
     id: str
@@ -69,74 +76,76 @@ class Record:
     unique: str
 
     def named(self, pattern: str) -> str:
-        """Return a name such as `orders.$type`, in which `$type` and `$key` stand for this event's."""
+        """Replace `$type` and `$key` in a pattern such as `orders.$type` with this event's values."""
         return pattern.replace("$type", self.type).replace("$key", self.key)
 
 
 class Broker:
-    """A kind of place that takes many events at once. One instance serves the process, all its threads."""
+    """A destination type that accepts batches of events. All threads of a process share one instance."""
 
-    # What people call it.
+    # The name of the destination type.
     kind: ClassVar[str]
-    # Default ports by the scheme of the URL, and the schemes that do not encrypt.
+    # The default port for each URL scheme.
     ports: ClassVar[Mapping[str, int]]
-    # Others that its servers are usually at.
+    # Other ports that are allowed by default.
     more_ports: ClassVar[Collection[int]] = ()
+    # The URL schemes that do not use TLS.
     plain: ClassVar[Collection[str]] = ()
-    # What may stand in the URL's query.
+    # The allowed query parameters.
     options: ClassVar[Collection[str]] = ()
-    # The most that one call of `send` takes.
+    # The limits for one call to `send()`.
     most_events: ClassVar[int] = 200
     most_bytes: ClassVar[int] = 4_194_304
-    # Seconds for which events are gathered, unless the URL says so by its option `every`; then they go
-    # together, `most_events` at most. 0: they go at once.
+    # How many seconds to buffer events before sending up to `most_events` of them together. The URL's `every`
+    # parameter overrides this. With 0, events are sent immediately.
     every: ClassVar[int] = 0
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL that can lead nowhere, by its path and its query. Raises Fault, at `url`."""
+        """Validate the path and the query of a URL. Raises Fault for the `url` field."""
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Store the records durably, and note in `results` what became of each, by its place in the list.
+        """Store the records durably, and set `results[index]` for each one.
 
-        Connections are made by `net.streams.connect`, and everything ends within the budget. What is raised
-        is the result of all that have none.
+        Open connections with `webhooks_app.destinations.connect()`, and finish within the budget. An
+        exception becomes the result of every record that has no result yet.
         """
         raise NotImplementedError
 
     def failure(self, error: Exception) -> Failure | None:
-        """Return what an exception of the broker's own library means; None: it is one of the network."""
+        """Classify an exception from the client library. Return None to treat it as a network error."""
         return None
 
     def is_encrypted(self, place: Place) -> bool:
-        """Whether this connection has to be made by TLS."""
+        """Return whether the connection must use TLS."""
         return place.target.scheme not in self.plain
 
 
 def query_of(target: Target, known: Collection[str]) -> tuple[str, dict[str, str]]:
-    """Return the path of a URL and the options of its query, decoded. Raises Fault."""
+    """Return a URL's decoded path and query. Raises Fault for an unknown or repeated parameter."""
     path, _, query = target.path.partition("?")
-    found: dict[str, str] = {}
+    options: dict[str, str] = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in known:
             listed = ", ".join(sorted(known)) or "none"
             raise Fault(
-                "url", say("has the option {name}; there are: {known}", name=shown(name), known=listed)
+                "url",
+                say("has the unknown option {name}; valid options: {known}", name=shown(name), known=listed),
             )
-        if name in found:
+        if name in options:
             raise Fault("url", say("has the option {name} twice", name=name))
-        found[name] = value
-    return unquote(path[1:]), found
+        options[name] = value
+    return unquote(path[1:]), options
 
 
 def stored(receipt: Mapping[str, Any]) -> AttemptResult:
-    """Return a success, with what the broker said about where the event is."""
+    """Return a successful result. `receipt` describes where the broker stored the event."""
     return AttemptResult(body=json.dumps(receipt, separators=(",", ":")).encode())
 
 
 def refused(error: str, word: object = "") -> AttemptResult:
-    """Return a failure by its code; `word` is the broker's own code, never its text."""
+    """Return a failed result. Pass the broker's error code as `word`, never its error message."""
     return AttemptResult(error=error, detail=shown(str(word))[:MAX_WORD] if word else "")
 
 
@@ -144,64 +153,64 @@ class Connection(Protocol):
     """A connection to a broker."""
 
     def is_quiet(self) -> bool:
-        """Whether the server has neither closed it nor said anything since it was used."""
+        """Return whether the connection is still open and has no unread data."""
 
     def close(self) -> None:
-        """Close it at once, without a word to the server."""
+        """Close the connection immediately, without a closing handshake."""
 
 
 C = TypeVar("C", bound=Connection)
 
 
 class Connections(Generic[C]):
-    """Open connections that nobody uses, by the name of their place. Each is used by one thread at a time."""
+    """A pool of idle connections, grouped by `Place.name`. A connection is used by one thread at a time."""
 
-    # Seconds for which one is kept.
+    # The idle timeout in seconds.
     IDLE: Final = 30.0
 
     def __init__(self) -> None:
-        self._forget()
-        # A thread that is gone may have held the lock, and the connections are the parent's.
-        mine = WeakMethod(self._forget)
-        os.register_at_fork(after_in_child=lambda: (forget := mine()) and forget())
+        self._reset()
+        # A forked child must not use the parent's connections, and it may have inherited a held lock.
+        weak_reset = WeakMethod(self._reset)
+        os.register_at_fork(after_in_child=lambda: (reset := weak_reset()) and reset())
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._lock = threading.Lock()
-        self._kept: dict[str, list[tuple[float, C]]] = {}
+        self._idle: dict[str, list[tuple[float, C]]] = {}
         self._pid = os.getpid()
 
     def __del__(self) -> None:
-        """A kind that nobody uses any more needs no connections; those of a parent process are not ours."""
+        """Close the idle connections, unless they belong to the parent process."""
         if self._pid == os.getpid():
-            for kept in self._kept.values():
-                for _, each in kept:
-                    each.close()
+            for idle in self._idle.values():
+                for _, connection in idle:
+                    connection.close()
 
     def take(self, place: Place, connect: Callable[[], C]) -> C:
-        """Return one that is open, else a new one."""
+        """Return a usable idle connection, or call `connect()` to open one."""
         with self._lock:
-            useless, found = self._too_old(), None
-            kept = self._kept.get(place.name, [])
-            while kept and found is None:
-                _, each = kept.pop()
-                if each.is_quiet():
-                    found = each
+            stale, reusable = self._remove_expired(), None
+            idle = self._idle.get(place.name, [])
+            while idle and reusable is None:
+                _, connection = idle.pop()
+                if connection.is_quiet():
+                    reusable = connection
                 else:
-                    useless.append(each)
-        for each in useless:
-            each.close()
-        return connect() if found is None else found
+                    stale.append(connection)
+        for connection in stale:
+            connection.close()
+        return connect() if reusable is None else reusable
 
     def give_back(self, place: Place, connection: C) -> None:
-        """Keep one on which nothing is under way."""
+        """Return a connection to the pool. It must have no outstanding requests."""
         with self._lock:
-            self._kept.setdefault(place.name, []).append((monotonic(), connection))
+            self._idle.setdefault(place.name, []).append((monotonic(), connection))
 
-    def _too_old(self) -> list[C]:
-        oldest, old = monotonic() - self.IDLE, list[C]()
-        for name, kept in list(self._kept.items()):
-            old += [each for since, each in kept if since < oldest]
-            self._kept[name] = [(since, each) for since, each in kept if since >= oldest]
-            if not self._kept[name]:
-                del self._kept[name]
-        return old
+    def _remove_expired(self) -> list[C]:
+        cutoff, expired = monotonic() - self.IDLE, list[C]()
+        for name, idle in list(self._idle.items()):
+            expired += [connection for since, connection in idle if since < cutoff]
+            self._idle[name] = [(since, connection) for since, connection in idle if since >= cutoff]
+            if not self._idle[name]:
+                del self._idle[name]
+        return expired

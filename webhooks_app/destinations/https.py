@@ -1,4 +1,4 @@
-"""The `https` destination: one signed request per event. Never raises; every fault is a result."""
+"""The `https` destination, which sends one signed request per event and returns failures as results."""
 
 import hashlib
 import os
@@ -24,46 +24,42 @@ from .key_service import ServiceKey
 from .network import net_options
 
 T = TypeVar("T")
-# Seconds. This is well below the margin that a lease has beyond the request timeout.
-MAX_THREAD_WAIT = 5.0
+# This is well below the margin that a lease has beyond the request timeout.
+MAX_THREAD_WAIT_SECONDS = 5.0
 
 Headers = tuple[tuple[str, str], ...]
-# How receivers refuse a client certificate.
-_REFUSALS = frozenset({"tls", "reset", "status_4xx"})
+# The errors that can result from a rejected client certificate.
+_CERTIFICATE_REJECTION_ERRORS = frozenset({"tls", "reset", "status_4xx"})
 
 
 def send(config: EndpointConfig, message: Message) -> Sent:
-    """Sign and send one message, and wait for the answer; see `exchange`."""
+    """Sign and send one message, and wait for the response. See `exchange()`."""
     return carry_out(exchange(config, message), transport().post)
 
 
 def exchange(config: EndpointConfig, message: Message) -> Steps[Sent]:
-    """Sign one message, give out its request, and take in what came back.
+    """Sign a message, yield its request, and return the result.
 
-    Args:
-        config: the endpoint; a `fault` in it is returned without a request.
-        message: the event and the marks of this attempt.
-
-    Returns:
-        Sent; `result.error` is an error code, and empty after a 2xx.
+    If `config.fault` is set, that error is returned without a request. `result.error` is empty after a 2xx
+    response, and an error code otherwise.
     """
     if config.fault:
         return Sent(AttemptResult(error=config.fault))
     try:
         if uses_key_service(config):
-            signed = yield from sign_in_thread(config, lambda: signatures(config, message))
+            signed = yield from sign_in_thread(config, lambda: sign_message(config, message))
         else:
-            signed = signatures(config, message)
-        headers = request_headers(config, message, signed)
+            signed = sign_message(config, message)
+        headers = build_request_headers(config, message, signed)
     except SigningError as error:
         return Sent(AttemptResult(error="secret_unavailable", detail=error.code))
     except Fault:
         return Sent(AttemptResult(error="invalid_url", detail="header"))
     digest = hashlib.sha256(message.content.body).digest()
-    result = yield from _ask(config, config.method, headers, message.content.body)
-    if message.timestamp >= config.certified_until and result.error in _REFUSALS:
+    result = yield from _send_request(config, config.method, headers, message.content.body)
+    if message.timestamp >= config.certified_until and result.error in _CERTIFICATE_REJECTION_ERRORS:
         result = replace(result, detail="client_certificate_expired")
-    return Sent(result, evidence(signed), digest)
+    return Sent(result, serialize_signatures(signed), digest)
 
 
 def uses_key_service(config: EndpointConfig) -> bool:
@@ -78,7 +74,7 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
 
     Raises OutOfResources if no thread becomes free in time. The delivery is then released without an attempt.
     """
-    deadline = time.monotonic() + MAX_THREAD_WAIT
+    deadline = time.monotonic() + MAX_THREAD_WAIT_SECONDS
 
     def work() -> T:
         if time.monotonic() > deadline:
@@ -90,8 +86,8 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
     return result
 
 
-def signatures(config: EndpointConfig, message: Message) -> Headers:
-    """Return the headers that sign a message. Raises SigningError."""
+def sign_message(config: EndpointConfig, message: Message) -> Headers:
+    """Return the signature headers for a message. Raises SigningError."""
     unsigned = Unsigned(
         id=message.event_id,
         timestamp=message.timestamp,
@@ -104,8 +100,8 @@ def signatures(config: EndpointConfig, message: Message) -> Headers:
     return sign_request(unsigned, config.signing_keys(message.timestamp))
 
 
-def _ask(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> Steps[AttemptResult]:
-    """Give out a request to the endpoint's URL."""
+def _send_request(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> Steps[AttemptResult]:
+    """Yield a request to the endpoint's URL, with an OAuth token if the endpoint needs one."""
     request = Request(
         url=config.url,
         method=method,
@@ -125,48 +121,50 @@ def _ask(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> 
 
 
 def origin() -> str:
-    """Return the name by which receivers know us in the handshake of CloudEvents: the host of SITE_URL."""
+    """Return the host of SITE_URL, which identifies this sender in the CloudEvents validation handshake."""
     return (urlsplit(current().SITE_URL or "").hostname or "").lower()
 
 
 def ask_options(config: EndpointConfig) -> AttemptResult:
-    """Ask a receiver by OPTIONS whether it wants our events."""
+    """Send the OPTIONS request of the CloudEvents validation handshake."""
     headers = (("User-Agent", USER_AGENT), (names.ORIGIN, origin()), *config.headers)
-    return carry_out(_ask(config, "OPTIONS", headers, b""), transport().post)
+    return carry_out(_send_request(config, "OPTIONS", headers, b""), transport().post)
 
 
-# Of a signature that anybody could use again.
-KEPT = 23
+# How much of a replayable signature is stored.
+STORED_SIGNATURE_LENGTH = 23
 
 
-def evidence(signatures: Headers) -> str:
-    """Return the signatures of a request as its attempt keeps them.
+def serialize_signatures(signatures: Headers) -> str:
+    """Format a request's signatures for storage with its attempt.
 
-    One that covers neither id nor time is cut: whoever could read it could send the event again in our name.
+    A signature that covers neither the ID nor the timestamp is truncated, because anyone who reads it could
+    replay the event.
     """
     return "\n".join(
-        value if name == names.SIGNATURE else f"{name}: {_shown(value)}" for name, value in signatures
+        value if name == names.SIGNATURE else f"{name}: {_truncate_replayable(value)}"
+        for name, value in signatures
     )
 
 
-def _shown(signature: str) -> str:
-    return f"{signature[:KEPT]}…" if signature.startswith("sha256=") else signature
+def _truncate_replayable(signature: str) -> str:
+    return f"{signature[:STORED_SIGNATURE_LENGTH]}…" if signature.startswith("sha256=") else signature
 
 
-def signature_headers(kept: str) -> list[str]:
-    """Return what an attempt keeps of the signatures as header lines."""
-    return [line if ": " in line else f"{names.SIGNATURE}: {line}" for line in kept.splitlines()]
+def signature_headers(stored: str) -> list[str]:
+    """Convert an attempt's stored signatures to header lines."""
+    return [line if ": " in line else f"{names.SIGNATURE}: {line}" for line in stored.splitlines()]
 
 
-def request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
-    """Return all headers of one request, custom ones last.
+def build_request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
+    """Return all headers for a request, with the custom headers last.
 
-    A custom header never replaces one of ours. Raises Fault if a stored header is invalid.
+    A custom header never replaces a built-in one. Raises Fault if a stored header is invalid.
     """
     headers = (
         ("Content-Type", message.content.media_type),
         ("User-Agent", USER_AGENT),
-        *marks(config, message, signatures),
+        *build_webhook_headers(config, message, signatures),
         *(((names.ORIGIN, origin()),) if current().URL_PROOF == "handshake" else ()),
         *message.content.headers,
     )
@@ -175,8 +173,8 @@ def request_headers(config: EndpointConfig, message: Message, signatures: Header
     return (*headers, *names.sendable(config.headers, {name.lower() for name, _ in headers}))
 
 
-def marks(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
-    """Return what a webhook says of itself, to HTTP servers and to brokers alike."""
+def build_webhook_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
+    """Return the metadata and signature headers, which are the same for HTTP endpoints and brokers."""
     return (
         (names.ID, message.event_id),
         (names.TIMESTAMP, str(message.timestamp)),
@@ -190,29 +188,29 @@ def marks(config: EndpointConfig, message: Message, signatures: Headers) -> Head
 
 
 _transport: Transport | None = None
-_making = threading.Lock()
+_transport_lock = threading.Lock()
 
 
 def transport() -> Transport:
     """Return the process's transport."""
     global _transport
     if _transport is None:
-        with _making:
+        with _transport_lock:
             if _transport is None:
                 _transport = build_transport(net_options())
     return _transport
 
 
 def reset() -> None:
-    """Forget the transport; its settings changed."""
+    """Discard the transport after a change of settings."""
     global _transport
     _transport = None
 
 
 def _after_fork() -> None:
-    """Another thread may have held the lock. The transport stays: it notices a fork itself."""
-    global _making
-    _making = threading.Lock()
+    """Replace the lock, which another thread may have held. The transport detects forks itself."""
+    global _transport_lock
+    _transport_lock = threading.Lock()
 
 
 os.register_at_fork(after_in_child=_after_fork)

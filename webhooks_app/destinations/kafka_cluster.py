@@ -1,7 +1,7 @@
-"""Connections to the brokers of a Kafka cluster, and what has to be known before events can be written.
+"""Connections to the brokers of a Kafka cluster, with authentication and leader discovery.
 
-kafka-python knows the protocol. Its own client is not used: that would connect to whatever brokers the
-cluster names, try a wrong password again and again, and log what servers say. Here all connections are ours.
+Only the protocol classes of kafka-python are used. Its client would connect to any broker that the cluster
+advertises, retry a wrong password indefinitely, and log the servers' responses.
 """
 
 import math
@@ -22,92 +22,92 @@ from ..net.sockets import Budget, TooMuchData
 from ..net.streams import connect, is_quiet
 from .broker import Place
 
-CLIENT: Final = "django-webhooks-app"
+CLIENT_ID: Final = "django-webhooks-app"
 MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-# Bytes of an answer, which takes Python time to read. One about 1,000 partitions has 50,000.
-MOST_ANSWER: Final = 262_144
-# Brokers that one thread is connected to: a hostile cluster might name one for each event.
-MOST_BROKERS: Final = 64
-# Rounds of hashing that a server may ask of a login by SCRAM; Kafka's default is 4,096.
-MOST_ROUNDS: Final = 100_000
-_ROUNDS: Final = re.compile(rb",i=([0-9]{1,9})")
+# Parsing responses in Python is slow. The metadata for 1,000 partitions is about 50,000 bytes.
+MAX_RESPONSE_BYTES: Final = 262_144
+# The limit per thread. A malicious cluster could advertise a different broker for each event.
+MAX_BROKERS: Final = 64
+# The server chooses the iteration count. Kafka's default is 4,096.
+MAX_SCRAM_ITERATIONS: Final = 100_000
+_SCRAM_ITERATIONS: Final = re.compile(rb",i=([0-9]{1,9})")
 
 
 class Connection:
-    """A connection to one broker, logged in."""
+    """An authenticated connection to one broker."""
 
     def __init__(self, place: Place, target: Target, budget: Budget, *, is_encrypted: bool) -> None:
-        trusted = place.certificates
-        self.stream = connect(target, budget, is_encrypted=is_encrypted, certificates=trusted)
-        self._asked = 0
-        # When the server wants to see the login again.
-        self._until = math.inf
+        certificates = place.certificates
+        self.stream = connect(target, budget, is_encrypted=is_encrypted, certificates=certificates)
+        self._correlation_id = 0
+        # A `monotonic()` time shortly before the broker requires reauthentication.
+        self._session_expires_at = math.inf
         try:
-            known = self.ask(ApiVersionsRequest(version=0)).api_keys
-            versions = {each.api_key: (each.min_version, each.max_version) for each in known}
+            api_keys = self.call(ApiVersionsRequest(version=0)).api_keys
+            versions = {each.api_key: (each.min_version, each.max_version) for each in api_keys}
             self._versions = BrokerVersionData(api_versions=versions)
             if place.login.username or place.login.password:
-                self._log_in(place)
+                self._authenticate(place)
         except BaseException:
             self.close()
             raise
 
     def is_quiet(self) -> bool:
-        """Whether it can be used: the server has neither closed it nor said anything, and the login holds."""
-        return monotonic() < self._until and is_quiet(self.stream)
+        """Return whether the connection is open, has no unread data and is still authenticated."""
+        return monotonic() < self._session_expires_at and is_quiet(self.stream)
 
     def close(self) -> None:
-        """Close it at once."""
+        """Close the connection immediately."""
         self.stream.close()
 
-    def ask(self, request: Any) -> Any:
-        """Send a request and return the answer. Raises KafkaError when that is an error."""
+    def call(self, request: Any) -> Any:
+        """Send a request and return the response. Raises KafkaError for an error response."""
         self.send(request)
-        answer = self.receive(request)
-        if code := getattr(answer, "error_code", 0):
+        response = self.receive(request)
+        if code := getattr(response, "error_code", 0):
             raise for_code(code)
-        return answer
+        return response
 
     def send(self, request: Any) -> None:
-        """Send a request, in the newest version that both sides know."""
+        """Send a request with the latest API version that both sides support."""
         if request.API_VERSION is None:
             request.API_VERSION = self._versions.api_version(request)
-        self._asked += 1
-        request.with_header(correlation_id=self._asked, client_id=CLIENT)
+        self._correlation_id += 1
+        request.with_header(correlation_id=self._correlation_id, client_id=CLIENT_ID)
         self.stream.sendall(request.encode(framed=True, header=True))
 
-    def receive(self, request: Any, *, most: int = MOST_ANSWER) -> Any:
-        """Return the answer to the request that was sent last, if it has no more bytes than `most`."""
+    def receive(self, request: Any, *, max_bytes: int = MAX_RESPONSE_BYTES) -> Any:
+        """Return the response to the last request. Raises TooMuchData if it exceeds `max_bytes`."""
         size = int.from_bytes(self._read(4), "big")
-        if size > most:
-            raise TooMuchData("the answer is too large")
-        answer = request.header.get_response_class().decode(self._read(size), header=True)
-        if answer.header.correlation_id != self._asked:
-            raise KafkaError("the answer to another request")
-        return answer
+        if size > max_bytes:
+            raise TooMuchData("the response is too large")
+        response = request.header.get_response_class().decode(self._read(size), header=True)
+        if response.header.correlation_id != self._correlation_id:
+            raise KafkaError("the response has the wrong correlation ID")
+        return response
 
     def _read(self, size: int) -> bytes:
         data = bytearray()
         while len(data) < size:
-            more = self.stream.recv(min(size - len(data), 65_536))
-            if not more:
+            chunk = self.stream.recv(min(size - len(data), 65_536))
+            if not chunk:
                 raise ConnectionResetError("closed by the broker")
-            data += more
+            data += chunk
         return bytes(data)
 
-    def _log_in(self, place: Place) -> None:
+    def _authenticate(self, place: Place) -> None:
         name = place.options.get("sasl_mechanism", MECHANISMS[0])
-        self.ask(SaslHandshakeRequest(mechanism=name, version=1))
+        self.call(SaslHandshakeRequest(mechanism=name, version=1))
         login = {"sasl_plain_username": place.login.username, "sasl_plain_password": place.login.password}
-        steps = get_sasl_mechanism(name)(sasl_mechanism=name, **login)
-        while not steps.is_done():
-            answer = self.ask(SaslAuthenticateRequest(auth_bytes=steps.auth_bytes()))
-            rounds = _ROUNDS.search(answer.auth_bytes)
-            if rounds and int(rounds[1]) > MOST_ROUNDS:
-                raise KafkaError("the login would cost too much")
-            steps.receive(answer.auth_bytes)
-            if answer.session_lifetime_ms:
-                self._until = monotonic() + 0.8 * answer.session_lifetime_ms / 1000
+        mechanism = get_sasl_mechanism(name)(sasl_mechanism=name, **login)
+        while not mechanism.is_done():
+            response = self.call(SaslAuthenticateRequest(auth_bytes=mechanism.auth_bytes()))
+            iterations = _SCRAM_ITERATIONS.search(response.auth_bytes)
+            if iterations and int(iterations[1]) > MAX_SCRAM_ITERATIONS:
+                raise KafkaError("the broker requires too many SCRAM iterations")
+            mechanism.receive(response.auth_bytes)
+            if response.session_lifetime_ms:
+                self._session_expires_at = monotonic() + 0.8 * response.session_lifetime_ms / 1000
 
 
 class Cluster:
@@ -115,64 +115,64 @@ class Cluster:
 
     def __init__(self, place: Place, *, is_encrypted: bool) -> None:
         self._place, self._is_encrypted = place, is_encrypted
-        self._open: dict[Target, Connection] = {}
+        self._connections: dict[Target, Connection] = {}
 
     def is_quiet(self) -> bool:
-        """Whether all of them can be used."""
-        return all(each.is_quiet() for each in self._open.values())
+        """Return whether all connections can be reused."""
+        return all(each.is_quiet() for each in self._connections.values())
 
     def close(self) -> None:
-        """Close them all."""
-        for each in self._open.values():
+        """Close all connections."""
+        for each in self._connections.values():
             each.close()
 
     def __del__(self) -> None:
-        """Close what was forgotten, such as a parent's connections in a child; the parent's stay open."""
+        """Close any remaining sockets. In a forked child, this does not affect the parent's connections."""
         self.close()
 
-    def connection(self, target: Target, budget: Budget) -> Connection:
-        """Return the connection to a broker, opened if there is none."""
-        found = self._open.get(target)
-        if found is None:
-            if len(self._open) >= MOST_BROKERS:
+    def get_connection(self, target: Target, budget: Budget) -> Connection:
+        """Get or open the connection to a broker."""
+        connection = self._connections.get(target)
+        if connection is None:
+            if len(self._connections) >= MAX_BROKERS:
                 raise KafkaError("too many brokers")
-            found = Connection(self._place, target, budget, is_encrypted=self._is_encrypted)
-            self._open[target] = found
-        found.stream.budget, budget.peer = budget, found.stream.peer
-        return found
+            connection = Connection(self._place, target, budget, is_encrypted=self._is_encrypted)
+            self._connections[target] = connection
+        connection.stream.budget, budget.peer = budget, connection.stream.peer
+        return connection
 
-    def leaders(
+    def fetch_leaders(
         self, topics: Iterable[str], budget: Budget
     ) -> dict[str, tuple[Target, ...] | type[KafkaError]]:
-        """Return the broker that leads each partition of each topic, or what is wrong with the topic.
+        """Return the partition leaders of each topic, or an error class if the topic is unavailable.
 
-        They are asked for anew for each batch, so that nobody has to notice when they change.
+        The metadata is fetched for every batch, so leader changes need no cache invalidation.
         """
-        asked = [MetadataRequest.MetadataRequestTopic(name=topic) for topic in topics]
-        answer = self.connection(_bootstrap(self._place), budget).ask(
-            MetadataRequest(topics=asked, allow_auto_topic_creation=False)
+        requested = [MetadataRequest.MetadataRequestTopic(name=topic) for topic in topics]
+        response = self.get_connection(_get_bootstrap_target(self._place), budget).call(
+            MetadataRequest(topics=requested, allow_auto_topic_creation=False)
         )
-        brokers = {each.node_id: each for each in answer.brokers}
-        return {each.name: self._leaders_of(each, brokers) for each in answer.topics}
+        brokers = {each.node_id: each for each in response.brokers}
+        return {each.name: self._get_leaders(each, brokers) for each in response.topics}
 
-    def _leaders_of(self, topic: Any, brokers: Mapping[int, Any]) -> tuple[Target, ...] | type[KafkaError]:
+    def _get_leaders(self, topic: Any, brokers: Mapping[int, Any]) -> tuple[Target, ...] | type[KafkaError]:
         if topic.error_code:
             return for_code(topic.error_code)  # type: ignore[no-any-return]
         leaders = [each.leader_id for each in sorted(topic.partitions, key=lambda each: each.partition_index)]
         if not leaders or not brokers.keys() >= set(leaders):
             return LeaderNotAvailableError  # type: ignore[no-any-return]
-        targets = {leader: self._target_of(brokers[leader]) for leader in set(leaders)}
+        targets = {leader: self._validate_broker(brokers[leader]) for leader in set(leaders)}
         return tuple(targets[leader] for leader in leaders)
 
-    def _target_of(self, broker: Any) -> Target:
-        """Return a broker that the cluster names; the rules are those for customers. Raises Refused."""
+    def _validate_broker(self, broker: Any) -> Target:
+        """Validate an advertised broker with the same rules as an endpoint URL. Raises Refused."""
         scheme = self._place.target.scheme
         try:
             return target_of(f"{scheme}://{broker.host}:{broker.port}", self._place.net)
-        except Refused as refusal:
-            raise Refused(refusal.rule, refusal.message, code="ssrf_blocked") from None
+        except Refused as error:
+            raise Refused(error.rule, error.message, code="ssrf_blocked") from None
 
 
-def _bootstrap(place: Place) -> Target:
-    """Return the broker of the URL as the cluster would name it."""
+def _get_bootstrap_target(place: Place) -> Target:
+    """Return the bootstrap broker without the URL's path, so that it equals its advertised address."""
     return Target(place.target.scheme, place.target.host, place.target.port, "/")

@@ -1,4 +1,4 @@
-"""Keys that a service holds (the setting KEY_SERVICE): it signs, and the private half never comes here."""
+"""Signing with an external key service (the KEY_SERVICE setting), which never exposes private keys."""
 
 import logging
 from collections.abc import Collection
@@ -14,31 +14,31 @@ from ..db.reconnect import close_broken_connections
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# What is sealed in place of the key itself.
+# This prefix and the key's name are stored instead of the private key.
 PREFIX: Final = "service:"
 
 
 class KeyService(Protocol):
-    """What the class in the setting KEY_SERVICE has to offer; it is made once a process, without arguments.
+    """The interface for the KEY_SERVICE class. It is instantiated once per process, without arguments.
 
-    `schemes` are those whose new keys it makes, such as `rfc9421-es256`.
+    `schemes` lists the signature schemes for which the service creates keys, such as `rfc9421-es256`.
     """
 
     schemes: Collection[str]
 
     def create_key(self, endpoint_id: str) -> tuple[str, bytes]:
-        """Return the name of a key for this webhook, and its public half as PEM or DER."""
+        """Create a key for an endpoint. Return its name and its public key as PEM or DER."""
 
     def sign(self, name: str, content: bytes) -> bytes:
-        """Return the signature of the content: Ed25519, or ECDSA with SHA-256, plain or as DER.
+        """Sign the content with Ed25519, or with ECDSA and SHA-256 (raw or DER-encoded).
 
-        It is called for every request, outside of transactions, by several threads. Whatever it raises makes
-        the attempt fail as `secret_unavailable`, and it is retried without using the retry schedule.
+        This is called for every request, from several threads and outside of transactions. Any exception
+        fails the attempt with `secret_unavailable`, and the retry does not advance the retry schedule.
         """
 
 
 class ServiceKey:
-    """A key that the service holds."""
+    """A reference to a key in the key service."""
 
     public: ClassVar = None
     __slots__ = ("_name", "text")
@@ -47,39 +47,39 @@ class ServiceKey:
         self._name, self.text = name, PREFIX + name
 
     def sign(self, content: bytes) -> bytes:
-        """Have the service sign."""
+        """Sign the content with the key service. Raises SigningError."""
         path = current().KEY_SERVICE
         if path is None:
             raise SigningError("no_key")
         try:
-            return plain_es256(_service(path).sign(self._name, content))
+            return plain_es256(_load_service(path).sign(self._name, content))
         except Exception as error:  # The class belongs to the project, and can raise anything.
-            logger.warning("the key service did not sign: %s", type(error).__name__)
+            logger.warning("The key service failed to sign a request: %s", type(error).__name__)
             close_broken_connections()
             raise SigningError("no_answer") from None
 
 
 def service() -> KeyService | None:
-    """Return the host's key service, if there is one."""
+    """Return the configured key service, or None."""
     path = current().KEY_SERVICE
-    return None if path is None else _service(path)
+    return None if path is None else _load_service(path)
 
 
 @lru_cache(maxsize=1)
-def _service(path: str) -> KeyService:
-    made: KeyService = import_string(path)()
-    return made
+def _load_service(path: str) -> KeyService:
+    instance: KeyService = import_string(path)()
+    return instance
 
 
 def create_key(endpoint_id: str) -> tuple[str, str]:
-    """Have the service make a key; return the text to seal and the public half as it is shown."""
-    held_by = service()
-    if held_by is None:
+    """Create a key in the service. Return the reference to store and the formatted public key."""
+    key_service = service()
+    if key_service is None:
         raise SigningError("no_key")
-    name, public = held_by.create_key(endpoint_id)
+    name, public = key_service.create_key(endpoint_id)
     return PREFIX + name, public_text(public)
 
 
-def key_of(text: str) -> Key:
-    """Return the key that a sealed text stands for. Raises SecretError."""
+def load_key(text: str) -> Key:
+    """Return the key or key reference for a decrypted secret. Raises SecretError."""
     return ServiceKey(text.removeprefix(PREFIX)) if text.startswith(PREFIX) else parse_key(text)

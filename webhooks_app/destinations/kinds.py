@@ -1,6 +1,6 @@
-"""The kinds of places that events go to besides HTTPS, by the schemes of their URLs.
+"""The registry of destination types other than HTTPS, by URL scheme.
 
-To add a kind, write its file (see `broker`) and name it here, or by its path in the setting DESTINATIONS.
+Built-in types are listed in KINDS. Custom types are listed by dotted path in the DESTINATIONS setting.
 """
 
 import logging
@@ -19,72 +19,75 @@ from .broker import Broker
 HTTPS: Final = "https"
 logger = logging.getLogger("webhooks_app.destinations")
 
-_HERE: Final = "webhooks_app.destinations"
+_PACKAGE: Final = "webhooks_app.destinations"
 KINDS: Final[Mapping[str, str]] = {
-    "kafka": f"{_HERE}.kafka.Kafka",
-    "rabbitmq": f"{_HERE}.rabbitmq.RabbitMQ",
-    "nats": f"{_HERE}.nats.NATS",
-    "redis": f"{_HERE}.redis_streams.RedisStreams",
-    "memory": f"{_HERE}.memory.Memory",
-    "sqs": f"{_HERE}.aws_services.SQS",
-    "sns": f"{_HERE}.aws_services.SNS",
-    "eventbridge": f"{_HERE}.aws_services.EventBridge",
-    "kinesis": f"{_HERE}.aws_services.Kinesis",
-    "s3": f"{_HERE}.s3.S3",
+    "kafka": f"{_PACKAGE}.kafka.Kafka",
+    "rabbitmq": f"{_PACKAGE}.rabbitmq.RabbitMQ",
+    "nats": f"{_PACKAGE}.nats.NATS",
+    "redis": f"{_PACKAGE}.redis_streams.RedisStreams",
+    "memory": f"{_PACKAGE}.memory.Memory",
+    "sqs": f"{_PACKAGE}.aws_services.SQS",
+    "sns": f"{_PACKAGE}.aws_services.SNS",
+    "eventbridge": f"{_PACKAGE}.aws_services.EventBridge",
+    "kinesis": f"{_PACKAGE}.aws_services.Kinesis",
+    "s3": f"{_PACKAGE}.s3.S3",
 }
 
 
 def broker_of(url: str) -> Broker | None:
-    """Return what takes the events of a webhook with this URL; None: an HTTP server, or nobody."""
-    return brokers(current().DESTINATIONS).get(url.partition("://")[0].lower())
+    """Return the broker for a URL, or None for HTTP and for schemes that are not enabled."""
+    return load_brokers(current().DESTINATIONS).get(url.partition("://")[0].lower())
 
 
 @lru_cache(maxsize=4)
-def brokers(chosen: tuple[str, ...]) -> Mapping[str, Broker]:
-    """Return the chosen kinds by the schemes of their URLs."""
-    return {scheme: each for each in instances(chosen, KINDS) for scheme in each.ports}
+def load_brokers(names: tuple[str, ...]) -> Mapping[str, Broker]:
+    """Return the enabled brokers by URL scheme."""
+    return {scheme: broker for broker in instantiate_classes(names, KINDS) for scheme in broker.ports}
 
 
-def instances(chosen: Iterable[str], known: Mapping[str, str]) -> list[Any]:
-    """Make one object of each class, chosen by its name in `known` or by its path.
+def instantiate_classes(names: Iterable[str], builtin: Mapping[str, str]) -> list[Any]:
+    """Instantiate classes, each specified by its name in `builtin` or by its dotted path.
 
-    One that cannot be imported is left out, and must not take the others with it; a system check names it.
+    A class that cannot be imported is skipped so that the others still work. A system check reports it.
     """
-    made = []
-    for name in chosen:
+    objects = []
+    for name in names:
         try:
-            made.append(import_string(known.get(name, name))())
+            objects.append(import_string(builtin.get(name, name))())
         except ImportError:
-            logger.error("%s cannot be imported; see manage.py check", known.get(name, name))
-    return made
+            logger.error("%s cannot be imported; see manage.py check", builtin.get(name, name))
+    return objects
 
 
 def kind_of(url: str) -> str:
-    """Return the kind of place that a URL names."""
+    """Return the name of a URL's destination type."""
     broker = broker_of(url)
     return HTTPS if broker is None else broker.kind
 
 
 @lru_cache(maxsize=4_096)
 def batches_of(url: str) -> tuple[int, int | None]:
-    """Return how many events of a webhook go together at most, and for how many seconds they are gathered.
+    """Return the maximum batch size for a URL, and how many seconds to buffer its events.
 
-    The latter is None where they are stored one by one all the same, such as in a queue.
+    The buffer time is None for destinations that store each event separately, such as queues.
     """
     broker = None if url.startswith("http") else broker_of(url)
     if broker is None:
         return 1, None
     if not broker.every:
-        return max(broker.most_events, Broker.most_events), None  # small calls follow each other
-    given = dict(parse_qsl(url.partition("?")[2])).get("every", "")
-    return broker.most_events, int(given) if given.isascii() and given.isdigit() else broker.every
+        # A batch that exceeds the broker's limit is sent in consecutive calls.
+        return max(broker.most_events, Broker.most_events), None
+    seconds = dict(parse_qsl(url.partition("?")[2])).get("every", "")
+    return broker.most_events, int(seconds) if seconds.isascii() and seconds.isdigit() else broker.every
 
 
-def options_for(broker: Broker, options: NetOptions) -> NetOptions:
-    """Return the rules of a kind's URLs: its schemes and ports; unencrypted ones as HTTP has them."""
+def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:
+    """Return network options with a broker's schemes and ports. Plain schemes are allowed only if HTTP is."""
     rules = options.rules
-    schemes = tuple(each for each in broker.ports if "http" in rules.schemes or each not in broker.plain)
-    known = (*broker.ports.values(), *broker.more_ports)
-    ports = rules.ports if isinstance(rules.ports, range) else (*known, *rules.ports[1:])
+    schemes = tuple(
+        scheme for scheme in broker.ports if "http" in rules.schemes or scheme not in broker.plain
+    )
+    broker_ports = (*broker.ports.values(), *broker.more_ports)
+    ports = rules.ports if isinstance(rules.ports, range) else (*broker_ports, *rules.ports[1:])
     defaults = tuple(broker.ports.items())
     return replace(options, rules=replace(rules, schemes=schemes, ports=ports, default_ports=defaults))

@@ -1,6 +1,7 @@
-"""An imaginary broker within the process, for tests and demonstrations: `memory://localhost/orders`.
+"""An in-memory broker for tests and demos, with URLs such as `memory://localhost/orders`.
 
-It takes what any other would get, and `stored` returns it. Production refuses its URLs.
+It receives the same records as a real broker, and `records_in()` returns them. Its URLs are rejected in
+production.
 """
 
 import os
@@ -13,7 +14,7 @@ from ..core.states import AttemptResult
 from ..net.sockets import Budget
 from .broker import Broker, Place, Record, stored
 
-# Records of each queue; the oldest make room.
+# The maximum number of records per queue. The oldest records are discarded first.
 MOST: Final = 10_000
 
 _lock = threading.Lock()
@@ -21,7 +22,7 @@ _queues: dict[str, deque[Record]] = {}
 
 
 def _after_fork() -> None:
-    """Another thread may have held the lock."""
+    """Replace the lock, which another thread may have held during the fork."""
     global _lock
     _lock = threading.Lock()
 
@@ -30,7 +31,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def records_in(queue: str) -> list[Record]:
-    """Return what was sent to a queue of this process, the oldest first."""
+    """Return the records that this process has sent to a queue, oldest first."""
     with _lock:
         return list(_queues.get(queue, ()))
 
@@ -42,7 +43,7 @@ def forget() -> None:
 
 
 class Memory(Broker):
-    """Keeps records in this process."""
+    """Store records in this process's memory."""
 
     kind = "memory"
     ports = {"memory": 1}
@@ -51,7 +52,7 @@ class Memory(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Keep the records."""
+        """Append the records to the queue."""
         with _lock:
             queue = _queues.setdefault(place.path, deque(maxlen=MOST))
             for position, record in enumerate(records):

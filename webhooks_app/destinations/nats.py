@@ -1,6 +1,6 @@
-"""NATS JetStream: events are published to a subject, and count once a stream has acknowledged them.
+"""The NATS JetStream destination. An event is delivered once a stream has acknowledged it.
 
-`nats+tls://host:4222/orders.$type`, in which `orders.$type` is the subject.
+The URL's path is the subject, as in `nats+tls://host:4222/orders.$type`.
 """
 
 import json
@@ -18,37 +18,39 @@ from ..net.replies import Failure
 from ..net.sockets import Budget
 from ..net.streams import connect
 from .broker import Broker, Connections, Place, Record, refused, stored
-from .nats_client import Answer, Client, NATSError, PublishDenied
+from .nats_client import Client, InboxMessage, NATSError, PublishDenied
 
-# What no part of a subject may have: blanks, control characters, wildcards, and the dot between parts.
-_SEPARATING: Final = r"\s\x00-\x1f\x7f.*>"
-_SEPARATOR: Final = re.compile(f"[{_SEPARATING}]")
-# At most 900 characters, for the server ends a connection with a command of more than 4,096 bytes.
-_SUBJECT: Final = re.compile(rf"(?!.{{901}})[^{_SEPARATING}]+(?:\.[^{_SEPARATING}]+)*").fullmatch
-# The codes of JetStream that mean more than "try again".
-_CODES: Final = {
-    10002: "throttled",  # the limits of the account
+# A subject token cannot contain whitespace, control characters, wildcards or dots.
+_RESERVED_CHARACTERS: Final = r"\s\x00-\x1f\x7f.*>"
+_SEPARATOR: Final = re.compile(f"[{_RESERVED_CHARACTERS}]")
+# The limit is 900 characters, because the server disconnects if a command exceeds 4,096 bytes.
+_SUBJECT: Final = re.compile(
+    rf"(?!.{{901}})[^{_RESERVED_CHARACTERS}]+(?:\.[^{_RESERVED_CHARACTERS}]+)*"
+).fullmatch
+# JetStream error codes. All other codes are reported as `unavailable`.
+_ERROR_CODES: Final = {
+    10002: "throttled",  # The account's limits are exceeded.
     10023: "throttled",
     10028: "throttled",
     10047: "throttled",
-    10077: "throttled",  # the stream is full
-    10039: "target_missing",  # the account has no JetStream
-    10060: "target_missing",  # another stream than a header expects
+    10077: "throttled",  # The stream is full.
+    10039: "target_missing",  # JetStream is not enabled for the account.
+    10060: "target_missing",  # The stream does not match the expected-stream header.
     10076: "target_missing",
     10054: "payload_too_large",
-    10097: "payload_too_large",  # the headers
+    10097: "payload_too_large",  # The headers are too large.
 }
 
 
-def _subject_of(pattern: str, record: Record) -> str:
-    """Return the subject of an event. Its key is one part of it, whatever characters it has."""
+def _get_subject(pattern: str, record: Record) -> str:
+    """Return an event's subject. Special characters in the key are replaced so that it is one token."""
     return replace(record, key=_SEPARATOR.sub("_", record.key)).named(pattern)
 
 
-def _headers(place: Place, record: Record) -> bytes:
-    """Return the headers, as the NATS binding of CloudEvents has them; those of webhooks go beside.
+def _encode_headers(place: Place, record: Record) -> bytes:
+    """Encode the webhook headers and the headers of the CloudEvents NATS binding.
 
-    A stream stores only once what has the same `Nats-Msg-Id`, and may serve several webhooks.
+    Streams deduplicate by `Nats-Msg-Id`. The ID includes the endpoint, because endpoints can share a stream.
     """
     headers = [("Nats-Msg-Id", f"{place.name}/{record.unique}"), *record.headers]
     headers += [(f"ce-{name}", header_value(value)) for name, value in record.attributes.items()]
@@ -57,22 +59,22 @@ def _headers(place: Place, record: Record) -> bytes:
     return f"NATS/1.0\r\n{lines}\r\n".encode()
 
 
-def _result_of(answer: Answer) -> AttemptResult:
-    """Return what a stream says about a message, or the server where no stream has its subject."""
-    if answer.headers.startswith(b"NATS/1.0 503"):
+def _parse_ack(reply: InboxMessage) -> AttemptResult:
+    """Convert a stream's acknowledgment, or the server's "no responders" status, into a result."""
+    if reply.headers.startswith(b"NATS/1.0 503"):
         return refused("target_missing", "no_stream")
     try:
-        said = json.loads(answer.body)
-        if error := said.get("error"):
+        ack = json.loads(reply.body)
+        if error := ack.get("error"):
             code = int(error["err_code"])
-            return refused(_CODES.get(code, "unavailable"), code)
-        return stored({"stream": shown(said["stream"]), "sequence": int(said["seq"])})
+            return refused(_ERROR_CODES.get(code, "unavailable"), code)
+        return stored({"stream": shown(ack["stream"]), "sequence": int(ack["seq"])})
     except (ValueError, TypeError, LookupError, AttributeError):
         return refused("invalid_response", "acknowledgement")
 
 
 class NATS(Broker):
-    """Publishes many messages in one go, on a connection for each thread that is at it."""
+    """Publish pipelined batches of messages, using one connection per active thread."""
 
     kind = "nats"
     ports = {"nats+tls": 4222, "nats": 4222}
@@ -82,7 +84,7 @@ class NATS(Broker):
         self._connections = Connections[Client]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL without a subject to publish to."""
+        """Validate the subject. Raises Fault."""
         if not _SUBJECT(path):
             raise Fault("url", say("must name a subject without wildcards: …/orders.$type"))
 
@@ -91,50 +93,50 @@ class NATS(Broker):
     ) -> None:
         """Publish all records, and wait until each is acknowledged."""
 
-        def open_one() -> Client:
-            stream = connect(place.target, budget, is_encrypted=False)  # a server begins in plain text
+        def open_client() -> Client:
+            stream = connect(place.target, budget, is_encrypted=False)  # NATS starts in plain text.
             return Client(stream, place, budget, is_encrypted=self.is_encrypted(place))
 
-        client = self._connections.take(place, open_one)
+        client = self._connections.take(place, open_client)
         client.stream.budget, budget.peer = budget, client.stream.peer
         try:
             _publish(client, place, records, results)
         except BaseException:
-            client.close()  # late acknowledgements would settle the next batch
+            client.close()  # Late acknowledgments could be mistaken for those of the next batch.
             raise
         self._connections.give_back(place, client)
 
     def failure(self, error: Exception) -> Failure | None:
-        """Return what made a connection useless."""
+        """Classify a NATS protocol error."""
         return error.failure if isinstance(error, NATSError) else None
 
 
 def _publish(
     client: Client, place: Place, records: Sequence[Record], results: dict[int, AttemptResult]
 ) -> None:
-    commands, waiting, subjects = list[bytes](), dict[str, int](), dict[str, str]()
-    for position, record in enumerate(records):
-        subject, head = _subject_of(place.path, record), _headers(place, record)
-        size = len(head) + len(record.body)
+    commands, pending, subjects = list[bytes](), dict[str, int](), dict[str, str]()
+    for index, record in enumerate(records):
+        subject, headers = _get_subject(place.path, record), _encode_headers(place, record)
+        size = len(headers) + len(record.body)
         if not _SUBJECT(subject):
-            results[position] = refused("refused", "subject")
+            results[index] = refused("refused", "subject")
         elif size > client.max_payload:
-            results[position] = refused("payload_too_large", "max_payload")
+            results[index] = refused("payload_too_large", "max_payload")
         else:
-            waiting[token := str(next(client.numbers))] = position
+            pending[token := str(next(client.reply_ids))] = index
             subjects[token] = subject
-            line = f"HPUB {subject} {client.inbox}.{token} {len(head)} {size}\r\n"
-            commands += [line.encode(), head, record.body, b"\r\n"]
+            line = f"HPUB {subject} {client.inbox}.{token} {len(headers)} {size}\r\n"
+            commands += [line.encode(), headers, record.body, b"\r\n"]
     client.send(b"".join(commands))
-    while waiting:
+    while pending:
         try:
-            answer = client.answer()
+            reply = client.read_message()
         except PublishDenied as error:
             # The server reports each denied message separately and still acknowledges the others.
-            denied = [key for key in waiting if subjects[key] == error.subject]
+            denied = [key for key in pending if subjects[key] == error.subject]
             if not denied:
                 raise
-            results[waiting.pop(denied[0])] = refused(*error.failure)
+            results[pending.pop(denied[0])] = refused(*error.failure)
             continue
-        if answer.token in waiting:
-            results[waiting.pop(answer.token)] = _result_of(answer)
+        if reply.token in pending:
+            results[pending.pop(reply.token)] = _parse_ack(reply)

@@ -1,7 +1,7 @@
-"""A connection to NATS: as much of its protocol as it takes to publish and to hear of it.
+"""A minimal NATS client that publishes messages and reads replies.
 
-Other servers that this one tells of are never called. Whatever is wrong with the connection is raised, and
-ends it.
+It never connects to other servers that the cluster advertises. After any exception other than PublishDenied,
+the connection must be closed.
 """
 
 import binascii
@@ -21,9 +21,9 @@ from ..net.streams import encrypt, is_quiet
 from .broker import Place
 from .config import Login
 
-# Of a line, and of what an answer holds: both are far shorter.
-MAX_LINE: Final = 65_536
-_OPTIONS: Final = {
+# The limit for a protocol line, and the default limit for a reply. Both are normally much shorter.
+MAX_LINE_BYTES: Final = 65_536
+_CONNECT_OPTIONS: Final = {
     "verbose": False,
     "pedantic": False,
     "headers": True,
@@ -32,8 +32,8 @@ _OPTIONS: Final = {
     "version": "1",
     "protocol": 0,
 }
-# By a word in what the server says before it closes a connection.
-_SAYINGS: Final[Mapping[str, Failure]] = {
+# Failures by a keyword in the server's `-ERR` message.
+_SERVER_ERRORS: Final[Mapping[str, Failure]] = {
     "permissions": Failure("unauthorized", "permissions"),
     "timeout": Failure("unavailable", "timeout"),
     "auth": Failure("unauthorized", "login"),
@@ -42,12 +42,12 @@ _SAYINGS: Final[Mapping[str, Failure]] = {
 }
 _PUBLISH_DENIED: Final = re.compile(rb"-ERR 'Permissions Violation for Publish to \"(.*)\"").match
 _SEED: Final = re.compile("SU[A-Z2-7]{56}").fullmatch
-# Before the 32 bytes of a user's public key.
-_USER: Final = bytes([20 << 3])
+# The prefix byte of a user's public NKey.
+_USER_KEY_PREFIX: Final = bytes([20 << 3])
 
 
 class NATSError(Exception):
-    """What the server says makes the connection useless."""
+    """The server reported an error or violated the protocol."""
 
     def __init__(self, error: str, detail: str = "") -> None:
         super().__init__(error)
@@ -58,14 +58,15 @@ class PublishDenied(NATSError):
     """The user may not publish to one subject. The connection remains usable."""
 
     def __init__(self, subject: str) -> None:
-        super().__init__(*_SAYINGS["permissions"])
+        super().__init__(*_SERVER_ERRORS["permissions"])
         self.subject = subject
 
 
-class Answer(NamedTuple):
-    """A message to our inbox: the last part of its subject, its headers as they came, and its body.
+class InboxMessage(NamedTuple):
+    """A message received in the client's inbox.
 
-    `reply` is the subject to answer to.
+    `token` is the last token of its subject, `headers` is the raw header block, and `reply` is the reply
+    subject.
     """
 
     token: str
@@ -75,22 +76,22 @@ class Answer(NamedTuple):
 
 
 class Client:
-    """Logs in on a connection that begins, and hears what comes to its inbox."""
+    """A client that authenticates on a new connection and subscribes to its own inbox."""
 
     def __init__(self, stream: GuardedSocket, place: Place, budget: Budget, *, is_encrypted: bool) -> None:
         self.stream, self._reader = stream, stream.makefile("rb")
         self.inbox = f"_INBOX.{os.urandom(11).hex()}"
-        # For the last parts of subjects below the inbox, each used once.
-        self.numbers = count()
+        # Generates a unique token for each reply subject.
+        self.reply_ids = count()
         try:
-            self.max_payload = self._log_in(place, budget, is_encrypted=is_encrypted)
+            self.max_payload = self._authenticate(place, budget, is_encrypted=is_encrypted)
         except BaseException:
             self.close()
             raise
 
-    def _log_in(self, place: Place, budget: Budget, *, is_encrypted: bool) -> int:
-        """Return the size of the largest message that the server takes."""
-        info = json.loads(self._line().removeprefix(b"INFO "))
+    def _authenticate(self, place: Place, budget: Budget, *, is_encrypted: bool) -> int:
+        """Authenticate, and return the server's maximum message size."""
+        info = json.loads(self._read_line().removeprefix(b"INFO "))
         if is_encrypted:
             self.stream = encrypt(
                 self.stream,
@@ -99,22 +100,22 @@ class Client:
                 until=budget.deadline,
                 certificates=place.certificates,
             )
-            # Anew, for whatever else came in plain text is nobody's word.
+            # Replace the reader to discard any buffered plain text, which is not authenticated.
             self._reader = self.stream.makefile("rb")
         elif info.get("tls_required"):
             raise NATSError("tls", "required")
-        options = _OPTIONS | _credentials(place.login, info.get("nonce", ""))
+        options = _CONNECT_OPTIONS | _build_credentials(place.login, info.get("nonce", ""))
         self.send(f"CONNECT {json.dumps(options)}\r\nSUB {self.inbox}.* 1\r\nPING\r\n".encode())
-        while self._line() != b"PONG":
+        while self._read_line() != b"PONG":
             pass
         return int(info["max_payload"])
 
     def is_quiet(self) -> bool:
-        """Whether the server has neither closed it nor said anything since it was used."""
+        """Return whether the connection is still open and has no unread data."""
         return is_quiet(self.stream)
 
     def close(self) -> None:
-        """Close the socket, which its reader would keep open."""
+        """Close the socket and its reader, which would otherwise keep it open."""
         self._reader.close()
         self.stream.close()
 
@@ -122,28 +123,31 @@ class Client:
         self.close()
 
     def send(self, data: bytes) -> None:
-        """Send whole commands."""
+        """Send one or more complete commands."""
         self.stream.sendall(data)
 
-    def answer(self, *, most: int = MAX_LINE) -> Answer:
-        """Wait for the next message, which may have so many bytes."""
+    def read_message(self, *, max_bytes: int = MAX_LINE_BYTES) -> InboxMessage:
+        """Wait for the next message. Raises NATSError if it exceeds `max_bytes`."""
         while True:
             # MSG subject 1 [reply] size, or HMSG subject 1 [reply] size-of-headers size
-            verb, *words = filter(None, self._line().split(b" "))
+            verb, *words = filter(None, self._read_line().split(b" "))
             if verb in (b"MSG", b"HMSG"):
-                head, size = int(words[-2]) if verb == b"HMSG" else 0, int(words[-1])
-                if not 0 <= head <= size <= most:
+                header_size, size = int(words[-2]) if verb == b"HMSG" else 0, int(words[-1])
+                if not 0 <= header_size <= size <= max_bytes:
                     raise NATSError("invalid_response", "size")
                 body = self._reader.read(size + 2)[:size]
                 reply = words[2].decode() if len(words) == (5 if verb == b"HMSG" else 4) else ""
-                return Answer(
-                    words[0].decode(errors="replace").rpartition(".")[2], body[:head], body[head:], reply
+                return InboxMessage(
+                    words[0].decode(errors="replace").rpartition(".")[2],
+                    body[:header_size],
+                    body[header_size:],
+                    reply,
                 )
 
-    def _line(self) -> bytes:
-        """Return the next line that is neither a question whether we live, nor news, nor an error."""
+    def _read_line(self) -> bytes:
+        """Return the next protocol line. Respond to PING, and raise NATSError for `-ERR`."""
         while True:
-            line = self._reader.readline(MAX_LINE)
+            line = self._reader.readline(MAX_LINE_BYTES)
             if not line.endswith(b"\r\n"):
                 raise NATSError("invalid_response", "line") if line else ConnectionResetError("closed")
             if line.startswith(b"PING"):
@@ -151,29 +155,32 @@ class Client:
             elif denied := _PUBLISH_DENIED(line):
                 raise PublishDenied(denied[1].decode(errors="replace"))
             elif line.startswith(b"-ERR"):
-                said = line.decode(errors="replace").lower()
-                known = (failure for word, failure in _SAYINGS.items() if word in said)
-                raise NATSError(*next(known, Failure("unavailable", "")))
+                message = line.decode(errors="replace").lower()
+                matches = (failure for word, failure in _SERVER_ERRORS.items() if word in message)
+                raise NATSError(*next(matches, Failure("unavailable", "")))
             else:
                 return line.strip()
 
 
-def _credentials(login: Login, nonce: str) -> dict[str, str]:
-    """Return what CONNECT says of us: user and password, a token, or the nonce signed by the key of a seed.
+def _build_credentials(login: Login, nonce: str) -> dict[str, str]:
+    """Return the CONNECT fields for a password, a token, or an NKey seed, which signs the nonce.
 
-    With a seed, the user name may be the JWT that an account has given to this key.
+    With a seed, the user name can be the user JWT that an account issued for the key.
     """
     if not _SEED(login.password):
         if login.username:
             return {"user": login.username, "pass": login.password}
         return {"auth_token": login.password} if login.password else {}
-    # Two bytes of what it is, the seed itself, and two of a checksum.
+    # The encoded seed has a two-byte prefix, 32 bytes of key and a two-byte checksum.
     key = Ed25519PrivateKey.from_private_bytes(b32decode(f"{login.password}======")[2:34])
     signature = urlsafe_b64encode(key.sign(nonce.encode())).decode().rstrip("=")
-    return {"sig": signature, **({"jwt": login.username} if login.username else {"nkey": _public_key(key)})}
+    return {
+        "sig": signature,
+        **({"jwt": login.username} if login.username else {"nkey": _encode_public_key(key)}),
+    }
 
 
-def _public_key(key: Ed25519PrivateKey) -> str:
-    """Return a user's public key as NATS writes it, `U…`."""
-    body = _USER + key.public_key().public_bytes_raw()
+def _encode_public_key(key: Ed25519PrivateKey) -> str:
+    """Encode a user's public key as an NKey, `U…`."""
+    body = _USER_KEY_PREFIX + key.public_key().public_bytes_raw()
     return b32encode(body + binascii.crc_hqx(body, 0).to_bytes(2, "little")).decode().rstrip("=")

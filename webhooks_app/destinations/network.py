@@ -1,4 +1,4 @@
-"""The settings as the network package wants them, and the early check of an endpoint's URL."""
+"""Build network options from the settings, and validate endpoint URLs at registration."""
 
 import logging
 from urllib.parse import urlsplit
@@ -11,35 +11,33 @@ from ..exceptions import InvalidRequest
 from ..net.guard import ResolutionError, check_registration, target_of
 from ..net.request import NetOptions
 from .broker import query_of
-from .kinds import broker_of, options_for
+from .kinds import broker_of, get_broker_options
 
 logger = logging.getLogger("webhooks_app.destinations")
 
 _LOOPBACK = ("127.0.0.0/8", "::1/128")
 _LOCALHOST = dict.fromkeys(("localhost", "*.localhost"), ("127.0.0.1", "::1"))
 
-_UNRESOLVED = {
-    "dns_timeout": say("the host name could not be looked up in time; try again"),
-    "temporary": say("the host name cannot be looked up at the moment; try again"),
+_DNS_ERROR_MESSAGES = {
+    "dns_timeout": say("the DNS lookup for the host name timed out; try again"),
+    "temporary": say("the host name cannot be resolved at the moment; try again"),
 }
 
-# What these rules refuse depends on our network and our names, which are nobody else's business.
-_INTERNAL = frozenset({"R8", "R9", "R10", "R11", "R12"})
-_NOT_PUBLIC = say(
-    "the host name does not lead to a public address that may get webhooks; check its DNS records"
-)
+# The messages of these SSRF rules would reveal details of the internal network to customers.
+_CONFIDENTIAL_RULES = frozenset({"R8", "R9", "R10", "R11", "R12"})
+_NOT_PUBLIC = say("the host name does not resolve to an allowed public address; check its DNS records")
 
 
 def net_options() -> NetOptions:
-    """Return the options of every outgoing request.
+    """Return the options for outgoing requests.
 
-    Plain HTTP, loopback and static hosts need DEBUG or TESTING, whatever else the settings say: a copied
-    development setting must not open a production system.
+    Plain HTTP, loopback addresses and static hosts also require development mode, so that a copied
+    development setting cannot weaken a production system.
     """
     settings = current()
     hosts = {**(_LOCALHOST if settings.DEV_RECEIVERS else {}), **settings.STATIC_HOSTS}
     return NetOptions(
-        rules=_rules(settings),
+        rules=_build_rules(settings),
         static_hosts=tuple(sorted(hosts.items())) if settings.relaxed else (),
         ca_bundle=settings.CA_BUNDLE,
         per_host=settings.MAX_SENDER_THREADS,
@@ -49,20 +47,20 @@ def net_options() -> NetOptions:
 
 
 def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
-    """Check a URL when an endpoint is created or changed; every delivery checks again when it connects.
+    """Validate a URL when an endpoint is created or changed. Each new connection validates it again.
 
-    Waits for DNS, so it belongs outside of transactions.
+    This waits for DNS, so call it outside of transactions.
 
     Args:
-        by_customer: say the same of internal names as of those that do not exist, and name no settings; the
-            log has the reason.
+        by_customer: Use the same message for internal and nonexistent host names, and do not mention
+            settings. The actual reason is logged.
 
     Raises:
-        InvalidRequest: at `url`; the message names the setting that decides, never an address.
+        InvalidRequest: For the `url` field. The message can name a setting but never an IP address.
     """
     if not isinstance(url, str):
-        raise InvalidRequest([("url", "must be text")])
-    broker, options = broker_of(url), options_of_url(url)
+        raise InvalidRequest([("url", "must be a string")])
+    broker, options = broker_of(url), get_url_options(url)
     try:
         if broker is not None:
             broker.check(*query_of(target_of(url, options), broker.options))
@@ -70,47 +68,51 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
     except Fault as fault:
         raise InvalidRequest([(fault.path, fault.message)]) from None
     except Refused as error:
-        reason = f"{error.message}{_who_decides(error.setting)}"
-        told = _NOT_PUBLIC if error.rule in _INTERNAL else _without_setting(error)
+        reason = f"{error.message}{_format_setting_hint(error.setting)}"
+        customer_message = (
+            _NOT_PUBLIC if error.rule in _CONFIDENTIAL_RULES else _format_customer_message(error)
+        )
     except ResolutionError as error:
-        reason = _UNRESOLVED.get(error.detail, "the host name does not resolve")
-        told = reason if error.detail in _UNRESOLVED else _NOT_PUBLIC
+        reason = _DNS_ERROR_MESSAGES.get(error.detail, "the host name does not resolve")
+        customer_message = reason if error.detail in _DNS_ERROR_MESSAGES else _NOT_PUBLIC
     if by_customer:
-        if told != reason:
-            # The host has passed the grammar: it is printable. Paths may hold secrets.
-            logger.info("a customer's URL at %s is refused: %s", urlsplit(url).hostname, reason)
-        reason = told
+        if customer_message != reason:
+            # Log only the validated host name, because the path can contain secrets.
+            logger.info("Rejected a customer's URL with the host %s: %s", urlsplit(url).hostname, reason)
+        reason = customer_message
     raise InvalidRequest([("url", reason)])
 
 
-def _who_decides(setting: str) -> str:
+def _format_setting_hint(setting: str) -> str:
     if setting == "DEV_RECEIVERS":
-        return f"; {setting} admits receivers on this machine" if current().relaxed else ""
-    return f"; the operator's setting {setting} decides" if setting else ""
+        return f"; enable {setting} to allow receivers on this machine" if current().relaxed else ""
+    return f"; see the {setting} setting" if setting else ""
 
 
-def _without_setting(error: Refused) -> str:
-    """Return what a customer is told; in development that is the developer."""
+def _format_customer_message(error: Refused) -> str:
+    """Return the message for a customer. It names a setting only in development mode."""
     if error.setting == "DEV_RECEIVERS":
-        return f"{error.message}{_who_decides(error.setting)}"
-    return say("{reason}; ask the operator", reason=error.message) if error.setting else error.message
+        return f"{error.message}{_format_setting_hint(error.setting)}"
+    return (
+        say("{reason}; contact the administrator", reason=error.message) if error.setting else error.message
+    )
 
 
-def options_of_url(url: str) -> NetOptions:
-    """Return the options for requests to a URL: each kind of broker has ports of its own."""
+def get_url_options(url: str) -> NetOptions:
+    """Return the network options for a URL. The allowed ports depend on its destination type."""
     broker = broker_of(url)
-    return net_options() if broker is None else options_for(broker, net_options())
+    return net_options() if broker is None else get_broker_options(broker, net_options())
 
 
 def known_target(url: str) -> Target | None:
-    """Return where a stored URL leads, as it is dialled (case of the host, default port); None: nowhere."""
+    """Return a stored URL's target with its host and port normalized, or None if the URL is not allowed."""
     try:
-        return target_of(url, options_of_url(url))
+        return target_of(url, get_url_options(url))
     except Refused:
         return None
 
 
-def _rules(settings: Settings) -> Rules:
+def _build_rules(settings: Settings) -> Rules:
     local = settings.relaxed and settings.DEV_RECEIVERS
     plain_http = local or (settings.relaxed and not settings.REQUIRE_HTTPS)
     ports = (443, *((80,) if plain_http else ()), *settings.EXTRA_PORTS)

@@ -1,6 +1,6 @@
-"""Access tokens for receivers that want one: OAuth 2.0 client credentials (RFC 6749, section 4.4).
+"""Access tokens from the OAuth 2.0 client credentials grant (RFC 6749, section 4.4).
 
-The token URL is reached like any receiver, so all rules about addresses hold for it.
+Token requests use the same transport as webhooks, so SSRF protection applies to the token URL.
 """
 
 import re
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 _TOKEN: Final = re.compile(r"[!-~]{1,16000}")  # RFC 6749, appendix A.12
 # RFC 6749, section 5.2.
-_REFUSALS: Final = frozenset(
+_OAUTH_ERRORS: Final = frozenset(
     {
         "invalid_request",
         "invalid_client",
@@ -29,19 +29,19 @@ _REFUSALS: Final = frozenset(
         "invalid_scope",
     }
 )
-# Seconds. How long a token is used whose life is not told, and any at most.
-_UNTOLD, _LONGEST = 300.0, 86_400.0
-_MOST_KEPT: Final = 4_096
-# Seconds between two questions of a process for a token that it does not get.
-_PAUSE: Final = 5.0
-_NEVER: Final = (0.0, AttemptResult())
-# A request that was refused is repeated with a new token only if it has so many seconds left.
-_ENOUGH: Final = 1.0
+# The default applies if the response has no valid `expires_in`.
+_DEFAULT_LIFETIME_SECONDS, _MAX_LIFETIME_SECONDS = 300.0, 86_400.0
+_MAX_CACHE_ENTRIES: Final = 4_096
+# How long a process waits after a failed token request before it sends another.
+_RETRY_DELAY_SECONDS: Final = 5.0
+_NO_FAILURE: Final = (0.0, AttemptResult())
+# After a 401 response, the request is retried with a new token only if this much time remains.
+_MIN_RETRY_SECONDS: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """What a webhook gets its tokens with; those with the same share one."""
+    """OAuth client credentials. Endpoints with identical credentials share a token."""
 
     token_url: str
     client_id: str
@@ -52,95 +52,97 @@ class Client:
 
 @dataclass(slots=True)
 class Token:
-    """An access token, and the `monotonic()` moments when the next is asked for and when it ends."""
+    """An access token with the `monotonic()` times of its renewal and its expiry."""
 
     value: str = field(repr=False)
-    renewed_at: float
-    ends_at: float
+    renew_at: float
+    expires_at: float
 
 
 _tokens: dict[Client, Token] = {}
-# Why there was none, and until when nobody asks again: a token URL may lead to a stranger.
-_refused: dict[Client, tuple[float, AttemptResult]] = {}
+# The retry time and result of failed token requests. The delay avoids flooding a third-party host.
+_failures: dict[Client, tuple[float, AttemptResult]] = {}
 
 
 def exchange(request: Request, client: Client) -> Steps[AttemptResult]:
-    """Send a request with an access token; one that the receiver does not take any more is renewed once.
+    """Send a request with an access token. If a cached token is rejected, renew it and retry once.
 
-    What stays a 401 is tried again by every policy: a token may have been revoked for a newer one.
+    Every policy retries a final 401 response, because issuing a newer token may have revoked this one.
     """
-    until, known = monotonic() + request.total_timeout, _tokens.get(client)
-    token = yield from _token(request, client, until)
+    deadline, cached = monotonic() + request.total_timeout, _tokens.get(client)
+    token = yield from _get_token(request, client, deadline)
     if isinstance(token, AttemptResult):
         return token
-    result: AttemptResult = yield _with_token(request, token, until)
-    present = _tokens.get(client)
-    is_old = present is None or present.value != token or present is known
-    if result.http_status == 401 and is_old and until - monotonic() > _ENOUGH:
-        if present is not None and present.value == token:
+    result: AttemptResult = yield _add_token(request, token, deadline)
+    latest = _tokens.get(client)
+    is_stale = latest is None or latest.value != token or latest is cached
+    if result.http_status == 401 and is_stale and deadline - monotonic() > _MIN_RETRY_SECONDS:
+        if latest is not None and latest.value == token:
             del _tokens[client]
-        token = yield from _token(request, client, until)
+        token = yield from _get_token(request, client, deadline)
         if isinstance(token, AttemptResult):
             return token
-        result = yield _with_token(request, token, until)
+        result = yield _add_token(request, token, deadline)
     if result.http_status == 401:
         return replace(result, error="token_unavailable", detail="token_refused")
     return result
 
 
-def _token(request: Request, client: Client, until: float) -> Steps[str | AttemptResult]:
-    """Return a token, or why there is none.
+def _get_token(request: Request, client: Client, deadline: float) -> Steps[str | AttemptResult]:
+    """Return a token, or a failed result if none is available.
 
-    Shortly before its end one request asks for the next, and the others go on with the old.
+    Shortly before the token expires, one request renews it while the others keep using it.
     """
-    known, now = _tokens.get(client), monotonic()
-    if known is not None and now < known.renewed_at:
-        return known.value
-    is_good = known is not None and now < known.ends_at
-    refused_until, refusal = _refused.get(client, _NEVER)
-    if now < refused_until and not is_good:
-        return refusal
-    if known is not None:
-        known.renewed_at = known.ends_at
-    result = yield _question(request, client, (until - now) / 2)
-    found = _read(result)
-    if isinstance(found, Token):
-        _keep(_tokens, client, found)
-        return found.value
-    _keep(_refused, client, (monotonic() + _PAUSE, found))
-    return known.value if known is not None and is_good else found
+    cached, now = _tokens.get(client), monotonic()
+    if cached is not None and now < cached.renew_at:
+        return cached.value
+    is_valid = cached is not None and now < cached.expires_at
+    retry_at, failure = _failures.get(client, _NO_FAILURE)
+    if now < retry_at and not is_valid:
+        return failure
+    if cached is not None:
+        cached.renew_at = cached.expires_at
+    result = yield _build_token_request(request, client, (deadline - now) / 2)
+    outcome = _parse_token(result)
+    if isinstance(outcome, Token):
+        _add_to_cache(_tokens, client, outcome)
+        return outcome.value
+    _add_to_cache(_failures, client, (monotonic() + _RETRY_DELAY_SECONDS, outcome))
+    return cached.value if cached is not None and is_valid else outcome
 
 
-def _keep(kept: dict[Client, T], client: Client, found: T) -> None:
-    kept.pop(client, None)
-    while len(kept) >= _MOST_KEPT:
-        kept.pop(next(iter(kept)), None)
-    kept[client] = found
+def _add_to_cache(cache: dict[Client, T], client: Client, outcome: T) -> None:
+    cache.pop(client, None)
+    while len(cache) >= _MAX_CACHE_ENTRIES:
+        cache.pop(next(iter(cache)), None)
+    cache[client] = outcome
 
 
-def _with_token(request: Request, token: str, until: float) -> Request:
-    """Return the request with the token, in place of an `Authorization` of the webhook's own."""
-    others = (row for row in request.headers if row[0].lower() != "authorization")
+def _add_token(request: Request, token: str, deadline: float) -> Request:
+    """Return a copy of the request with the token, which replaces any custom Authorization header."""
+    others = ((name, value) for name, value in request.headers if name.lower() != "authorization")
     return replace(
         request,
         headers=(*others, ("Authorization", f"Bearer {token}")),
         secrets=(*request.secrets, token),
-        total_timeout=max(0.001, until - monotonic()),
+        total_timeout=max(0.001, deadline - monotonic()),
     )
 
 
-def _question(request: Request, client: Client, seconds: float) -> Request:
+def _build_token_request(request: Request, client: Client, seconds: float) -> Request:
     """Return the request for a token."""
-    names = f"{quote_plus(client.client_id)}:{quote_plus(client.client_secret)}"  # RFC 6749, section 2.3.1
-    wanted = {"scope": client.scope, "audience": client.audience}
-    form = {"grant_type": "client_credentials", **{name: value for name, value in wanted.items() if value}}
+    credentials = (
+        f"{quote_plus(client.client_id)}:{quote_plus(client.client_secret)}"  # RFC 6749, section 2.3.1
+    )
+    optional = {"scope": client.scope, "audience": client.audience}
+    form = {"grant_type": "client_credentials", **{name: value for name, value in optional.items() if value}}
     return Request(
         url=client.token_url,
         headers=(
             ("Content-Type", "application/x-www-form-urlencoded"),
             ("Accept", "application/json"),
             ("User-Agent", USER_AGENT),
-            ("Authorization", f"Basic {b64encode(names.encode()).decode()}"),
+            ("Authorization", f"Basic {b64encode(credentials.encode()).decode()}"),
         ),
         body=urlencode(form).encode(),
         connect_timeout=request.connect_timeout,
@@ -150,30 +152,37 @@ def _question(request: Request, client: Client, seconds: float) -> Request:
     )
 
 
-def _read(result: AttemptResult) -> Token | AttemptResult:
-    """Return the token of an answer, or what the attempt comes to without one."""
-    said = _said(result)
-    value, kind, seconds = said.get("access_token"), said.get("token_type"), said.get("expires_in", _UNTOLD)
-    is_bearer = isinstance(kind, str) and kind.lower() == "bearer"
+def _parse_token(result: AttemptResult) -> Token | AttemptResult:
+    """Return the token from a response, or a failed result if the response has no valid token."""
+    data = _parse_json_object(result)
+    value, token_type, seconds = (
+        data.get("access_token"),
+        data.get("token_type"),
+        data.get("expires_in", _DEFAULT_LIFETIME_SECONDS),
+    )
+    is_bearer = isinstance(token_type, str) and token_type.lower() == "bearer"
     if result.ok and is_bearer and isinstance(value, str) and _TOKEN.fullmatch(value):
         is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool) and seconds > 0
-        life, now = min(seconds if is_number else _UNTOLD, _LONGEST), monotonic()
-        # In the last fifth of its life the next one is fetched; its end is ours a little earlier than theirs.
-        return Token(value, now + life * 0.8, now + life * 0.95)
-    refusal = said.get("error")
-    if isinstance(refusal, str) and refusal in _REFUSALS:
-        why = refusal
+        lifetime, now = (
+            min(seconds if is_number else _DEFAULT_LIFETIME_SECONDS, _MAX_LIFETIME_SECONDS),
+            monotonic(),
+        )
+        # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
+        return Token(value, now + lifetime * 0.8, now + lifetime * 0.95)
+    failure = data.get("error")
+    if isinstance(failure, str) and failure in _OAUTH_ERRORS:
+        detail = failure
     elif result.ok:
-        why = "no_token"
+        detail = "no_token"
     else:
-        why = result.error if result.http_status is None else f"status_{result.http_status}"
-    return AttemptResult(error="token_unavailable", detail=why, duration_ms=result.duration_ms)
+        detail = result.error if result.http_status is None else f"status_{result.http_status}"
+    return AttemptResult(error="token_unavailable", detail=detail, duration_ms=result.duration_ms)
 
 
-def _said(result: AttemptResult) -> dict[str, Any]:
-    """Return the object that was answered; an empty one for anything else."""
+def _parse_json_object(result: AttemptResult) -> dict[str, Any]:
+    """Return the response body as a JSON object, or an empty dict if it is not one."""
     try:
-        said = loads(result.body) if result.body_complete else {}
+        data = loads(result.body) if result.body_complete else {}
     except PayloadError:
         return {}
-    return said if isinstance(said, dict) else {}
+    return data if isinstance(data, dict) else {}

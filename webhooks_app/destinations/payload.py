@@ -1,4 +1,4 @@
-"""What a webhook gets of an event: all but what its owner did not ask for, and what the operator redacts."""
+"""Build an endpoint's payload by applying field selection, personal data rules and redaction."""
 
 from dataclasses import replace
 from functools import lru_cache
@@ -17,67 +17,67 @@ from .sealing import fingerprints
 NO_RULES = Rules()
 
 
-def content_of(event_type: str, event: Event, shape: Shape, made: dict[Rules, Event]) -> Content:
-    """Return an event in the form that an endpoint wants.
+def content_of(event_type: str, event: Event, shape: Shape, cache: dict[Rules, Event]) -> Content:
+    """Render an event in an endpoint's format.
 
-    The rules are those of this moment: what is marked as personal, or redacted, leaves no more, retries
-    included. `made` is what they have left of this event for other endpoints: it is done once. Raises
-    ValueError for an event whose body is no envelope of ours.
+    The current rules apply, so a field that has since been marked as personal or redacted is also withheld
+    from retries. `cache` shares the filtered versions of this event between endpoints. Raises ValueError if
+    the stored body is not a valid envelope.
     """
-    rules = rules_for(event_type, shape, current())
-    if rules not in made:
-        made[rules] = event if rules is NO_RULES else _filtered(event, rules)
-    event = made[rules]
+    rules = get_payload_rules(event_type, shape, current())
+    if rules not in cache:
+        cache[rules] = event if rules is NO_RULES else _filter_event(event, rules)
+    event = cache[rules]
     if shape.format.startswith("cloudevents"):
-        event = replace(event, schema_url=schema_url(event_type))
+        event = replace(event, schema_url=get_schema_url(event_type))
     return render(event, shape)
 
 
 def is_sent_as_stored(event_type: str) -> bool:
-    """Whether an event needs nothing done to it for an endpoint that wants the envelope, as most do."""
-    return rules_for(event_type, ENVELOPE, current()) is NO_RULES
+    """Return whether an endpoint with the default format can receive the stored body unchanged."""
+    return get_payload_rules(event_type, ENVELOPE, current()) is NO_RULES
 
 
-def _filtered(event: Event, rules: Rules) -> Event:
-    """Return what the rules leave of an event. Whoever knows hashes of one tenant's knows none of others'."""
+def _filter_event(event: Event, rules: Rules) -> Event:
+    """Apply the rules to an event. Hashes include the tenant, so they cannot be compared across tenants."""
 
-    def hashed(value: bytes) -> str:
+    def hash_value(value: bytes) -> str:
         return fingerprints("redaction").of(event.tenant + value)
 
     data = event.data
-    left = applied(data, rules, hashed)
-    return event if left is data else event.with_data(left)
+    filtered = applied(data, rules, hash_value)
+    return event if filtered is data else event.with_data(filtered)
 
 
-def schema_url(event_type: str) -> str:
-    """Return where receivers find the schema of a type; empty without one, or without SITE_URL.
+def get_schema_url(event_type: str) -> str:
+    """Return the URL of an event type's schema, or an empty string if there is no schema or no SITE_URL.
 
-    It names no version: a retry has the same bytes, whatever the type has become since.
+    The URL has no version, so that a retry has the same body even if the schema has changed.
     """
-    known, site = known_type(event_type), current().SITE_URL
-    if known is None or known.schema is None or site is None or not _path_of_schemas():
+    definition, site = known_type(event_type), current().SITE_URL
+    if definition is None or definition.schema is None or site is None or not _get_schema_prefix():
         return ""
-    return f"{site}{_path_of_schemas()}{url_name(known.name)}.json"
+    return f"{site}{_get_schema_prefix()}{url_name(definition.name)}.json"
 
 
 @lru_cache(maxsize=1)
-def _path_of_schemas() -> str:
+def _get_schema_prefix() -> str:
     try:
         return reverse_url("webhooks_app:schema", ["name"]).removesuffix("name.json")
-    except NoReverseMatch:  # this process serves no URLs of ours
+    except NoReverseMatch:  # This process's URLconf does not include the API.
         return ""
 
 
-def rules_for(event_type: str, shape: Shape, settings: Settings) -> Rules:
-    """Return what is done to the data of a type: NO_RULES for most."""
-    known, is_snapshot = known_type(event_type), shape.payload == "snapshot"
+def get_payload_rules(event_type: str, shape: Shape, settings: Settings) -> Rules:
+    """Return the payload rules for an event type, which are usually NO_RULES."""
+    definition, is_snapshot = known_type(event_type), shape.payload == "snapshot"
     is_changed = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
-    if event_type.startswith(OWN) or not (is_changed or (known and known.personal)):
+    if event_type.startswith(OWN) or not (is_changed or (definition and definition.personal)):
         return NO_RULES
-    kept = () if shape.payload == "thin" else shape.acknowledged
+    acknowledged = () if shape.payload == "thin" else shape.acknowledged
     return Rules(
-        without=frozenset(path for path in known.personal if f"{event_type}:{path}" not in kept)
-        if known
+        without=frozenset(path for path in definition.personal if f"{event_type}:{path}" not in acknowledged)
+        if definition
         else frozenset(),
         only=shape.fields if is_snapshot else None,
         redact=tuple(

@@ -1,4 +1,4 @@
-"""The policy of an endpoint: a named one with its own values, resolved once per combination."""
+"""Resolve and cache an endpoint's effective policy, which is a named policy with overrides."""
 
 from functools import lru_cache
 from json import dumps, loads
@@ -13,13 +13,13 @@ from ..core.policies import PRESETS, Policy
 
 @lru_cache(maxsize=4096)
 def resolve(name: str, overrides: str) -> Policy:
-    """Return the policy `name` with `overrides` (JSON text, as stored).
+    """Return the policy `name` with `overrides` (the stored JSON string) applied.
 
-    A row whose policy is gone falls back to the default policy, and values that are no longer allowed to the
-    nearest that are: its deliveries go on, and the admin shows the row.
+    An unknown name falls back to the default policy, and values outside the current bounds are clamped.
+    Deliveries therefore continue, and the admin can still display the endpoint.
     """
-    settings, known = conf.current(), conf.policies()
-    policy = known.get(name) or known.get(settings.DEFAULT_POLICY) or PRESETS["standard"]
+    settings, policies = conf.current(), conf.policies()
+    policy = policies.get(name) or policies.get(settings.DEFAULT_POLICY) or PRESETS["standard"]
     return with_stored(policy, loads(overrides), settings.POLICY_BOUNDS)
 
 
@@ -35,9 +35,9 @@ def policy_of(endpoint: _Row) -> Policy:
     return resolve(endpoint.policy, dumps(endpoint.policy_overrides, sort_keys=True))
 
 
-def _forget(*, setting: str, **_: object) -> None:
+def _clear_cache(*, setting: str, **_: object) -> None:
     if setting == "WEBHOOKS":
         resolve.cache_clear()
 
 
-setting_changed.connect(_forget, dispatch_uid="webhooks_app.destinations.policy")
+setting_changed.connect(_clear_cache, dispatch_uid="webhooks_app.destinations.policy")

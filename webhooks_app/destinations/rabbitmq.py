@@ -1,7 +1,7 @@
-"""RabbitMQ: events are published to a queue or an exchange, and count once the broker has confirmed them.
+"""The RabbitMQ destination. An event is delivered once the broker has confirmed it.
 
-`amqps://host/vhost?queue=orders`, or `?exchange=events&routing_key=$type`. The client is py-amqp, which
-Celery brings along; its connections are made by us.
+The URL is `amqps://host/vhost?queue=orders` or has the query `?exchange=events&routing_key=$type`. The client
+is py-amqp, which is installed with Celery, running on a guarded socket.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,68 +22,68 @@ from ..net.streams import connect, is_quiet
 from .broker import Broker, Connections, Place, Record, refused, stored
 
 PERSISTENT: Final = 2
-# Bytes; the least is that of the protocol.
-LEAST_FRAME, MOST_FRAME = 4_096, 131_072
+# AMQP defines the minimum.
+MIN_FRAME_BYTES, MAX_FRAME_BYTES = 4_096, 131_072
 # The maximum length of a routing key or queue name in bytes.
-MAX_ROUTING_KEY: Final = 255
-AT_ONCE: Final = 65_536
-READ_AHEAD: Final = 16_384
-# What a broker may say about one batch, in bytes; small pieces count for more than they have.
-MOST_SAID: Final = 1_000_000
-_MEANINGS: Final[dict[type[AMQPError], str]] = {
+MAX_ROUTING_KEY_BYTES: Final = 255
+WRITE_BUFFER_BYTES: Final = 65_536
+READ_AHEAD_BYTES: Final = 16_384
+# The limit for the responses to one batch. Small reads are charged more than their size.
+MAX_RESPONSE_BYTES: Final = 1_000_000
+_ERROR_CODES: Final[dict[type[AMQPError], str]] = {
     AccessRefused: "unauthorized",
-    NotAllowed: "target_missing",  # a virtual host that does not exist
+    NotAllowed: "target_missing",  # The virtual host does not exist.
     NotFound: "target_missing",
 }
 
 
-class _Stream(TCPTransport):
-    """py-amqp's framing on a connection of ours."""
+class _GuardedTransport(TCPTransport):
+    """A py-amqp transport that uses a guarded socket."""
 
     def __init__(self, stream: GuardedSocket, host: str) -> None:
         self._stream = stream
-        self._held: bytearray | None = None
+        self._write_buffer: bytearray | None = None
         super().__init__(host)
 
     def _setup_transport(self) -> None:
         super()._setup_transport()
         self._write = self._send
-        # py-amqp asks for each frame in three pieces, and keeps what it gets beyond that.
-        self._quick_recv = lambda size: self._stream.recv(max(size, READ_AHEAD))
+        # py-amqp reads each frame in three parts and buffers any excess, so reading ahead saves system calls.
+        self._quick_recv = lambda size: self._stream.recv(max(size, READ_AHEAD_BYTES))
 
     @property
     def has_more(self) -> bool:
-        """Whether something was read ahead."""
+        """Whether the read buffer contains data."""
         return bool(self._read_buffer)
 
     def _send(self, data: bytes | memoryview) -> None:
-        if self._held is None:
+        if self._write_buffer is None:
             self._stream.sendall(data)
             return
-        self._held += data
-        if len(self._held) >= AT_ONCE:
-            self._stream.sendall(self._held)
-            self._held = bytearray()
+        self._write_buffer += data
+        if len(self._write_buffer) >= WRITE_BUFFER_BYTES:
+            self._stream.sendall(self._write_buffer)
+            self._write_buffer = bytearray()
 
     @contextmanager
-    def together(self) -> Iterator[None]:
-        """Send what is written inside in large pieces: hundreds of small ones cost more than all else."""
-        self._held = bytearray()
+    def buffer_writes(self) -> Iterator[None]:
+        """Combine the writes in this block, because hundreds of small writes would dominate the cost."""
+        self._write_buffer = bytearray()
         yield
-        held, self._held = self._held, None
-        self._stream.sendall(held)
+        buffered, self._write_buffer = self._write_buffer, None
+        self._stream.sendall(buffered)
 
     def _connect(self, host: str, port: int, timeout: float | None) -> None:
         self.sock = self._stream
 
     def _set_socket_options(self, settings: object) -> None:
-        """Leave it as it is: with py-amqp's own a broker that is busy for a second would be dropped."""
+        """Do nothing. py-amqp's socket options would disconnect a broker that is busy for one second."""
 
 
 class Client(amqp.Connection):
-    """py-amqp's connection, on a stream of ours."""
+    """A py-amqp connection that uses a guarded socket."""
 
-    # With it py-amqp reads before each message, and may wait for the answer to what `together` holds back.
+    # With this capability, py-amqp reads before each publish and could wait for a reply to buffered data.
     negotiate_capabilities = {**amqp.Connection.negotiate_capabilities, "connection.blocked": False}
 
     def __init__(self, stream: GuardedSocket, place: Place, *, heartbeat: float = 0, **options: Any) -> None:
@@ -93,27 +93,27 @@ class Client(amqp.Connection):
             userid=place.login.username,
             password=place.login.password,
             virtual_host=place.path or "/",
-            heartbeat=heartbeat,  # none for a connection that rests: nobody would send any
+            heartbeat=heartbeat,  # Off by default, because idle pooled connections cannot send heartbeats.
             **options,
         )
 
-    def _on_tune(self, channel_max: int, frame_max: int, *others: Any) -> None:
-        """Keep to the frames that every RabbitMQ takes; py-amqp has a buffer as large as the server wants."""
-        super()._on_tune(channel_max, min(frame_max or MOST_FRAME, MOST_FRAME), *others)
-        if self.frame_max < LEAST_FRAME:
-            raise ValueError("the server wants frames that are too small")
+    def _on_tune(self, channel_max: int, frame_max: int, *args: Any) -> None:
+        """Cap the frame size at RabbitMQ's default, because py-amqp allocates what the server requests."""
+        super()._on_tune(channel_max, min(frame_max or MAX_FRAME_BYTES, MAX_FRAME_BYTES), *args)
+        if self.frame_max < MIN_FRAME_BYTES:
+            raise ValueError("the server's maximum frame size is too small")
 
-    def Transport(self, host: str, *_: object, **__: object) -> _Stream:
+    def Transport(self, host: str, *_: object, **__: object) -> _GuardedTransport:
         """Return the transport."""
-        return _Stream(self._stream, host)
+        return _GuardedTransport(self._stream, host)
 
 
 class _Connection:
-    """A connection with one channel, on which every message is confirmed."""
+    """A connection with one channel that uses publisher confirms."""
 
     def __init__(self, place: Place, budget: Budget, *, is_encrypted: bool) -> None:
-        trusted = place.certificates
-        self.stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=trusted)
+        certificates = place.certificates
+        self.stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=certificates)
         self._client = Client(self.stream, place)
         try:
             self._client.connect()
@@ -122,58 +122,58 @@ class _Connection:
         except BaseException:
             self.close()
             raise
-        self._channel.events["basic_ack"].add(partial(self._settle, stored({})))
-        self._channel.events["basic_nack"].add(partial(self._settle, refused("throttled", "nack")))
-        self._channel.events["basic_return"].add(self._note_return)
+        self._channel.events["basic_ack"].add(partial(self._on_confirm, stored({})))
+        self._channel.events["basic_nack"].add(partial(self._on_confirm, refused("throttled", "nack")))
+        self._channel.events["basic_return"].add(self._on_return)
         self._tag = 0
-        # By the broker's number for each message: its place in the batch and its id.
-        self._open: dict[int, tuple[int, str]] = {}
+        # The batch index and event ID of each unconfirmed message, by delivery tag.
+        self._unconfirmed: dict[int, tuple[int, str]] = {}
         self._returned: dict[str, AttemptResult] = {}
         self._results: dict[int, AttemptResult] = {}
 
     def is_quiet(self) -> bool:
-        """Whether the server has neither closed it nor said anything since it was used."""
+        """Return whether the connection is still open and has no unread data."""
         return not self._client.transport.has_more and is_quiet(self.stream)
 
     def close(self) -> None:
-        """Close the socket; py-amqp's own way would wait for the server."""
+        """Close the socket directly, because py-amqp's `close()` waits for the server."""
         self._client.collect()
         self.stream.close()
 
     def publish(self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult]) -> None:
-        """Publish records, and wait until the broker has settled each."""
+        """Publish records, and wait until the broker has confirmed or rejected each one."""
         self._results = results
-        with self._client.transport.together():
-            for position, record in records.items():
-                exchange, routing_key = _route(place, record)
-                if len(routing_key.encode()) > MAX_ROUTING_KEY:
-                    results[position] = refused("refused", "routing_key")
+        with self._client.transport.buffer_writes():
+            for index, record in records.items():
+                exchange, routing_key = _get_route(place, record)
+                if len(routing_key.encode()) > MAX_ROUTING_KEY_BYTES:
+                    results[index] = refused("refused", "routing_key")
                     continue
                 self._tag += 1
-                self._open[self._tag] = position, record.id
-                self._channel._basic_publish(_message(record), exchange, routing_key, mandatory=True)
-        while self._open:
+                self._unconfirmed[self._tag] = index, record.id
+                self._channel._basic_publish(_build_message(record), exchange, routing_key, mandatory=True)
+        while self._unconfirmed:
             self._client.drain_events()
 
-    def _settle(self, result: AttemptResult, tag: int, multiple: bool) -> None:
-        for each in [each for each in self._open if each <= tag] if multiple else [tag]:
-            position, event_id = self._open.pop(each)
-            self._results[position] = self._returned.pop(event_id, result)
+    def _on_confirm(self, result: AttemptResult, tag: int, multiple: bool) -> None:
+        for confirmed in [sent for sent in self._unconfirmed if sent <= tag] if multiple else [tag]:
+            index, event_id = self._unconfirmed.pop(confirmed)
+            self._results[index] = self._returned.pop(event_id, result)
 
-    def _note_return(self, error: AMQPError, exchange: str, routing_key: str, message: amqp.Message) -> None:
-        """Note a message that no queue wants: the broker says so before it confirms it all the same."""
+    def _on_return(self, error: AMQPError, exchange: str, routing_key: str, message: amqp.Message) -> None:
+        """Record an unroutable message. The broker returns such a message and then confirms it anyway."""
         self._returned[message.properties["message_id"]] = refused("target_missing", error.reply_code)
 
 
-def _route(place: Place, record: Record) -> tuple[str, str]:
+def _get_route(place: Place, record: Record) -> tuple[str, str]:
     """Return the exchange and the routing key of a message."""
     if queue := place.options.get("queue"):
         return "", record.named(queue)
     return place.options["exchange"], record.named(place.options.get("routing_key", "$type"))
 
 
-def _message(record: Record) -> amqp.Message:
-    """Return a message as the AMQP binding of CloudEvents has it; headers of webhooks go beside."""
+def _build_message(record: Record) -> amqp.Message:
+    """Return a message in the CloudEvents AMQP binding, with the webhook headers added."""
     headers = {f"cloudEvents_{name}": value for name, value in record.attributes.items()}
     return amqp.Message(
         record.body,
@@ -185,7 +185,7 @@ def _message(record: Record) -> amqp.Message:
 
 
 class RabbitMQ(Broker):
-    """Publishes with confirmations, on a connection for each thread that is at it."""
+    """Publish with publisher confirms, using one connection per active thread."""
 
     kind = "rabbitmq"
     ports = {"amqps": 5671, "amqp": 5672}
@@ -196,52 +196,53 @@ class RabbitMQ(Broker):
         self._connections = Connections[_Connection]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL without a queue or an exchange."""
+        """Check that the URL specifies either a queue or an exchange. Raises Fault."""
         if ("queue" in options) == ("exchange" in options):
             raise Fault("url", say("must name a queue or an exchange: …/vhost?queue=orders"))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Publish all records together.
+        """Publish all records as one batch.
 
-        One that is too large takes the others with it, and the broker does not say which it is. Then the
-        largest go singly until one is taken, and the rest together once more.
+        An oversized message fails the whole batch, and the broker does not identify it. In that case, the
+        largest messages are sent individually until one is accepted, and the rest are sent as a batch again.
         """
-        # What no queue wants comes back whole.
-        budget.bytes_left = MOST_SAID + sum(len(each.body) + LEAST_FRAME for each in records)
-        is_careful, refusals = False, 0
-        while waiting := {position: each for position, each in enumerate(records) if position not in results}:
-            if is_careful:
-                waiting = dict([max(waiting.items(), key=lambda item: len(item[1].body))])
+        # The broker returns unroutable messages in full.
+        budget.bytes_left = MAX_RESPONSE_BYTES + sum(len(record.body) + MIN_FRAME_BYTES for record in records)
+        send_individually, rejected_batches = False, 0
+        while pending := {index: record for index, record in enumerate(records) if index not in results}:
+            if send_individually:
+                largest = max(pending, key=lambda index: len(records[index].body))
+                pending = {largest: records[largest]}
             try:
-                self._publish(place, waiting, results, budget)
-                is_careful = refusals > 1
+                self._publish(place, pending, results, budget)
+                send_individually = rejected_batches > 1
             except PreconditionFailed as error:
                 if "message size" not in str(error):
                     raise  # The broker uses the same code for configuration errors, which can be fixed.
-                if len(waiting) == 1:
-                    results.update(dict.fromkeys(waiting, refused("payload_too_large", error.code)))
-                is_careful, refusals = True, refusals + (len(waiting) > 1)
+                if len(pending) == 1:
+                    results.update(dict.fromkeys(pending, refused("payload_too_large", error.code)))
+                send_individually, rejected_batches = True, rejected_batches + (len(pending) > 1)
 
     def _publish(
         self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        def open_one() -> _Connection:
+        def open_connection() -> _Connection:
             return _Connection(place, budget, is_encrypted=self.is_encrypted(place))
 
-        connection = self._connections.take(place, open_one)
+        connection = self._connections.take(place, open_connection)
         connection.stream.budget, budget.peer = budget, connection.stream.peer
         try:
             connection.publish(place, records, results)
         except BaseException:
-            connection.close()  # late confirmations would settle the next batch
+            connection.close()  # Late confirms could be mistaken for those of the next batch.
             raise
         self._connections.give_back(place, connection)
 
     def failure(self, error: Exception) -> Failure | None:
-        """Return what an error of AMQP means."""
+        """Classify an AMQP error."""
         if not isinstance(error, AMQPError) or isinstance(error.__context__, OSError):
             return None
-        known = (_MEANINGS[kind] for kind in type(error).__mro__ if kind in _MEANINGS)
-        return Failure(next(known, "unavailable"), str(error.code or ""))
+        codes = (_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in _ERROR_CODES)
+        return Failure(next(codes, "unavailable"), str(error.code or ""))

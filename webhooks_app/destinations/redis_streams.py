@@ -1,7 +1,7 @@
-"""Redis Streams: each event is an entry, and counts once the server has answered with the entry's id.
+"""The Redis Streams destination. An event is delivered once the server has returned its entry ID.
 
-`rediss://host:6380/orders`, in which `orders` is the stream. The client is redis-py, which is there for
-Celery's sake already; its connections are made by us.
+The URL's path is the stream, as in `rediss://host:6380/orders`. The client is redis-py, which is already
+installed for Celery, running on a guarded socket.
 """
 
 import re
@@ -31,27 +31,28 @@ from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, is_quiet
 from .broker import Broker, Connections, Place, Record, refused, stored
 
-# Bytes of answers to one batch: honest ones are short, and redis-py is slow with long lines in small pieces.
-MOST_READ: Final = 262_144
-# Bytes that every Redis takes. One that says otherwise could have a batch sent again for each of its events.
-ALWAYS_FITS: Final = 1_048_576
-# Milliseconds that replicas get to store a batch.
-REPLICATION: Final = 1_000
-# redis-py has classes for some of the server's codes, and leaves the others at the beginning of the text.
-_CLASSES: Final[Mapping[type[RedisError], Failure]] = {
+# The limit per batch. Normal responses are short, and redis-py parses long, fragmented lines slowly.
+MAX_RESPONSE_BYTES: Final = 262_144
+# Every Redis server accepts values of this size. Trusting a size error below it would let a malicious server
+# cause the batch to be resent once for each event.
+MIN_BULK_LIMIT_BYTES: Final = 1_048_576
+# How long replicas have to acknowledge a batch.
+REPLICATION_TIMEOUT_MS: Final = 1_000
+# redis-py has exception classes for some error codes. For the others, the message starts with the code.
+_FAILURES_BY_CLASS: Final[Mapping[type[RedisError], Failure]] = {
     AuthenticationError: Failure("unauthorized", "NOAUTH"),
     NoPermissionError: Failure("unauthorized", "NOPERM"),
     OutOfMemoryError: Failure("throttled", "OOM"),
-    MovedError: Failure("target_missing", "MOVED"),  # to another node of a cluster
+    MovedError: Failure("target_missing", "MOVED"),  # The stream is on another cluster node.
     InvalidResponse: Failure("invalid_response", "protocol"),
 }
-_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
+_ERROR_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
 _NUMBER: Final = re.compile("[0-9]{1,4}").fullmatch
 _ENTRY_ID: Final = re.compile(rb"[0-9]{1,20}-[0-9]{1,20}").fullmatch
 
 
 class RedisConnection(Connection):
-    """redis-py's connection, on a stream of ours. It tries nothing twice: an event would be stored twice."""
+    """A redis-py connection on a guarded socket. Retries are disabled because they would duplicate events."""
 
     stream: GuardedSocket
 
@@ -69,36 +70,37 @@ class RedisConnection(Connection):
         self.connect()
 
     def _connect(self) -> GuardedSocket:
-        trusted = self._place.certificates
+        certificates = self._place.certificates
         self.stream = connect(
-            self._place.target, self._budget, is_encrypted=self._is_encrypted, certificates=trusted
+            self._place.target, self._budget, is_encrypted=self._is_encrypted, certificates=certificates
         )
         return self.stream
 
     def is_quiet(self) -> bool:
-        """Whether the server has neither closed it nor said anything since it was used."""
+        """Return whether the connection is still open and has no unread data."""
         return is_quiet(self.stream)
 
     def close(self) -> None:
         """Close the socket."""
         self.disconnect()
 
-    def ask(self, commands: Sequence[tuple[object, ...]]) -> None:
-        """Send commands together; `answer` has what the server says to each."""
-        with suppress(BrokenPipeError, ConnectionResetError):  # it may have said why it hung up
-            for piece in self.pack_commands(commands):
-                self.stream.sendall(piece)
+    def send_commands(self, commands: Sequence[tuple[object, ...]]) -> None:
+        """Send pipelined commands. Call `read_reply()` once for each of them."""
+        # The server may have sent an error before it disconnected.
+        with suppress(BrokenPipeError, ConnectionResetError):
+            for chunk in self.pack_commands(commands):
+                self.stream.sendall(chunk)
 
-    def answer(self) -> object:
-        """Return the next answer; one that tells of an error is returned as well."""
+    def read_reply(self) -> object:
+        """Return the next reply. An error reply is returned instead of raised."""
         try:
             return self.read_response()
         except ResponseError as error:
             return error
 
 
-def _entry(place: Place, record: Record) -> tuple[object, ...]:
-    """Return the command that adds an event; it makes no stream, for nobody would read a misspelt one."""
+def _build_xadd(place: Place, record: Record) -> tuple[object, ...]:
+    """Return the XADD command for an event. NOMKSTREAM turns a misspelled stream name into an error."""
     fields: dict[str, str | bytes] = {
         **dict(record.headers),
         **{f"ce_{name}": value for name, value in record.attributes.items()},
@@ -109,25 +111,27 @@ def _entry(place: Place, record: Record) -> tuple[object, ...]:
     return "XADD", record.named(place.path), "NOMKSTREAM", "*", *flat
 
 
-def _result_of(answer: object) -> AttemptResult:
-    """Return what an answer to XADD means."""
-    if isinstance(answer, RedisError):
-        return refused(*_meaning(answer))
-    if answer is None:
+def _parse_xadd_reply(reply: object) -> AttemptResult:
+    """Convert an XADD reply into a result."""
+    if isinstance(reply, RedisError):
+        return refused(*_classify_error(reply))
+    if reply is None:
         return refused("target_missing", "no_stream")
-    if isinstance(answer, bytes) and _ENTRY_ID(answer):
-        return stored({"entry": answer.decode()})
+    if isinstance(reply, bytes) and _ENTRY_ID(reply):
+        return stored({"entry": reply.decode()})
     return refused("invalid_response", "entry_id")
 
 
-def _meaning(error: RedisError) -> Failure:
-    known = (_CLASSES[kind] for kind in type(error).__mro__ if kind in _CLASSES)
+def _classify_error(error: RedisError) -> Failure:
+    matches = (_FAILURES_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _FAILURES_BY_CLASS)
     code = str(error).partition(" ")[0]
-    return next(known, None) or Failure(_CODES.get(code, "unavailable"), code if code in _CODES else "")
+    return next(matches, None) or Failure(
+        _ERROR_CODES.get(code, "unavailable"), code if code in _ERROR_CODES else ""
+    )
 
 
 class RedisStreams(Broker):
-    """Adds entries, many in one go, on a connection for each thread that is at it."""
+    """Add pipelined batches of entries, using one connection per active thread."""
 
     kind = "redis"
     ports = {"rediss": 6380, "redis": 6379}
@@ -138,7 +142,7 @@ class RedisStreams(Broker):
         self._connections = Connections[RedisConnection]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL without a stream, and options that are no numbers."""
+        """Check that the URL specifies a stream and that its options are numbers. Raises Fault."""
         if not path:
             raise Fault("url", say("must name a stream: …/orders"))
         for name, value in options.items():
@@ -148,51 +152,56 @@ class RedisStreams(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Add all records; with `replicas`, none counts before so many have it."""
-        budget.bytes_left = MOST_READ
+        """Add all records.
 
-        def open_one() -> RedisConnection:
+        With the `replicas` option, they succeed only once that many replicas have them.
+        """
+        budget.bytes_left = MAX_RESPONSE_BYTES
+
+        def open_connection() -> RedisConnection:
             return RedisConnection(place, budget, is_encrypted=self.is_encrypted(place))
 
-        while waiting := {position: each for position, each in enumerate(records) if position not in results}:
-            connection, is_open = self._connections.take(place, open_one), False
+        while pending := {index: record for index, record in enumerate(records) if index not in results}:
+            connection, is_open = self._connections.take(place, open_connection), False
             connection.stream.budget, budget.peer = budget, connection.stream.peer
             try:
-                is_open = _add(connection, place, waiting, results)
+                is_open = _add_entries(connection, place, pending, results)
             finally:
                 if is_open:
                     self._connections.give_back(place, connection)
                 else:
-                    connection.close()  # late answers would be taken for those of the next batch
+                    connection.close()  # Late replies could be mistaken for those of the next batch.
 
     def failure(self, error: Exception) -> Failure | None:
-        """Return what an error of redis-py means."""
+        """Classify a redis-py error."""
         if not isinstance(error, RedisError) or isinstance(error.__context__, OSError):
             return None
-        return Failure("reset", "closed") if type(error) is ConnectionError else _meaning(error)
+        return Failure("reset", "closed") if type(error) is ConnectionError else _classify_error(error)
 
 
-def _add(
+def _add_entries(
     connection: RedisConnection,
     place: Place,
     records: Mapping[int, Record],
     results: dict[int, AttemptResult],
 ) -> bool:
-    """Add records by their positions; return False when the server has hung up at one that is too large."""
+    """Add the records. Return False if the server disconnected because a record was too large."""
     replicas = int(place.options.get("replicas", 0))
-    commands = [_entry(place, record) for record in records.values()]
-    connection.ask([*commands, ("WAIT", replicas, REPLICATION)] if replicas else commands)
-    found = dict[int, AttemptResult]() if replicas else results
-    for position, record in records.items():
-        answer = connection.answer()
-        if len(record.body) > ALWAYS_FITS and "invalid bulk length" in str(answer):
-            results[position] = refused("payload_too_large", "proto-max-bulk-len")
+    commands = [_build_xadd(place, record) for record in records.values()]
+    connection.send_commands(
+        [*commands, ("WAIT", replicas, REPLICATION_TIMEOUT_MS)] if replicas else commands
+    )
+    outcomes = dict[int, AttemptResult]() if replicas else results
+    for index, record in records.items():
+        reply = connection.read_reply()
+        if len(record.body) > MIN_BULK_LIMIT_BYTES and "invalid bulk length" in str(reply):
+            results[index] = refused("payload_too_large", "proto-max-bulk-len")
             return False
-        found[position] = _result_of(answer)
+        outcomes[index] = _parse_xadd_reply(reply)
     if replicas:
-        reached = connection.answer()
-        if not isinstance(reached, int) or reached < replicas:
-            few = refused("unavailable", "NOREPLICAS")
-            found = {position: few if each.ok else each for position, each in found.items()}
-        results.update(found)
+        acknowledged = connection.read_reply()
+        if not isinstance(acknowledged, int) or acknowledged < replicas:
+            unreplicated = refused("unavailable", "NOREPLICAS")
+            outcomes = {index: unreplicated if result.ok else result for index, result in outcomes.items()}
+        results.update(outcomes)
     return True

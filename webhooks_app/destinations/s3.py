@@ -1,7 +1,7 @@
-"""S3, and what speaks like it: each batch is one object, with a line of JSON for each event.
+"""The destination for S3 and compatible storage. Each batch is written as one JSON Lines object.
 
-`s3://s3.eu-west-1.amazonaws.com/bucket/prefix`. Whoever sends a batch again writes the same object: its name
-and its bytes come from the webhook and the events alone.
+The URL is `s3://s3.eu-west-1.amazonaws.com/bucket/prefix`. An object's key and content depend only on the
+endpoint and the events, so resending a batch overwrites the same object.
 """
 
 import re
@@ -13,19 +13,18 @@ from typing import Any, Final
 from ..core.faults import Fault
 from ..core.states import AttemptResult
 from ..core.texts import say
-from .aws import AWS, whole
+from .aws import AWS, serialize_record
 from .broker import Place, Record, stored
 
-# Seconds for which events may be gathered.
-LONGEST: Final = 3_600
-# Both forms of events have it before their data, in UTC.
+MAX_BUFFER_SECONDS: Final = 3_600
+# In both the envelope and CloudEvents, the UTC timestamp comes before the data.
 _HOUR: Final = re.compile(rb'"(?:time|occurred_at)":"(\d{4})-(\d\d)-(\d\d)T(\d\d)')
-# Between the tokens of JSON, where alone they can stand, line breaks are spaces.
-_IN_ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
+# Raw line breaks occur only between JSON tokens, so they can safely be replaced with spaces.
+_NEWLINES_TO_SPACES: Final = bytes.maketrans(b"\r\n", b"  ")
 
 
 class S3(AWS):
-    """Writes objects to a bucket."""
+    """Write objects to a bucket."""
 
     kind = service = "s3"
     ports = {"s3": 443, "s3+http": 80}
@@ -34,41 +33,52 @@ class S3(AWS):
     most_bytes = 16_777_216
     every = 60
     options = ("every", "region")
-    # Other kinds have names that differ by event, `orders.$type`: here $ would be part of the name.
+    # `$` is rejected because this destination does not expand placeholders such as `$type`.
     path = re.compile(r"[a-z0-9][a-z0-9._-]{1,61}[a-z0-9](?:/[!-#%-~]{0,500})?")
     example = "bucket/prefix"
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Refuse a URL that names no bucket, or a time that is none."""
+        """Validate the bucket and the buffer time. Raises Fault."""
         super().check(path, options)
-        given = options.get("every", "60")
-        if not (given.isascii() and given.isdigit() and len(given) < 5 and int(given) <= LONGEST):
-            raise Fault("url", say("must have a time from 0 to {most} seconds in `every`", most=LONGEST))
+        seconds = options.get("every", "60")
+        if not (
+            seconds.isascii()
+            and seconds.isdigit()
+            and len(seconds) < 5
+            and int(seconds) <= MAX_BUFFER_SECONDS
+        ):
+            raise Fault(
+                "url", say("must set `every` to between 0 and {most} seconds", most=MAX_BUFFER_SECONDS)
+            )
 
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Write the records as one object."""
         bucket, _, prefix = place.path.partition("/")
-        lines = [whole(record).translate(_IN_ONE_LINE) for record in records]
+        lines = [serialize_record(record).translate(_NEWLINES_TO_SPACES) for record in records]
         name = "/".join(
-            [*filter(None, [prefix.strip("/")]), *_hour(lines), f"{_batch(place, records)}.jsonl"]
+            [
+                *filter(None, [prefix.strip("/")]),
+                *_get_hour_path(lines),
+                f"{_hash_batch(place, records)}.jsonl",
+            ]
         )
         body = b"".join([line + b"\n" for line in lines])
-        answer = client.put_object(
+        response = client.put_object(
             Bucket=bucket,
             Key=name,
             Body=body,
             ContentType="application/x-ndjson",
             ContentMD5=b64encode(md5(body, usedforsecurity=False).digest()).decode(),
         )
-        receipt = {"object": name, "etag": answer["ETag"].strip('"')}
+        receipt = {"object": name, "etag": response["ETag"].strip('"')}
         return [stored({**receipt, "line": number}) for number in range(1, len(lines) + 1)]
 
 
-def _hour(lines: Sequence[bytes]) -> list[str]:
-    """Return year, month, day and hour of the oldest event; nothing if none says its time."""
-    found = [match.groups() for line in lines if (match := _HOUR.search(line))]
-    return [part.decode() for part in min(found)] if found else []
+def _get_hour_path(lines: Sequence[bytes]) -> list[str]:
+    """Return the year, month, day and hour of the oldest event, or an empty list if no event has a time."""
+    hours = [match.groups() for line in lines if (match := _HOUR.search(line))]
+    return [part.decode() for part in min(hours)] if hours else []
 
 
-def _batch(place: Place, records: Sequence[Record]) -> str:
+def _hash_batch(place: Place, records: Sequence[Record]) -> str:
     return sha256("\n".join([place.webhook, *(record.id for record in records)]).encode()).hexdigest()[:32]

@@ -1,7 +1,7 @@
-"""Secrets at rest: the keyring of the setting MASTER_KEYS, and what each sealed value is bound to.
+"""Encrypt and decrypt stored secrets with the keys in MASTER_KEYS.
 
-Every sealed column has a pair of functions here. The associated data names table, column and row, so a text
-copied to another endpoint, another version or another header does not open (core.sealing).
+Each encrypted column has a pair of functions. The associated data (AAD) identifies the table, column and row,
+so a value that is copied to another endpoint, secret version or header cannot be decrypted.
 """
 
 import os
@@ -12,90 +12,90 @@ from ..conf import current
 from ..core.sealing import KEY_BYTES, NONCE_BYTES, Fingerprints, Keyring, SealingError, aad
 from ..exceptions import ConfigurationError
 
-# The parts of an endpoint's authentication that have a secret, and its name.
+# The name of the secret field in each section of an endpoint's `authentication`.
 CREDENTIALS: Final = {"client_certificate": "key", "oauth": "client_secret", "login": "password"}
 
 
-def keyring() -> Keyring:
-    """Return the keyring; its first key seals, all open.
+def get_keyring() -> Keyring:
+    """Return the keyring. Its first key encrypts, and all of its keys can decrypt.
 
-    Raises SealingError `bad_key` when MASTER_KEYS is empty.
+    Raises SealingError (`bad_key`) if MASTER_KEYS is empty.
     """
-    return _keyring(current().encryption_keys)
+    return _build_keyring(current().encryption_keys)
 
 
 @lru_cache(maxsize=4)
-def _keyring(keys: tuple[bytes, ...]) -> Keyring:
+def _build_keyring(keys: tuple[bytes, ...]) -> Keyring:
     return Keyring(keys)
 
 
 def fingerprints(purpose: str) -> Fingerprints:
-    """Return what makes and recognises fingerprints of this purpose, by the same keys.
+    """Return the object that computes and verifies keyed fingerprints for a purpose.
 
-    If there is no key, each process uses a random one and recognizes only its own fingerprints.
+    If there is no master key, each process uses a random one and recognizes only its own fingerprints.
     """
-    return _fingerprints(current().encryption_keys, purpose)
+    return _build_fingerprints(current().encryption_keys, purpose)
 
 
 @lru_cache(maxsize=4)
-def _fingerprints(keys: tuple[bytes, ...], purpose: str) -> Fingerprints:
+def _build_fingerprints(keys: tuple[bytes, ...], purpose: str) -> Fingerprints:
     return Fingerprints(keys or (os.urandom(KEY_BYTES),), purpose)
 
 
 def seal_secret(endpoint_public_id: str, version: int, secret: str) -> str:
-    """Return a signing secret sealed for its row. Raises ConfigurationError when MASTER_KEYS is empty."""
-    return _seal(secret, _secret_row(endpoint_public_id, version))
+    """Encrypt a signing secret. Raises ConfigurationError if MASTER_KEYS is empty."""
+    return _encrypt(secret, _build_secret_aad(endpoint_public_id, version))
 
 
 def open_secret(endpoint_public_id: str, version: int, sealed: str) -> str:
-    """Return a signing secret. Raises SealingError."""
-    return _open(sealed, _secret_row(endpoint_public_id, version))
+    """Decrypt a signing secret. Raises SealingError."""
+    return _decrypt(sealed, _build_secret_aad(endpoint_public_id, version))
 
 
 def seal_header(endpoint_public_id: str, name: str, value: str) -> str:
-    """Return the value of a secret header sealed for this endpoint and header. Raises ConfigurationError."""
-    return _seal(value, _header_row(endpoint_public_id, name))
+    """Encrypt the value of a secret header. Raises ConfigurationError."""
+    return _encrypt(value, _build_header_aad(endpoint_public_id, name))
 
 
 def open_header(endpoint_public_id: str, name: str, sealed: str) -> str:
-    """Return the value of a secret header. Raises SealingError."""
-    return _open(sealed, _header_row(endpoint_public_id, name))
+    """Decrypt the value of a secret header. Raises SealingError."""
+    return _decrypt(sealed, _build_header_aad(endpoint_public_id, name))
 
 
 def seal_credential(endpoint_public_id: str, name: str, value: str) -> str:
-    """Return a private key or client secret sealed for this endpoint. Raises ConfigurationError."""
-    return _seal(value, _credential_row(endpoint_public_id, name))
+    """Encrypt a private key, client secret or password. Raises ConfigurationError."""
+    return _encrypt(value, _build_credential_aad(endpoint_public_id, name))
 
 
 def open_credential(endpoint_public_id: str, name: str, sealed: str) -> str:
-    """Return a private key or client secret. Raises SealingError."""
-    return _open(sealed, _credential_row(endpoint_public_id, name))
+    """Decrypt a private key, client secret or password. Raises SealingError."""
+    return _decrypt(sealed, _build_credential_aad(endpoint_public_id, name))
 
 
-def _credential_row(endpoint_public_id: str, name: str) -> bytes:
+def _build_credential_aad(endpoint_public_id: str, name: str) -> bytes:
     return aad("webhooks_app_endpoint", "authentication", f"{endpoint_public_id}/{name}")
 
 
-def _secret_row(endpoint_public_id: str, version: int) -> bytes:
+def _build_secret_aad(endpoint_public_id: str, version: int) -> bytes:
     return aad("webhooks_app_endpointsecret", "sealed", f"{endpoint_public_id}/{version}")
 
 
-def _header_row(endpoint_public_id: str, name: str) -> bytes:
+def _build_header_aad(endpoint_public_id: str, name: str) -> bytes:
     return aad("webhooks_app_endpoint", "headers", f"{endpoint_public_id}/{name.lower()}")
 
 
 def sealing_keyring() -> Keyring:
-    """Return the keyring for sealing. Raises ConfigurationError when MASTER_KEYS is empty."""
+    """Return the keyring for encryption. Raises ConfigurationError if MASTER_KEYS is empty."""
     try:
-        return keyring()
+        return get_keyring()
     except SealingError:
-        message = 'WEBHOOKS["MASTER_KEYS"] is empty, so nothing can be sealed; see `manage.py check`'
+        message = 'WEBHOOKS["MASTER_KEYS"] is empty, so secrets cannot be encrypted; see `manage.py check`'
         raise ConfigurationError(message) from None
 
 
-def _seal(plaintext: str, row: bytes) -> str:
-    return sealing_keyring().seal(plaintext.encode(), row, os.urandom(NONCE_BYTES))
+def _encrypt(plaintext: str, associated_data: bytes) -> str:
+    return sealing_keyring().seal(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
 
 
-def _open(sealed: str, row: bytes) -> str:
-    return keyring().open(sealed, row).decode()
+def _decrypt(sealed: str, associated_data: bytes) -> str:
+    return get_keyring().open(sealed, associated_data).decode()

@@ -1,4 +1,4 @@
-"""What people do with webhooks that providers sent: have them processed again, and erase them."""
+"""Reprocess and erase inbound events."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -19,54 +19,54 @@ ERASED: Final = "erased"
 
 
 def process_again(actor: Actor, event: InboundEvent) -> None:
-    """Let the handlers have an event once more, at once.
+    """Schedule an event to be processed again immediately.
 
     Raises:
-        Conflict: it is still to be processed, or its body is erased.
-        PermissionDenied: the actor is not the operator; staff need Django's `change_inboundevent`.
+        Conflict: The event is still pending, or its body has been erased.
+        PermissionDenied: The actor is not an operator, or is a staff user without `change_inboundevent`.
     """
-    _require(actor)
+    _require_permission(actor)
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
-        ended = InboundEvent.objects.using(alias).filter(pk=event.pk, body__isnull=False)
-        again = ended.exclude(state=State.PENDING).update(
+        rows = InboundEvent.objects.using(alias).filter(pk=event.pk, body__isnull=False)
+        updated = rows.exclude(state=State.PENDING).update(
             state=State.PENDING, attempts=0, next_at=now, finished_at=None, error=""
         )
-        if not again:
+        if not updated:
             raise Conflict(
-                "it is still to be processed, or its body is erased",
-                fix="Only what has ended and has a body can be processed again.",
+                "the event is still pending, or its body has been erased",
+                fix="Only finished events that still have a body can be processed again.",
             )
-        _note(actor, event, "processed_again")
+        _record_audit_entry(actor, event, "processed_again")
         publisher.wake_on_commit(alias, publisher.RUN_JOBS)
 
 
 def erase_body(actor: Actor, event: InboundEvent) -> None:
-    """Remove what the provider sent; that there was such an event stays known, so it is not taken anew.
+    """Erase an event's body and headers. The row remains so that retries are still deduplicated.
 
-    What is not processed yet never will be. Raises PermissionDenied as `process_again` does.
+    A pending event is marked as failed and is never processed. Raises PermissionDenied.
     """
-    _require(actor)
+    _require_permission(actor)
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        if _erase(alias, InboundEvent.objects.using(alias).filter(pk=event.pk)):
-            _note(actor, event, ERASED)
+        if _erase_rows(alias, InboundEvent.objects.using(alias).filter(pk=event.pk)):
+            _record_audit_entry(actor, event, ERASED)
 
 
 def events_with(alias: str, labels: Mapping[str, str]) -> QuerySet[InboundEvent]:
-    """Return what an erasure by these labels means: what providers send has no label but its tenant."""
+    """Return the events that match an erasure's labels. The only label of an inbound event is its tenant."""
     rows = InboundEvent.objects.using(alias)
     return rows.filter(**labels, body__isnull=False) if labels.keys() == {"tenant_id"} else rows.none()
 
 
-def erase_some(alias: str, rows: QuerySet[InboundEvent], most: int) -> int:
-    """Erase up to so many of these; return how many there were."""
-    keys = list(rows.order_by("pk").values_list("pk", flat=True)[:most])
-    return _erase(alias, InboundEvent.objects.using(alias).filter(pk__in=keys)) if keys else 0
+def erase_some(alias: str, rows: QuerySet[InboundEvent], limit: int) -> int:
+    """Erase up to `limit` of the events, and return the number erased."""
+    ids = list(rows.order_by("pk").values_list("pk", flat=True)[:limit])
+    return _erase_rows(alias, InboundEvent.objects.using(alias).filter(pk__in=ids)) if ids else 0
 
 
-def _erase(alias: str, rows: QuerySet[InboundEvent]) -> int:
+def _erase_rows(alias: str, rows: QuerySet[InboundEvent]) -> int:
     now = transactions.db_now(alias)
     rows.filter(state=State.PENDING).update(
         state=State.FAILED, error=ERASED, claim=None, next_at=None, finished_at=now
@@ -74,11 +74,11 @@ def _erase(alias: str, rows: QuerySet[InboundEvent]) -> int:
     return rows.filter(body__isnull=False).update(body=None, headers={})
 
 
-def _require(actor: Actor) -> None:
+def _require_permission(actor: Actor) -> None:
     require_operator(actor)
     require_django(actor, {CHANGE_INBOUND})
 
 
-def _note(actor: Actor, event: InboundEvent, what: str) -> None:
+def _record_audit_entry(actor: Actor, event: InboundEvent, action: str) -> None:
     details = {"provider": event.provider, "id": event.event_id}
-    audit.record(actor, f"inbound_event.{what}", event.tenant_id or None, details=details)
+    audit.record(actor, f"inbound_event.{action}", event.tenant_id or None, details=details)

@@ -17,7 +17,7 @@ from ..conf import current
 from ..core.verifying import STANDARD, VerificationError, check_keys
 from ..models import ReceivedEvent
 from .verification import verify
-from .view_names import SourceName, default_name, explicit_name, view_instance
+from .view_names import SourceName, build_default_name, build_explicit_name, get_view_instance
 
 KeyValues = str | Sequence[str]
 Keys = KeyValues | Callable[[HttpRequest], KeyValues | Awaitable[KeyValues]]
@@ -87,7 +87,9 @@ class _Receiver:
             # A thread holds the transaction. Django runs the view's queries in that same thread.
             return await sync_to_async(self._receive)(request, args, kwargs)
 
-        is_async = iscoroutinefunction(self.view) or getattr(view_instance(self.view), "view_is_async", False)
+        is_async = iscoroutinefunction(self.view) or getattr(
+            get_view_instance(self.view), "view_is_async", False
+        )
         return _exempt(wraps(self.view)(receive_async if is_async else receive))
 
     @sensitive_variables()
@@ -106,10 +108,10 @@ class _Receiver:
 
     def _source_name(self, request: HttpRequest, args: tuple[Any, ...], kwargs: dict[str, Any]) -> SourceName:
         if self.source:
-            return explicit_name(_resolve(self.source, request))
+            return build_explicit_name(_resolve(self.source, request))
         # The path stands for the captured arguments, which a converter can turn into arbitrary objects.
         sender = (request.path_info if args or kwargs else "") if callable(self.keys) else None
-        return default_name(self.named_after, request, sender)
+        return build_default_name(self.named_after, request, sender)
 
     def _call_view(self, alias: str, call: Callable[[], Any]) -> Any:
         """Call the view, applying ATOMIC_REQUESTS inside the transaction that records the event.

@@ -1,4 +1,4 @@
-"""The host's handlers: functions that are called with each event of a provider."""
+"""The registry of your project's handlers for inbound events."""
 
 import glob
 import json
@@ -13,19 +13,24 @@ from urllib.parse import parse_qsl
 from django.utils import timezone
 
 from ..exceptions import ConfigurationError
-from .proofs import Proof, proof_of
+from .proofs import Proof, get_proof
 
-FORM = "application/x-www-form-urlencoded"
+FORM_CONTENT_TYPE = "application/x-www-form-urlencoded"
 # The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
 QUERY_KEY = ":query"
 
 
 @dataclass(frozen=True, slots=True)
 class InboundWebhook:
-    """One event of a provider, as handlers get it.
+    """An event from a provider, as it is passed to handlers.
 
-    `id` is the same however often it comes. `type` is as the provider writes it. `tenant` is the one in the
-    URL. `attempt` counts from 1. Tests make one of provider, type and body.
+    In tests, create one with only `provider`, `type` and `body`.
+
+    Attributes:
+        type: The provider's name for the event type.
+        id: The event ID, which is the same for every retry.
+        tenant: The tenant in the URL, if any.
+        attempt: The number of the processing attempt, starting at 1.
     """
 
     provider: str
@@ -41,15 +46,15 @@ class InboundWebhook:
 
     @property
     def data(self) -> Any:
-        """The body: JSON, or a dict of the fields of a form. Raises ValueError when it is neither."""
-        if self.headers.get("content-type", "").startswith(FORM):
+        """The parsed JSON body, or a dict of form fields. Raises ValueError for any other body."""
+        if self.headers.get("content-type", "").startswith(FORM_CONTENT_TYPE):
             return dict(parse_qsl(self.body.decode(), keep_blank_values=True))
         return json.loads(self.body)
 
     @property
     def proves(self) -> Proof:
-        """What the event proves, by the table `PROOFS`."""
-        return proof_of(self.provider, self.type)
+        """The outcome that the event confirms, according to `PROOFS`."""
+        return get_proof(self.provider, self.type)
 
 
 Handler = Callable[[InboundWebhook], object]
@@ -61,14 +66,14 @@ class _Entry:
     types: tuple[str, ...]
     handler: Handler
 
-    def fits(self, provider: str, kind: str) -> bool:
-        is_meant = not self.types or any(_matches(pattern, kind) for pattern in self.types)
-        return self.provider == provider and is_meant
+    def matches(self, provider: str, event_type: str) -> bool:
+        type_matches = not self.types or any(_matches(pattern, event_type) for pattern in self.types)
+        return self.provider == provider and type_matches
 
 
-def _matches(pattern: str, kind: str) -> bool:
+def _matches(pattern: str, event_type: str) -> bool:
     """Match a type against a pattern in which only `*` is special. Some Stripe types contain brackets."""
-    return fnmatchcase(kind, "*".join(glob.escape(part) for part in pattern.split("*")))
+    return fnmatchcase(event_type, "*".join(glob.escape(part) for part in pattern.split("*")))
 
 
 _entries: list[_Entry] = []
@@ -77,21 +82,22 @@ _entries: list[_Entry] = []
 def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     """Register a function that handles a provider's webhooks.
 
-    It runs in a worker, at least once for each event. When it raises, it is called again later, for three
-    days. All handlers that fit an event are called, in the order of their registration; if one raises, all of
-    them are called again.
+    The handler runs in a worker, at least once per event. Matching handlers are called in the order in which
+    they were registered. If one raises an exception, all of them are retried, for up to three days.
 
     Args:
-        provider: as in the URL and in INBOUND_SECRETS: `stripe`.
-        types: of events, such as `invoice.paid` or `invoice.*`; none: all.
+        provider: The provider's name in the URL and in INBOUND_SECRETS, such as `stripe`.
+        types: Event types or patterns, such as `invoice.paid` or `invoice.*`. By default, all types match.
 
     Raises:
-        ConfigurationError: the function is asynchronous.
+        ConfigurationError: The function is asynchronous.
     """
 
     def register(handler: Handler) -> Handler:
         if iscoroutinefunction(handler):
-            raise ConfigurationError(f"{name_of(handler)} is asynchronous; a handler is an ordinary function")
+            raise ConfigurationError(
+                f"{get_handler_name(handler)} is asynchronous; handlers must be synchronous"
+            )
         entry = _Entry(provider, types, handler)
         if entry not in _entries:
             _entries.append(entry)
@@ -100,9 +106,9 @@ def webhook_handler(provider: str, *types: str) -> Callable[[Handler], Handler]:
     return register
 
 
-def handlers_of(provider: str, kind: str) -> list[Handler]:
-    """Return the handlers of an event."""
-    return [entry.handler for entry in _entries if entry.fits(provider, kind)]
+def get_handlers(provider: str, event_type: str) -> list[Handler]:
+    """Return the handlers that match an event."""
+    return [entry.handler for entry in _entries if entry.matches(provider, event_type)]
 
 
 def handled_providers() -> frozenset[str]:
@@ -110,6 +116,6 @@ def handled_providers() -> frozenset[str]:
     return frozenset(entry.provider for entry in _entries)
 
 
-def name_of(handler: Handler) -> str:
-    """Return what people find a handler by."""
+def get_handler_name(handler: Handler) -> str:
+    """Return a handler's dotted path."""
     return f"{handler.__module__}.{getattr(handler, '__qualname__', type(handler).__name__)}"

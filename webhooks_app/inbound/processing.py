@@ -1,7 +1,7 @@
-"""Calling handlers for what has been received: claim, call, note what became of it.
+"""Claim inbound events, call their handlers and record the outcome.
 
-A claim is one conditional UPDATE, so no two workers have the same event at once. It lapses by itself when a
-worker dies; then the event is handled again.
+A claim is a conditional UPDATE, so only one worker holds an event at a time. If that worker dies, the claim
+expires and the event is processed again.
 """
 
 import logging
@@ -18,77 +18,77 @@ from ..core.policies import STANDARD
 from ..core.retry import next_wait
 from ..db.transactions import db_now
 from ..models import InboundEvent
-from .handlers import QUERY_KEY, InboundWebhook, handlers_of, name_of
+from .handlers import QUERY_KEY, InboundWebhook, get_handler_name, get_handlers
 
 logger = logging.getLogger("webhooks_app.inbound")
 
 CLAIM = timedelta(minutes=1)
-LOOKED_AT = 50
+MAX_CANDIDATES = 50
 PENDING = InboundEvent.State.PENDING
 
 
-def claim(alias: str, most: int) -> list[InboundEvent]:
-    """Return events that are due, and keep them from others until the claim lapses."""
+def claim(alias: str, limit: int) -> list[InboundEvent]:
+    """Claim and return up to `limit` events that are due."""
     rows, now = InboundEvent.objects.using(alias).filter(state=PENDING), db_now(alias)
     due = rows.filter(next_at__lte=now)
     claimed: list[InboundEvent] = []
-    # Others look at the same events: of more than are wanted some are left.
-    for key in list(due.order_by("next_at").values_list("pk", flat=True)[:LOOKED_AT]):
-        if len(claimed) == most:
+    # Read extra candidates, because other workers compete for the same events.
+    for pk in list(due.order_by("next_at").values_list("pk", flat=True)[:MAX_CANDIDATES]):
+        if len(claimed) == limit:
             break
         token = uuid4()
-        # Whoever was quicker has moved `next_at`.
-        mine = due.filter(pk=key).update(claim=token, next_at=now + CLAIM, attempts=F("attempts") + 1)
-        event = rows.filter(pk=key, claim=token).first() if mine else None
+        # The update matches no row if another worker has claimed it and advanced `next_at`.
+        updated = due.filter(pk=pk).update(claim=token, next_at=now + CLAIM, attempts=F("attempts") + 1)
+        event = rows.filter(pk=pk, claim=token).first() if updated else None
         if event is not None:
             claimed.append(event)
     return claimed
 
 
 def keep(alias: str, events: Collection[InboundEvent]) -> None:
-    """Prolong the claims of events whose handlers are still running."""
-    # By key, too: claims have no index.
+    """Extend the claims on events whose handlers are still running."""
+    # Filter by primary key as well, because the claim column has no index.
     rows = InboundEvent.objects.using(alias).filter(pk__in=[event.pk for event in events], state=PENDING)
     rows.filter(claim__in=[event.claim for event in events]).update(next_at=db_now(alias) + CLAIM)
 
 
 def process(alias: str, event: InboundEvent) -> None:
-    """Call the handlers of a claimed event, and note what became of it."""
-    if event.attempts > STANDARD.max_attempts:  # each of them ended with its worker
-        _end(alias, event, InboundEvent.State.FAILED, error="worker_lost")
+    """Call the handlers of a claimed event and record the outcome."""
+    if event.attempts > STANDARD.max_attempts:  # The worker died during the last allowed attempt.
+        _finish_event(alias, event, InboundEvent.State.FAILED, error="worker_lost")
         return
-    handlers, error = handlers_of(event.provider, event.type), ""
+    handlers, error = get_handlers(event.provider, event.type), ""
     for handler in handlers:
         try:
-            handler(_as_handled(event))
+            handler(_build_webhook(event))
         except KeyboardInterrupt:
             raise
-        except BaseException as fault:  # the host's code may raise anything, such as CancelledError
-            error = f"{type(fault).__name__} in {name_of(handler)}"
-            logger.exception("inbound event %s: a handler failed", event.pk)
+        except BaseException as exception:  # Handlers can raise anything, including CancelledError.
+            error = f"{type(exception).__name__} in {get_handler_name(handler)}"
+            logger.exception("A handler failed for inbound event %s.", event.pk)
             break
     if not error:
         state = InboundEvent.State.PROCESSED if handlers else InboundEvent.State.IGNORED
         # An ignored event keeps the problem found on arrival, which can explain why no handler matched.
-        _end(alias, event, state, error="" if handlers else event.error)
+        _finish_event(alias, event, state, error="" if handlers else event.error)
         return
-    wait = next_wait(STANDARD, event.attempts - 1, random())
-    if wait is None:
-        _end(alias, event, InboundEvent.State.FAILED, error=error)
-        logger.error("inbound event %s is given up; process it again in the admin", event.pk)
+    delay = next_wait(STANDARD, event.attempts - 1, random())
+    if delay is None:
+        _finish_event(alias, event, InboundEvent.State.FAILED, error=error)
+        logger.error("Inbound event %s failed permanently. You can reprocess it in the admin.", event.pk)
     else:
-        later = db_now(alias) + timedelta(seconds=wait)
-        _mine(alias, event).update(claim=None, next_at=later, error=error[:200])
+        retry_at = db_now(alias) + timedelta(seconds=delay)
+        _filter_claimed(alias, event).update(claim=None, next_at=retry_at, error=error[:200])
 
 
 def process_due() -> None:
-    """Process everything that is due, one after another, in the caller's thread. For tests."""
+    """Process all due events sequentially in the calling thread. This is intended for tests."""
     alias = current().DATABASE
     while events := claim(alias, 1):
         process(alias, events[0])
 
 
-def _as_handled(event: InboundEvent) -> InboundWebhook:
+def _build_webhook(event: InboundEvent) -> InboundWebhook:
     return InboundWebhook(
         provider=event.provider,
         tenant=event.tenant_id or None,
@@ -102,11 +102,13 @@ def _as_handled(event: InboundEvent) -> InboundWebhook:
     )
 
 
-def _mine(alias: str, event: InboundEvent) -> QuerySet[InboundEvent]:
-    """Return the row, unless the claim has lapsed and another worker has taken over."""
+def _filter_claimed(alias: str, event: InboundEvent) -> QuerySet[InboundEvent]:
+    """Return a queryset that contains the event unless another worker has taken over its claim."""
     return InboundEvent.objects.using(alias).filter(pk=event.pk, claim=event.claim)
 
 
-def _end(alias: str, event: InboundEvent, state: InboundEvent.State, *, error: str = "") -> None:
+def _finish_event(alias: str, event: InboundEvent, state: InboundEvent.State, *, error: str = "") -> None:
     now = db_now(alias)
-    _mine(alias, event).update(state=state, claim=None, next_at=None, finished_at=now, error=error[:200])
+    _filter_claimed(alias, event).update(
+        state=state, claim=None, next_at=None, finished_at=now, error=error[:200]
+    )

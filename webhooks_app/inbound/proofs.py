@@ -1,17 +1,17 @@
-"""Which event proves what: a table that you may extend.
+"""Map provider event types to the outcomes that they confirm. You can extend the mapping:
 
-    from webhooks_app.sources import PROOFS, Proof
+    from webhooks_app.inbound import PROOFS, Proof
 
     PROOFS["stripe"]["invoice.paid"] = Proof.PAID
 
-What is not in it proves nothing, and is told as `Proof.UNKNOWN`.
+Event types that are not listed map to `Proof.UNKNOWN`.
 """
 
 from enum import StrEnum
 
 
 class Proof(StrEnum):
-    """What a verified event proves of the message or payment that it is about."""
+    """The outcome of a message or payment that a verified event confirms."""
 
     DELIVERED = "delivered"
     FAILED = "failed"
@@ -19,8 +19,8 @@ class Proof(StrEnum):
     UNKNOWN = "unknown"
 
 
-# By provider, as in the URL, and type. Codes of delays, opens and complaints are left out on purpose: after
-# them a message may have arrived or not.
+# Keyed by the provider name in the URL, then by event type. Delays, opens and complaints are deliberately
+# omitted, because they do not reliably show whether a message was delivered.
 PROOFS: dict[str, dict[str, Proof]] = {
     "adyen": {"CAPTURE.true": Proof.PAID, "CAPTURE.false": Proof.FAILED, "CAPTURE_FAILED.true": Proof.FAILED},
     "mailgun": {"delivered": Proof.DELIVERED, "failed.permanent": Proof.FAILED},
@@ -34,6 +34,6 @@ PROOFS: dict[str, dict[str, Proof]] = {
 }
 
 
-def proof_of(provider: str, kind: str) -> Proof:
-    """Return what an event of this type proves."""
-    return PROOFS.get(provider, {}).get(kind, Proof.UNKNOWN)
+def get_proof(provider: str, event_type: str) -> Proof:
+    """Return the outcome that an event type confirms."""
+    return PROOFS.get(provider, {}).get(event_type, Proof.UNKNOWN)

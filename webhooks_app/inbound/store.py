@@ -16,21 +16,21 @@ from ..models import InboundEvent
 from ..pipeline import publisher
 from .deduplication import assign_ids, count_retry_of_whole_request, has_collision
 from .handlers import QUERY_KEY
-from .providers import Incoming, Provider, ProviderEvent
+from .providers import InboundRequest, Provider, ProviderEvent
 
 logger = logging.getLogger("webhooks_app.inbound")
 
-MAX_TYPE: Final = 128
-MAX_HEADER: Final = 4_096
-_TYPES: Final = types_of(
+MAX_TYPE_LENGTH: Final = 128
+MAX_HEADER_LENGTH: Final = 4_096
+_COLUMN_TYPES: Final = types_of(
     InboundEvent,
     "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint",
 )
-_AGAIN: Final = """ON CONFLICT (event_id, provider, tenant_id)
+_COUNT_DUPLICATE_SQL: Final = """ON CONFLICT (event_id, provider, tenant_id)
 DO UPDATE SET repeats = webhooks_app_inboundevent.repeats + 1"""
 
 
-def events_of(provider: Provider, request: Incoming) -> list[ProviderEvent]:
+def parse_events(provider: Provider, request: InboundRequest) -> list[ProviderEvent]:
     """Return the events of a verified request, or one untyped event if the body cannot be interpreted."""
     try:
         return provider.events(request)
@@ -43,32 +43,32 @@ def events_of(provider: Provider, request: Incoming) -> list[ProviderEvent]:
         return [ProviderEvent(event_id, "", request.body, problem=problem)]
 
 
-def answer_of(provider: Provider, request: Incoming) -> str:
-    """Return what the provider wants to read; most want nothing."""
+def build_response_body(provider: Provider, request: InboundRequest) -> str:
+    """Return the response body that the provider expects, which is usually empty."""
     try:
-        return provider.answer(request)
-    except Exception:  # a genuine request of another shape asks for no answer of its own
+        return provider.respond(request)
+    except Exception:  # A verified request with an unexpected format gets an empty response.
         return ""
 
 
-def store(name: str, tenant: str | None, provider: Provider, request: Incoming) -> None:
+def store_request(name: str, tenant: str | None, provider: Provider, request: InboundRequest) -> None:
     """Store the new events of a request, count the duplicates and wake the workers."""
-    events = events_of(provider, request)
+    events = parse_events(provider, request)
     if not events:
         return
     alias, account = current().DATABASE, (name, tenant or "")
     rows = InboundEvent.objects.using(alias).filter(provider=name, tenant_id=tenant or "")
     if any(event.problem for event in events) and count_retry_of_whole_request(rows, provider, request):
         return
-    headers = json.dumps(kept_headers(provider, request))
+    headers = json.dumps(select_headers(provider, request))
     needs_transaction = len(events) > 1 or events[0].fingerprint
     while True:
         assigned = assign_ids(rows, provider, request, events)
         # A fixed order prevents a deadlock between two requests that contain the same events.
-        values = [(*account, key, *_columns(assigned[key], headers)) for key in sorted(assigned)]
+        values = [(*account, key, *_build_columns(assigned[key], headers)) for key in sorted(assigned)]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
             with reading(alias) as tx:
-                tx.insert("webhooks_app_inboundevent", _TYPES, values, tail=_AGAIN)
+                tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, tail=_COUNT_DUPLICATE_SQL)
             if not has_collision(rows, assigned):
                 break
             # The other request has committed, so the next iteration sees its row.
@@ -76,15 +76,19 @@ def store(name: str, tenant: str | None, provider: Provider, request: Incoming) 
     publisher.wake_on_commit(alias, publisher.RUN_JOBS)
 
 
-def kept_headers(provider: Provider, request: Incoming) -> dict[str, str]:
+def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str]:
     """Return the headers, and the signed query string, that are stored with an event."""
     names = ("content-type", *provider.headers)
-    kept = {name: printable(request.headers[name][:MAX_HEADER]) for name in names if name in request.headers}
+    headers = {
+        name: printable(request.headers[name][:MAX_HEADER_LENGTH])
+        for name in names
+        if name in request.headers
+    }
     if provider.signs_query and (query := urlsplit(request.url).query):
-        kept[QUERY_KEY] = query
-    return kept
+        headers[QUERY_KEY] = query
+    return headers
 
 
-def _columns(event: ProviderEvent, headers: str) -> tuple[object, ...]:
-    kind, state = printable(str(event.type))[:MAX_TYPE], InboundEvent.State.PENDING
-    return kind, event.body, headers, state, 0, 0, event.problem, event.fingerprint or None
+def _build_columns(event: ProviderEvent, headers: str) -> tuple[object, ...]:
+    event_type, state = printable(str(event.type))[:MAX_TYPE_LENGTH], InboundEvent.State.PENDING
+    return event_type, event.body, headers, state, 0, 0, event.problem, event.fingerprint or None

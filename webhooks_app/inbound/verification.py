@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 
 def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
-    """Return what was received, if one of the keys has signed it within the last five minutes.
+    """Verify that a request was signed with one of the keys in the last five minutes, and return it.
 
     Args:
-        body: exactly as it came, before any parsing.
-        keys: the webhook's `whsec_…`, or the sender's public keys; during a rotation several.
-        schemes: those that are accepted; default: `v1` and `v1a`. `sha256` covers neither id nor time, so
-            whoever has recorded a request can repeat it; `rfc9421` needs `method` and `url` too.
-        hash_header: where the signature of `sha256` stands.
+        body: The raw request body, before any parsing.
+        keys: The endpoint's `whsec_…` secret or the sender's public key. Pass several during a rotation.
+        schemes: The accepted schemes, by default `v1` and `v1a`. `sha256` covers neither the ID nor the
+            timestamp, so a captured request can be replayed. `rfc9421` also requires `method` and `url`.
+        hash_header: The header that contains the `sha256` signature.
 
     Raises:
-        VerificationError: its `code` says why.
-        SecretError: a key is none.
+        VerificationError: The request is not authentic. `code` gives the reason.
+        SecretError: A key is invalid.
     """
     from ..core import verifying
 
@@ -37,15 +37,15 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
 
 
 def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:
-    """Return what to POST to the sender's `/v1/receipts` once an event is stored, if it wants receipts."""
+    """Return a signed receipt. POST it to the sender's `/v1/receipts` after you have stored the event."""
     from ..core.receipts import SCHEME, Receipt, sign_receipt
     from ..core.signing.keys import Secret
 
-    given = {name.lower(): value for name, value in headers.items()}
+    normalized = {name.lower(): value for name, value in headers.items()}
     receipt = Receipt(
-        webhook_id=given[ID],
-        delivery_id=given[DELIVERY_ID],
-        endpoint_id=given[ENDPOINT_ID],
+        webhook_id=normalized[ID],
+        delivery_id=normalized[DELIVERY_ID],
+        endpoint_id=normalized[ENDPOINT_ID],
         body_sha256=sha256(body).hexdigest(),
         timestamp=int(time.time()),
     )

@@ -11,7 +11,7 @@ from django.http import HttpRequest
 from ..core.untrusted import printable
 
 # The length of the column `ReceivedEvent.source`.
-MAX_SOURCE: Final = 64
+MAX_SOURCE_LENGTH: Final = 64
 DIGEST_LENGTH: Final = 24
 
 
@@ -24,13 +24,13 @@ class SourceName:
     previous: str | None = None
 
 
-def explicit_name(source: object) -> SourceName:
+def build_explicit_name(source: object) -> SourceName:
     """Return the name for a `source` argument, shortened with a digest if the column cannot hold it."""
     name = str(source)
-    return SourceName(name if len(name) <= MAX_SOURCE and "\0" not in name else _with_digest(name))
+    return SourceName(name if len(name) <= MAX_SOURCE_LENGTH and "\0" not in name else _append_digest(name))
 
 
-def default_name(view: Any, request: HttpRequest, sender: str | None) -> SourceName:
+def build_default_name(view: Any, request: HttpRequest, sender: str | None) -> SourceName:
     """Return a name that distinguishes a view from all other views.
 
     Args:
@@ -38,29 +38,29 @@ def default_name(view: Any, request: HttpRequest, sender: str | None) -> SourceN
         request: Its URL pattern distinguishes views that share a dotted path, such as closures.
         sender: Distinguishes the senders of a view that looks up its keys for each request.
     """
-    previous = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE:]
-    view_class = _view_class(view)
-    path, is_unique = _dotted_path(view_class or view)
+    previous = f"{view.__module__}.{getattr(view, '__qualname__', '')}"[-MAX_SOURCE_LENGTH:]
+    view_class = _get_view_class(view)
+    path, is_unique = _get_dotted_path(view_class or view)
     match = request.resolver_match
     if view_class and (_has_arguments(view) or (match and _has_arguments(match.func))):
         is_unique = False
     if is_unique and view_class is None and sender is None and path == previous:
         return SourceName(path)
     route = "" if is_unique else match.route if match else request.path
-    return SourceName(_with_digest(path, route, sender or ""), previous)
+    return SourceName(_append_digest(path, route, sender or ""), previous)
 
 
-def view_instance(view: Any) -> Any:
+def get_view_instance(view: Any) -> Any:
     """Return the instance of a bound method, also through `method_decorator()`, or None."""
     while view is not None and not hasattr(view, "__self__"):
         view = view.func if isinstance(view, partial) else getattr(view, "__wrapped__", None)
     return getattr(view, "__self__", None)
 
 
-def _view_class(view: Any) -> type | None:
+def _get_view_class(view: Any) -> type | None:
     if isinstance(view, type):
         return view
-    if (instance := view_instance(view)) is not None:
+    if (instance := get_view_instance(view)) is not None:
         return type(instance) if hasattr(instance, "as_view") else None
     # A view set of Django REST framework has only `cls`.
     return getattr(view, "view_class", None) or getattr(view, "cls", None)
@@ -71,7 +71,7 @@ def _has_arguments(view: Any) -> bool:
     return any(getattr(view, name, None) for name in ("view_initkwargs", "initkwargs", "actions"))
 
 
-def _dotted_path(target: Any) -> tuple[str, bool]:
+def _get_dotted_path(target: Any) -> tuple[str, bool]:
     """Return the dotted path of a function or class, and whether only one object can have that path."""
     if not hasattr(target, "__qualname__"):
         return f"{target.__module__}.{type(target).__qualname__}", False
@@ -79,9 +79,9 @@ def _dotted_path(target: Any) -> tuple[str, bool]:
     is_renamed = target.__qualname__.rpartition(".")[2] != target.__name__
     name = target.__name__ if is_renamed else target.__qualname__
     is_global = "<" not in name and hasattr(sys.modules.get(target.__module__), name.partition(".")[0])
-    return f"{target.__module__}.{name}", is_global and view_instance(target) is None
+    return f"{target.__module__}.{name}", is_global and get_view_instance(target) is None
 
 
-def _with_digest(name: str, *details: str) -> str:
+def _append_digest(name: str, *details: str) -> str:
     digest = sha256(ascii((name, *details)).encode()).hexdigest()[:DIGEST_LENGTH]
-    return f"{printable(name)}#{digest}"[-MAX_SOURCE:]
+    return f"{printable(name)}#{digest}"[-MAX_SOURCE_LENGTH:]

@@ -1,4 +1,4 @@
-"""The view that takes webhooks: verified, written down, answered; handlers run later, in a worker."""
+"""The view that verifies and stores inbound webhooks. Handlers run later, in a worker."""
 
 from time import time as now
 from urllib.parse import quote, unquote, urlsplit
@@ -21,32 +21,36 @@ from ..conf import current
 def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> HttpResponse:
     """Verify and store a provider's webhook. Most providers retry after any status other than 2xx."""
     # These imports are deferred because every management command loads the URLconf.
-    from .accounts import find_account, is_genuine, provider_of
-    from .providers import CertificateUnavailable, Incoming
-    from .store import answer_of, store
+    from .accounts import find_account, get_provider, verify_request
+    from .providers import CertificateUnavailable, InboundRequest
+    from .store import build_response_body, store_request
 
     account = find_account(provider, tenant)
-    plug_in = None if account is None else provider_of(account)
-    if account is None or plug_in is None:
-        return _refused(404, "unknown_provider", "no webhooks are expected here")
+    backend = None if account is None else get_provider(account)
+    if account is None or backend is None:
+        return _build_error_response(404, "unknown_provider", "no provider is configured for this URL")
     try:
         body = request.body
     except RequestDataTooBig:
-        return _refused(413, "payload_too_large", "the body is larger than DATA_UPLOAD_MAX_MEMORY_SIZE")
+        return _build_error_response(
+            413, "payload_too_large", "the body is larger than DATA_UPLOAD_MAX_MEMORY_SIZE"
+        )
     except UnreadablePostError:
-        return _refused(400, "invalid_body", "the body did not arrive")
+        return _build_error_response(400, "invalid_body", "the request body could not be read")
     headers = {name.lower(): value for name, value in request.headers.items()}
-    url = _public_url(request)
-    other_urls = _other_encodings(request, url) if plug_in.signs_query else ()
-    incoming = Incoming(body, headers, url=url, other_urls=other_urls, now=now())
+    url = _get_public_url(request)
+    other_urls = _get_other_encodings(request, url) if backend.signs_query else ()
+    incoming = InboundRequest(body, headers, url=url, other_urls=other_urls, now=now())
     try:
-        if not is_genuine(plug_in, account, incoming):
-            return _refused(401, "no_match", "no secret has signed this request")
+        if not verify_request(backend, account, incoming):
+            return _build_error_response(401, "no_match", "the request's signature is missing or invalid")
     except CertificateUnavailable:
-        return _refused(503, "certificate_unavailable", "the provider's certificate cannot be fetched now")
-    store(provider, tenant, plug_in, incoming)
-    content = answer_of(plug_in, incoming)
-    return HttpResponse(content, content_type=plug_in.response_type if content else "text/plain")
+        return _build_error_response(
+            503, "certificate_unavailable", "the provider's certificate cannot be fetched now"
+        )
+    store_request(provider, tenant, backend, incoming)
+    content = build_response_body(backend, incoming)
+    return HttpResponse(content, content_type=backend.response_type if content else "text/plain")
 
 
 # The signature authenticates the request. `login_not_required()` sets the same attribute.
@@ -55,12 +59,12 @@ receive.login_required = False  # type: ignore[attr-defined]
 receive._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
 
 
-def _refused(status: int, code: str, detail: str) -> HttpResponse:
+def _build_error_response(status: int, code: str, detail: str) -> HttpResponse:
     return JsonResponse({"code": code, "detail": detail}, status=status)
 
 
-def _public_url(request: HttpRequest) -> str:
-    """Return the URL as the provider called it: behind a proxy the host may be another here."""
+def _get_public_url(request: HttpRequest) -> str:
+    """Return the URL that the provider called. Behind a proxy, the request's own host can differ from it."""
     site = current().SITE_URL
     if site is None:
         return request.build_absolute_uri()
@@ -68,7 +72,7 @@ def _public_url(request: HttpRequest) -> str:
     return f"{parts.scheme}://{parts.netloc}{request.get_full_path()}"
 
 
-def _other_encodings(request: HttpRequest, url: str) -> list[str]:
+def _get_other_encodings(request: HttpRequest, url: str) -> list[str]:
     """Return the other percent-encodings of a URL that the provider may have signed.
 
     Django decodes the path. Gunicorn, uWSGI, mod_wsgi and ASGI servers also pass the original. For other

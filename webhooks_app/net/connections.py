@@ -1,7 +1,7 @@
-"""The `requests` adapter: guarded pools below, nothing from the environment above.
+"""A `requests` adapter that uses guarded connection pools and ignores the environment.
 
-`send` is the stock one, so tools that patch `HTTPAdapter.send` work. The methods it calls are replaced
-where the stock ones read the environment, use proxies, reload the CA bundle or collect cookies.
+`send()` is not overridden, so tools that patch `HTTPAdapter.send` keep working. The adapter overrides the
+methods that would read the environment, use proxies, reload the CA bundle or collect cookies.
 """
 
 import http.client
@@ -24,107 +24,107 @@ from urllib3.poolmanager import PoolManager
 
 from ..core.ssrf import Target
 from . import guard, sockets
-from .prepared import Prepared
-from .proxy import first_choice, proxy_at
+from .prepared import GuardedRequest
+from .proxy import choose_address, proxy_at
 from .request import Certificates, NetOptions
-from .sockets import GuardedSocket, dial
-from .tls import GuardedTLSSocket, client_context
+from .sockets import GuardedSocket, open_connection
+from .tls import GuardedTLSSocket, get_client_context
 
-_MAX_LINE = 65_536
-_ENDS_OF_HEAD = (b"\r\n", b"\n", b"")
+_MAX_LINE_BYTES = 65_536
+_HEADER_TERMINATORS = (b"\r\n", b"\n", b"")
 _STATUS_LINE = re.compile(rb"(HTTP/1\.[0-9]) ([1-9][0-9]{2})(?: ([^\r\n]*))?\r?\n")
 
 
-class Lines(io.BufferedReader):
-    """Counts lines, which cost more than their bytes.
+class BudgetedReader(io.BufferedReader):
+    """A reader that charges each line to the budget, because many short lines are expensive to parse.
 
-    A CR within a line is read as a space (RFC 9112 2.2): the parser of headers would begin a line there.
+    A bare CR is replaced with a space (RFC 9112 2.2). The header parser would treat it as a line break.
     """
 
     def readline(self, size: int | None = -1) -> bytes:
-        """Return the next line, at most `size` bytes of it."""
+        """Return the next line, up to `size` bytes."""
         line = super().readline(size)
-        sockets.current().step()
+        sockets.get_budget().step()
         if line.count(b"\r") > line.endswith(b"\r\n"):
             return line[:-2].replace(b"\r", b" ") + line[-2:]
         return line
 
 
-class StrictReply(http.client.HTTPResponse):
-    """Takes three-digit statuses only (RFC 9112 4), and notices bytes after the end of the answer."""
+class StrictResponse(http.client.HTTPResponse):
+    """A response that requires a three-digit status code (RFC 9112 4) and detects trailing data."""
 
     def __init__(self, sock: GuardedSocket, *args: Any, **kwargs: Any) -> None:
         self._socket = sock
         super().__init__(sock, *args, **kwargs)
-        self.fp = Lines(self.fp.detach())
+        self.fp = BudgetedReader(self.fp.detach())
 
     def _read_status(self) -> tuple[str, int, str]:
-        """Return the first status that is final, or 100 and 101, which http.client and we know about."""
+        """Return the first final status, or a 100 or 101 status, which the callers handle."""
         while True:
             version, status, reason = self._read_status_line()
             if not 102 <= status <= 199:
                 return version, status, reason
-            # RFC 9110 15.2: others are interim, whatever they say; the attempt's limits hold for them too.
-            while self.fp.readline(_MAX_LINE + 1) not in _ENDS_OF_HEAD:
+            # Skip the headers of an interim response (RFC 9110 15.2). They count toward the budget.
+            while self.fp.readline(_MAX_LINE_BYTES + 1) not in _HEADER_TERMINATORS:
                 pass
 
     def _read_status_line(self) -> tuple[str, int, str]:
-        line = self.fp.readline(_MAX_LINE + 1)
+        line = self.fp.readline(_MAX_LINE_BYTES + 1)
         if not line:
-            raise http.client.RemoteDisconnected("closed without an answer")
+            raise http.client.RemoteDisconnected("the connection was closed without a response")
         match = _STATUS_LINE.fullmatch(line)
         if match is None:
             raise http.client.BadStatusLine("not an HTTP/1 status line")
         return match[1].decode(), int(match[2]), (match[3] or b"").decode("latin-1")
 
     def _close_conn(self) -> None:
-        self._socket.note_surplus(self.fp)
+        self._socket.check_trailing_data(self.fp)
         super()._close_conn()  # type: ignore[misc]
 
 
 class GuardedConnection(HTTPConnection):
-    """Resolves, checks and dials when it is opened, and hands the attempt's budget to its socket."""
+    """A connection that uses only validated addresses and enforces the attempt's budget on its socket."""
 
-    response_class = StrictReply
-    # `monotonic()` moments: when it is too old to be used again, and by when it must be open.
-    good_until = 0.0
-    _until = 0.0
+    response_class = StrictResponse
+    # The `monotonic()` deadlines for reusing the connection and for establishing it.
+    reusable_until = 0.0
+    _connect_deadline = 0.0
     _peer: str | None = None
     _pending: list[bytes] | None = None
-    _own: Mapping[Any, str]
+    _request_headers: Mapping[Any, str]
 
     def _new_conn(self) -> GuardedSocket:
-        budget = sockets.current()
+        budget = sockets.get_budget()
         budget.phase = sockets.DNS
-        addresses = guard.verified_addresses(self.host, budget.options, timeout=budget.left())
+        addresses = guard.resolve_and_validate(self.host, budget.options, timeout=budget.left())
         budget.phase = sockets.CONNECT
-        self._until = min(monotonic() + budget.connect_timeout, budget.deadline)
+        self._connect_deadline = min(monotonic() + budget.connect_timeout, budget.deadline)
         try:
             if budget.options.proxy:
-                proxy, address = proxy_at(budget.options.proxy), first_choice(addresses)
-                connection = proxy.connect(address, self.port, until=self._until)
+                proxy, address = proxy_at(budget.options.proxy), choose_address(addresses)
+                connection = proxy.connect(address, self.port, until=self._connect_deadline)
             else:
-                connection = dial(addresses, self.port, until=self._until)
+                connection = open_connection(addresses, self.port, until=self._connect_deadline)
         except TimeoutError as error:
             raise ConnectTimeoutError(self, "connect timed out") from error
         except OSError as error:
             raise NewConnectionError(self, "connect failed") from error
-        self.good_until = monotonic() + budget.options.conn_max_age
+        self.reusable_until = monotonic() + budget.options.conn_max_age
         budget.peer = self._peer = connection.peer
         return connection
 
     @property
     def is_connected(self) -> bool:
-        """Whether the pool may use this connection again: urllib3 asks before it does."""
-        if not isinstance(self.sock, GuardedSocket) or self.sock.spoiled:
+        """Whether the connection can be reused. urllib3 checks this when it takes one from the pool."""
+        if not isinstance(self.sock, GuardedSocket) or self.sock.has_trailing_data:
             return False
-        if sockets.current().fresh_only or monotonic() > self.good_until:
+        if sockets.get_budget().fresh_only or monotonic() > self.reusable_until:
             return False
         return super().is_connected
 
     def request(self, method: str, url: str, *args: Any, **kwargs: Any) -> None:
-        """Send head and body in one piece, to exactly the path the URL has: urllib3 would re-encode it."""
-        budget = sockets.current()
+        """Send the headers and the body in one write, using the original path, which urllib3 re-encodes."""
+        budget = sockets.get_budget()
         if self.sock is None:
             self.connect()
         else:
@@ -132,25 +132,25 @@ class GuardedConnection(HTTPConnection):
             budget.peer = self._peer
         if not isinstance(self.sock, GuardedSocket):
             self.close()
-            raise RuntimeError("urllib3 opened a connection the guard has not seen")
+            raise RuntimeError("urllib3 opened a connection that bypasses the address guard")
         self.sock.budget = budget
         budget.phase = sockets.SEND
-        self._pending, self._own = [], budget.headers
+        self._pending, self._request_headers = [], budget.headers
         super().request(method, budget.path, *args, **kwargs)
         pending, self._pending = b"".join(self._pending), None
         self.sock.sendall(pending)
         budget.phase = sockets.WAIT
 
     def putheader(self, header: str | bytes, *values: Any) -> None:
-        """Write a header if it is the request's own.
+        """Write a header only if it belongs to the original request.
 
-        Tools that watch this process add others, such as `baggage`, which tell strangers of its inside.
+        Monitoring tools inject headers such as `baggage`, which would leak internal details to third parties.
         """
-        if header == "Host" or self._own.get(header) == values[0]:
+        if header == "Host" or self._request_headers.get(header) == values[0]:
             http.client.HTTPConnection.putheader(self, header, *values)
 
     def send(self, data: Any) -> None:
-        """Collect what `request` sends."""
+        """Buffer the data while `request()` is running."""
         if self._pending is None:
             super().send(data)
         else:
@@ -158,131 +158,132 @@ class GuardedConnection(HTTPConnection):
 
 
 class GuardedTLSConnection(GuardedConnection, HTTPSConnection):
-    """The same for https: the handshake happens on the verified socket, for the host's name."""
+    """A guarded HTTPS connection. The handshake uses the validated socket and verifies the host name."""
 
     def connect(self) -> None:
-        """Open the connection. urllib3's own way reads sockets where no limit of ours holds."""
+        """Open the connection. urllib3's implementation would read from the socket without any limits."""
         plain = self._new_conn()
-        sockets.current().phase = sockets.TLS
-        context = self.ssl_context or client_context()
+        sockets.get_budget().phase = sockets.TLS
+        context = self.ssl_context or get_client_context()
         self.sock = connection = GuardedTLSSocket(plain, context, self.host.strip("[]").rstrip("."))
-        connection.shake_hands(self._until, owner=sockets.current().owner)
+        connection.do_handshake(self._connect_deadline, owner=sockets.get_budget().owner)
         self.is_verified = True
 
 
-class _SilentInAttempts(logging.Filter):
-    """urllib3 logs URLs with their query, which may hold a secret; the attempt's record has the facts."""
+class _AttemptLogFilter(logging.Filter):
+    """Suppress urllib3's logs during attempts, because they include query strings that can hold secrets."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        return sockets.running.get() is None
+        return sockets.current_budget.get() is None
 
 
-_silent = _SilentInAttempts()
+_log_filter = _AttemptLogFilter()
 for _name in ("urllib3.connection", "urllib3.connectionpool"):
-    logging.getLogger(_name).addFilter(_silent)
+    logging.getLogger(_name).addFilter(_log_filter)
 
 
-Key = tuple[str, str, int, Certificates | None]
+PoolKey = tuple[str, str, int, Certificates | None]
 
-# Seconds between two looks for pools that nobody uses any more.
-_SWEEP_EVERY = 10.0
+# How often unused pools are removed.
+_SWEEP_INTERVAL_SECONDS = 10.0
 
 
-class Idle:
-    """The idle connections of one host, the last one used first. Lists need no lock for that.
+class IdleConnections:
+    """A LIFO queue of one host's idle connections. List operations are atomic, so it needs no lock.
 
-    It is empty until there are some: urllib3's own queue begins with a None for each, which takes time. And
-    what is too old to be used again is closed, or a busy host would keep what its busiest moment has opened.
+    The queue starts empty, whereas urllib3's queue is filled with None, which is slow. Expired connections
+    are closed so that a busy host does not keep its peak number of connections.
     """
 
     def __init__(self, maxsize: int) -> None:
-        self._most = maxsize
+        self._max_size = maxsize
         self._connections: list[Any] = []
 
     def put(self, connection: Any, block: bool = False, timeout: float | None = None) -> None:
-        """Keep a connection. Raises queue.Full."""
-        if len(self._connections) >= self._most:
+        """Add a connection. Raises queue.Full."""
+        if len(self._connections) >= self._max_size:
             raise queue.Full
         if connection is None:
             return
         self._connections.append(connection)
         oldest = next(iter(self._connections), connection)
-        if oldest.good_until < monotonic():
-            with suppress(ValueError):  # somebody has just taken it, and sees that it is too old
+        if oldest.reusable_until < monotonic():
+            # Another thread took the connection and will find that it has expired.
+            with suppress(ValueError):
                 self._connections.remove(oldest)
                 oldest.close()
 
     def get(self, block: bool = False, timeout: float | None = None) -> Any:
-        """Return a connection. Raises queue.Empty."""
+        """Remove and return the most recently used connection. Raises queue.Empty."""
         try:
             return self._connections.pop()
         except IndexError:
             raise queue.Empty from None
 
     def qsize(self) -> int:
-        """Return how many there are."""
+        """Return the number of idle connections."""
         return len(self._connections)
 
 
 class GuardedPool(HTTPConnectionPool):
-    """What connects to one host."""
+    """The HTTP connection pool for one host."""
 
-    QueueCls = Idle  # type: ignore[assignment]
+    QueueCls = IdleConnections  # type: ignore[assignment]
     ConnectionCls = GuardedConnection
 
 
 class GuardedTLSPool(HTTPSConnectionPool):
-    """The same for https."""
+    """The HTTPS connection pool for one host."""
 
-    QueueCls = Idle  # type: ignore[assignment]
+    QueueCls = IdleConnections  # type: ignore[assignment]
     ConnectionCls = GuardedTLSConnection
 
 
 class GuardedPools(PoolManager):
-    """The pools of one transport.
+    """The connection pools of one transport.
 
-    The least recently used pool makes room for a new one, and a pool whose connections are all too old
-    to be used again is dropped. A dropped pool closes its connections once no attempt uses it.
+    At the limit, the least recently used pool is evicted. A pool is also evicted when all its connections
+    have expired. An evicted pool closes its connections once no attempt uses it.
     """
 
     def __init__(self, options: NetOptions) -> None:
         super().__init__(num_pools=options.pools, maxsize=options.per_host, block=False)
         self.pool_classes_by_scheme = {"http": GuardedPool, "https": GuardedTLSPool}
         self._options = options
-        self._used: dict[Key, float] = {}
+        self._last_used_at: dict[PoolKey, float] = {}
         self._next_sweep = 0.0
-        self._sweeping = Lock()
+        self._sweep_lock = Lock()
 
-    def pool_of(self, target: Target, certificates: Certificates | None = None) -> HTTPConnectionPool:
-        """Return the target's pool, a new one if need be; whoever has other certificates has another pool."""
+    def get_pool(self, target: Target, certificates: Certificates | None = None) -> HTTPConnectionPool:
+        """Get or create the pool for a target. Each set of certificates has a separate pool."""
         key = (target.scheme, target.host, target.port, certificates)
         now = monotonic()
-        self._used[key] = now
-        if now >= self._next_sweep and self._sweeping.acquire(blocking=False):
+        self._last_used_at[key] = now
+        if now >= self._next_sweep and self._sweep_lock.acquire(blocking=False):
             try:
                 self._sweep(now)
             finally:
-                self._sweeping.release()
+                self._sweep_lock.release()
         pool = self.pools.get(key)  # type: ignore[call-overload]
-        return pool or self.connection_from_pool_key(key, self._context(target, certificates))  # type: ignore[arg-type]
+        return pool or self.connection_from_pool_key(key, self._build_pool_arguments(target, certificates))  # type: ignore[arg-type]
 
-    def _context(self, target: Target, certificates: Certificates | None) -> dict[str, Any]:
+    def _build_pool_arguments(self, target: Target, certificates: Certificates | None) -> dict[str, Any]:
         context = {"scheme": target.scheme, "host": target.host, "port": target.port}
         if target.scheme == "https":
-            context["ssl_context"] = client_context(self._options.ca_bundle, certificates)
+            context["ssl_context"] = get_client_context(self._options.ca_bundle, certificates)
         return context | self.connection_pool_kw
 
     def _sweep(self, now: float) -> None:
-        self._next_sweep = now + _SWEEP_EVERY
+        self._next_sweep = now + _SWEEP_INTERVAL_SECONDS
         oldest = now - self._options.conn_max_age
-        for key, used in list(self._used.items()):
+        for key, used in list(self._last_used_at.items()):
             if used < oldest:
-                self._used.pop(key, None)
+                self._last_used_at.pop(key, None)
                 self.pools.pop(key, None)  # type: ignore[call-overload]
 
 
-class Reply(requests.Response):
-    """A response without the cost of a cookie jar and of guessing an encoding."""
+class MinimalResponse(requests.Response):
+    """A response that skips the cookie jar and encoding detection, both of which are slow."""
 
     def __init__(self, request: requests.PreparedRequest, raw: Any) -> None:
         self._content = False  # type: ignore[assignment]  # "not read yet"
@@ -299,7 +300,7 @@ class Reply(requests.Response):
 
 
 class GuardedAdapter(HTTPAdapter):
-    """Sends `Prepared` requests over guarded connections."""
+    """An adapter that sends prepared requests over guarded connections."""
 
     def __init__(self, options: NetOptions) -> None:
         self._pools = GuardedPools(options)
@@ -312,24 +313,24 @@ class GuardedAdapter(HTTPAdapter):
     def get_connection_with_tls_context(
         self, request: requests.PreparedRequest, verify: Any, proxies: Any = None, cert: Any = None
     ) -> HTTPConnectionPool:
-        """Return the target's pool. What is asked for verification, proxies and client keys has no effect."""
-        if not isinstance(request, Prepared):
-            raise TypeError("only requests with a checked target are sent")
-        return self._pools.pool_of(request.target, request.certificates)
+        """Return the target's pool. The `verify`, `proxies` and `cert` arguments are ignored."""
+        if not isinstance(request, GuardedRequest):
+            raise TypeError("the request must have a validated target")
+        return self._pools.get_pool(request.target, request.certificates)
 
     def request_url(self, request: requests.PreparedRequest, proxies: Any) -> str:
-        """Return the path and query as checked; never the absolute form meant for proxies."""
-        if not isinstance(request, Prepared):
-            raise TypeError("only requests with a checked target are sent")
+        """Return the validated path and query, never the absolute URL that a proxy would receive."""
+        if not isinstance(request, GuardedRequest):
+            raise TypeError("the request must have a validated target")
         return request.target.path
 
     def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
-        """The pool's context verifies; the stock method reads the bundle again for each connection."""
+        """Do nothing. The pool's TLS context verifies certificates without reloading the CA bundle."""
 
     def proxy_manager_for(self, proxy: str, **proxy_kwargs: Any) -> Any:
-        """There are no proxies. Raises TypeError."""
+        """Raise TypeError. Guarded connections open their own tunnel through PROXY_URL."""
         raise TypeError("proxies are not supported")
 
     def build_response(self, req: requests.PreparedRequest, resp: Any) -> requests.Response:
-        """Wrap urllib3's response; cookies are not looked at."""
-        return Reply(req, resp)
+        """Wrap urllib3's response without parsing cookies."""
+        return MinimalResponse(req, resp)

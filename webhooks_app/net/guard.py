@@ -1,7 +1,7 @@
-"""From a URL to addresses that may be dialled, or a typed refusal.
+"""SSRF protection: resolve host names and validate their addresses.
 
-The check that counts happens at connect time, once for each new connection, and only an address that
-passed it is dialled; the check at registration is early feedback (R13).
+Addresses are validated for each new connection, and only a validated address is used. The check at
+registration only gives early feedback (rule R13).
 """
 
 import os
@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 
 def target_of(url: str, options: NetOptions) -> Target:
-    """Check grammar, port and name; a name in `static_hosts` skips the name rules. Raises Refused."""
+    """Validate a URL's syntax, port and host name. Raises Refused.
+
+    Names in `static_hosts` are exempt from the host name rules.
+    """
     target = parse_url(url, options.rules)
     if static_addresses(target.host, options.static_hosts) is None:
         check_name(target.host, options.rules)
@@ -30,59 +33,60 @@ def target_of(url: str, options: NetOptions) -> Target:
 
 
 def check_registration(url: str, options: NetOptions) -> Target:
-    """Early feedback when an endpoint is created or changed: grammar, name, then its present addresses.
+    """Validate a URL and its current addresses when an endpoint is created or changed.
 
-    Raises Refused, or ResolutionError when the name does not resolve within `dns_timeout`.
+    Raises Refused, or ResolutionError if the name does not resolve within `dns_timeout`.
     """
     target = target_of(url, options)
-    verified_addresses(target.host, options, timeout=options.dns_timeout)
+    resolve_and_validate(target.host, options, timeout=options.dns_timeout)
     return target
 
 
-def verified_addresses(host: str, options: NetOptions, *, timeout: float) -> list[str]:
-    """Look a name up once, and return the addresses that may be dialled.
+def resolve_and_validate(host: str, options: NetOptions, *, timeout: float) -> list[str]:
+    """Resolve a host name once and return its validated addresses.
 
-    `timeout` in seconds; the options' `dns_timeout` applies as well. Raises ResolutionError, or Refused
-    when any of the answers is bad.
+    The lookup is limited by both `timeout` (seconds) and `options.dns_timeout`. Raises ResolutionError, or
+    Refused if any address is blocked.
     """
     answers = resolve(host, timeout=min(timeout, options.dns_timeout), static_hosts=options.static_hosts)
-    return _checked(host, answers, options)
+    return _validate_addresses(host, answers, options)
 
 
-def question(host: str, options: NetOptions) -> "Future[Answer]":
-    """Ask for the addresses of a name; `verified` takes the answer. Raises OutOfResources."""
+def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
+    """Start a DNS lookup. Pass its result to `validate_lookup()`. Raises OutOfResources."""
     addresses = static_addresses(host, options.static_hosts)
     if addresses is None:
-        return _look_ups.ask(host)
-    known: Future[Answer] = Future()
-    known.set_result(Answer(addresses))
+        return _resolver.start_lookup(host)
+    known: Future[LookupResult] = Future()
+    known.set_result(LookupResult(addresses))
     return known
 
 
-def verified(host: str, answer: "Answer", options: NetOptions) -> list[str]:
-    """Return the addresses of an answer that may be dialled. Raises what `verified_addresses` does."""
+def validate_lookup(host: str, answer: "LookupResult", options: NetOptions) -> list[str]:
+    """Return the validated addresses of a lookup. Raises ResolutionError, Refused or OutOfResources."""
     if answer.failure or not answer.addresses:
         if answer.failure:
-            _open_socket().close()  # without a free file no question was sent
+            _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
         raise ResolutionError(answer.failure or "no_address")
-    return _checked(host, answer.addresses, options)
+    return _validate_addresses(host, answer.addresses, options)
 
 
-def _checked(host: str, answers: Iterable[str], options: NetOptions) -> list[str]:
+def _validate_addresses(host: str, answers: Iterable[str], options: NetOptions) -> list[str]:
     rules = rules_for(host, options.rules)
     addresses = check_addresses(answers, rules)
     for address in addresses:
-        # A name of ALLOW_HOSTS may have private addresses, but this machine's own only ALLOW_NETWORKS admits.
-        if is_own(address) and not is_admitted(address, options.rules):
-            told = "the name resolves to one of our own addresses"
-            raise Refused("R12", told, setting="ALLOW_NETWORKS")
+        # ALLOW_HOSTS permits private addresses, but this machine's addresses also need ALLOW_NETWORKS.
+        if is_local_address(address) and not is_admitted(address, options.rules):
+            message = "the name resolves to one of our own addresses"
+            raise Refused("R12", message, setting="ALLOW_NETWORKS")
     return addresses
 
 
-def is_own(address: str) -> bool:
-    """True for an address of this machine: only for those the kernel chooses the same source address.
+def is_local_address(address: str) -> bool:
+    """Return whether an address belongs to this machine.
 
-    Connecting a datagram socket sends no packet.
+    The kernel uses the destination as the source address only if it is local. Connecting a datagram socket
+    reveals the source address without sending a packet.
     """
     with _open_socket(socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6) as probe:
         try:
@@ -93,7 +97,7 @@ def is_own(address: str) -> bool:
 
 
 def _open_socket(family: int = socket.AF_INET) -> socket.socket:
-    """Open a datagram socket. Raises OutOfResources: whoever runs out of files must not blame a receiver."""
+    """Open a datagram socket. Raises OutOfResources, which does not count as a failure of the endpoint."""
     try:
         return socket.socket(family, socket.SOCK_DGRAM)
     except OSError as error:
@@ -101,7 +105,7 @@ def _open_socket(family: int = socket.AF_INET) -> socket.socket:
 
 
 class ResolutionError(Exception):
-    """A name has no answer. `detail`: not_found, temporary, failed, no_address, dns_timeout."""
+    """A DNS lookup failed. `detail` is not_found, temporary, failed, no_address or dns_timeout."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(detail)
@@ -109,9 +113,9 @@ class ResolutionError(Exception):
 
 
 def resolve(host: str, *, timeout: float, static_hosts: StaticHosts = ()) -> tuple[str, ...]:
-    """Return every address of `host` (A and AAAA), unchecked, waiting at most `timeout` seconds.
+    """Return the A and AAAA addresses of `host` without validating them.
 
-    Raises ResolutionError.
+    Raises ResolutionError if the lookup fails or takes more than `timeout` seconds.
     """
     addresses = static_addresses(host, static_hosts)
     if addresses is None:
@@ -123,7 +127,7 @@ def resolve(host: str, *, timeout: float, static_hosts: StaticHosts = ()) -> tup
 
 @lru_cache(maxsize=1024)
 def static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...] | None:
-    """Return the addresses configured for a lower-case name, else None; the longest suffix wins."""
+    """Return the static addresses of a lowercase name, or None. The longest matching suffix is used."""
     table = {name.lower(): addresses for name, addresses in static_hosts}
     if host in table:
         return table[host]
@@ -132,12 +136,12 @@ def static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...] | 
     return next((table[suffix] for suffix in suffixes if suffix in table), None)
 
 
-# A question is repeated after 0.25 s, then after twice as long each time, and given up after some 8 s.
-FIRST_WAIT = 0.25
-QUESTIONS = 5
-# Of an answer that has more the rest is neither checked nor dialled.
-MOST_ADDRESSES = 32
-_DETAILS = {
+# The timeout doubles with each try, so a lookup fails after about 8 seconds.
+INITIAL_DNS_TIMEOUT_SECONDS = 0.25
+MAX_DNS_TRIES = 5
+# Further addresses in a DNS response are ignored.
+MAX_ADDRESSES = 32
+_ERROR_DETAILS = {
     "ARES_ENOTFOUND": "not_found",
     "ARES_ENODATA": "not_found",
     "ARES_ESERVFAIL": "temporary",
@@ -146,81 +150,82 @@ _DETAILS = {
 }
 
 
-class Answer(NamedTuple):
-    """What became of a question; `failure` is the detail of a ResolutionError."""
+class LookupResult(NamedTuple):
+    """The result of a DNS lookup. `failure` is the `detail` of a ResolutionError."""
 
     addresses: tuple[str, ...] = ()
     failure: str = ""
 
 
-class LookUps:
-    """The look-ups of one process; whoever wants the same name at the same time waits for the same answer."""
+class Resolver:
+    """The DNS resolver of one process. Concurrent lookups of the same name share one query."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._open: dict[str, Future[Answer]] = {}
+        self._open: dict[str, Future[LookupResult]] = {}
         self._channel: pycares.Channel | None = None
 
     def wait_for(self, host: str, timeout: float) -> tuple[str, ...]:
-        """Return the answer. Raises ResolutionError, and OutOfResources when it cannot even be asked for."""
-        question = self.ask(host)
+        """Return a host's addresses. Raises ResolutionError, or OutOfResources if no query can be sent."""
+        lookup = self.start_lookup(host)
         try:
-            answer = question.result(timeout)
+            answer = lookup.result(timeout)
         except TimeoutError:
-            answer = Answer(failure="dns_timeout")
+            answer = LookupResult(failure="dns_timeout")
         if answer.failure:
-            _open_socket().close()  # without a free file no question was sent
+            _open_socket().close()  # Raise OutOfResources if the cause is a lack of file descriptors.
             raise ResolutionError(answer.failure)
         return answer.addresses
 
-    def ask(self, host: str) -> Future[Answer]:
-        """Return the question for a name, which may have been asked already. Raises OutOfResources."""
+    def start_lookup(self, host: str) -> Future[LookupResult]:
+        """Return the pending lookup for a host, or start one. Raises OutOfResources."""
         with self._lock:
-            question = self._open.get(host)
-            return self._ask(host) if question is None or question.done() else question
+            lookup = self._open.get(host)
+            return self._send_query(host) if lookup is None or lookup.done() else lookup
 
-    def _ask(self, host: str) -> Future[Answer]:
-        """Send the question.
+    def _send_query(self, host: str) -> Future[LookupResult]:
+        """Send a DNS query.
 
-        The trailing dot makes the name absolute: search domains, which lead to internal names, are not tried.
+        The trailing dot makes the name absolute, so that search domains cannot turn it into an internal name.
         """
         import pycares
 
-        question: Future[Answer] = Future()
+        lookup: Future[LookupResult] = Future()
 
-        def note(result: pycares.AddrInfoResult | None, error: int | None) -> None:
-            # Whoever comes later asks anew. Not under the lock: who holds it may wait for this thread.
-            if self._open.get(host) is question:
+        def on_result(result: pycares.AddrInfoResult | None, error: int | None) -> None:
+            # Later callers start a new query. Taking the lock here could deadlock, because its holder may be
+            # waiting for this thread.
+            if self._open.get(host) is lookup:
                 self._open.pop(host, None)
             if result is None:
                 name = pycares.errno.errorcode.get(error or 0, "")
-                question.set_result(Answer(failure=_DETAILS.get(name, "failed")))
+                lookup.set_result(LookupResult(failure=_ERROR_DETAILS.get(name, "failed")))
             else:
-                nodes = result.nodes[:MOST_ADDRESSES]
-                question.set_result(Answer(tuple(node.addr[0].decode() for node in nodes)))
+                nodes = result.nodes[:MAX_ADDRESSES]
+                lookup.set_result(LookupResult(tuple(node.addr[0].decode() for node in nodes)))
 
         if self._channel is None:
             try:
-                self._channel = pycares.Channel(timeout=FIRST_WAIT, tries=QUESTIONS)
+                self._channel = pycares.Channel(timeout=INITIAL_DNS_TIMEOUT_SECONDS, tries=MAX_DNS_TRIES)
             except pycares.AresError as error:
                 raise OutOfResources from error
-        self._open[host] = question
-        self._channel.getaddrinfo(f"{host}.", None, type=socket.SOCK_STREAM, callback=note)
-        return question
+        self._open[host] = lookup
+        self._channel.getaddrinfo(f"{host}.", None, type=socket.SOCK_STREAM, callback=on_result)
+        return lookup
 
 
-_look_ups = LookUps()
+_resolver = Resolver()
 
 
-def _start_anew() -> None:
-    """The thread that takes the answers does not exist in a forked child."""
-    global _look_ups
-    _look_ups = LookUps()
+def _reset_resolver() -> None:
+    """Replace the resolver after a fork, because its thread does not exist in the child."""
+    global _resolver
+    _resolver = Resolver()
 
 
-os.register_at_fork(after_in_child=_start_anew)
+os.register_at_fork(after_in_child=_reset_resolver)
 
 
 def look_up(host: str, timeout: float) -> tuple[str, ...]:
-    """Ask the system's name servers. Raises ResolutionError."""
-    return _look_ups.wait_for(host, timeout)
+    """Resolve a host name with the system's DNS servers. Raises ResolutionError."""
+    return _resolver.wait_for(host, timeout)

@@ -1,4 +1,4 @@
-"""The `requests` transport: one request over a guarded connection, and the facts about it."""
+"""The `requests` transport, which sends each request over a guarded connection."""
 
 import os
 from functools import lru_cache
@@ -14,62 +14,62 @@ from ..exceptions import OutOfResources
 from ..scrubbing import unrecorded
 from . import guard
 from .connections import GuardedAdapter
-from .prepared import Prepared, prepared
-from .replies import failure_of, kept_headers, read_body
+from .prepared import GuardedRequest, prepare_request
+from .replies import classify_network_error, kept_headers, read_body
 from .request import NetOptions, Request
-from .sockets import Budget, running
+from .sockets import Budget, current_budget
 
-_KNOWN_URLS = 4_096
+_URL_CACHE_SIZE = 4_096
 
 
 class HttpTransport:
-    """Sends requests with `requests`; thread-safe, and rebuilt in a forked process."""
+    """A thread-safe transport based on `requests`. It opens new connections after a fork."""
 
     def __init__(self, options: NetOptions) -> None:
         self._options = options
-        self._target = lru_cache(maxsize=_KNOWN_URLS)(self._check)
+        self._target = lru_cache(maxsize=_URL_CACHE_SIZE)(self._validate_url)
         self._pid = os.getpid()
         self._adapter = GuardedAdapter(options)
         self._inherited: list[GuardedAdapter] = []
 
     def post(self, request: Request) -> AttemptResult:
-        """Send one request; whatever the network does is a result, never an exception.
+        """Send one request. Network errors are returned in the result.
 
-        A redirect is an answer like any other, and never followed. A kept connection that dies before
-        the first byte of a reply is replaced once, within the same attempt.
+        Redirects are not followed. If a reused connection fails before the first byte of the response, the
+        request is retried once on a new connection as part of the same attempt.
 
-        Raises OutOfResources when there was nothing to send it with.
+        Raises OutOfResources if a local problem prevents the request from being sent.
         """
         budget = Budget(request, self._options)
-        token = running.set(budget)
+        token = current_budget.set(budget)
         try:
             with unrecorded():
-                return self._attempt(request, budget)
+                return self._make_attempt(request, budget)
         except OutOfResources:
-            # The idle connections may be what is in the way.
+            # Closing the idle connections may free the missing resource.
             self.close()
             raise
         except Exception as error:
-            error_code, detail = failure_of(error, budget)
+            error_code, detail = classify_network_error(error, budget)
             return AttemptResult(
                 error=error_code, detail=detail, duration_ms=budget.duration_ms(), target_ip=budget.peer
             )
         finally:
-            running.reset(token)
+            current_budget.reset(token)
 
     def close(self) -> None:
         """Close the idle connections. The transport stays usable."""
-        self._own_adapter().close()
+        self._get_adapter().close()
 
-    def _check(self, url: str) -> Target:
+    def _validate_url(self, url: str) -> Target:
         return guard.target_of(url, self._options)
 
-    def _attempt(self, request: Request, budget: Budget) -> AttemptResult:
+    def _make_attempt(self, request: Request, budget: Budget) -> AttemptResult:
         target = self._target(request.url)
-        message = prepared(request, target)
-        # A copy: tools that watch this process put theirs into the message.
+        message = prepare_request(request, target)
+        # The headers are copied because monitoring tools add their own to the message.
         budget.path, budget.headers = target.path, dict(message.headers)
-        raw = self._exchange(message, budget)
+        raw = self._send_with_retry(message, budget)
         hidden = parts_of(request.secrets)
         headers = kept_headers(raw.headers.items(), hidden)
         body = read_body(raw, budget, request.reply_bytes, hidden)
@@ -84,22 +84,27 @@ class HttpTransport:
             body_complete=body.complete,
         )
 
-    def _exchange(self, message: Prepared, budget: Budget) -> Any:
-        adapter = self._own_adapter()
+    def _send_with_retry(self, message: GuardedRequest, budget: Budget) -> Any:
+        adapter = self._get_adapter()
         try:
             return _send(adapter, message, budget)
         except Exception as error:
             if not self._was_stale(error, budget):
                 raise
-        budget.start_afresh()
+        budget.reset_for_retry()
         return _send(adapter, message, budget)
 
     def _was_stale(self, error: Exception, budget: Budget) -> bool:
-        """Whether a kept connection turned out to be closed already: the receiver has answered nothing."""
-        return budget.reused and budget.received == 0 and failure_of(error, budget).error == "reset"
+        """Return whether a reused connection was closed before any part of the response arrived."""
+        return (
+            budget.reused and budget.received == 0 and classify_network_error(error, budget).error == "reset"
+        )
 
-    def _own_adapter(self) -> GuardedAdapter:
-        """Two processes must not share a connection. The parent's adapter is kept: its locks may be held."""
+    def _get_adapter(self) -> GuardedAdapter:
+        """Return this process's adapter, because processes must not share connections.
+
+        The parent's adapter stays referenced after a fork. Closing it could block on an inherited lock.
+        """
         if self._pid != os.getpid():
             self._inherited.append(self._adapter)
             self._adapter = GuardedAdapter(self._options)
@@ -108,11 +113,11 @@ class HttpTransport:
 
 
 @lru_cache(maxsize=64)
-def _timeout(seconds: float) -> urllib3.Timeout:
-    """Only a second line of defence: the guarded sockets keep the time."""
+def _build_timeout(seconds: float) -> urllib3.Timeout:
+    """Return a fallback timeout. The guarded sockets enforce the actual deadline."""
     return urllib3.Timeout(connect=seconds, read=seconds)
 
 
-def _send(adapter: GuardedAdapter, message: Prepared, budget: Budget) -> Any:
-    timeout: Any = _timeout(budget.total_timeout)
+def _send(adapter: GuardedAdapter, message: GuardedRequest, budget: Budget) -> Any:
+    timeout: Any = _build_timeout(budget.total_timeout)
     return adapter.send(message, stream=True, timeout=timeout).raw

@@ -3,11 +3,11 @@
 import requests
 
 from ..core.ssrf import Target
-from .request import Certificates, Request, checked_headers
+from .request import Certificates, Request, prepare_headers
 
 
-class Prepared(requests.PreparedRequest):
-    """A prepared request that remembers its target."""
+class GuardedRequest(requests.PreparedRequest):
+    """A prepared request with its validated target and certificates."""
 
     def __init__(self, target: Target, certificates: Certificates | None) -> None:
         super().__init__()
@@ -15,13 +15,13 @@ class Prepared(requests.PreparedRequest):
         self.url = target.url
 
 
-def prepared(request: Request, target: Target) -> Prepared:
+def prepare_request(request: Request, target: Target) -> GuardedRequest:
     """Build the request that `requests` sends to `target`. Raises BadRequestError."""
-    headers = checked_headers(request)
+    headers = prepare_headers(request)
     headers["Content-Length"] = str(len(request.body))
-    result = Prepared(target, request.certificates)
+    result = GuardedRequest(target, request.certificates)
     result.method = request.method
-    # Nobody looks names up in another case; a CaseInsensitiveDict costs a tenth of the whole request.
+    # No code needs case-insensitive lookups, and a CaseInsensitiveDict adds 10% to a request's CPU time.
     result.headers = headers  # type: ignore[assignment]
     result.body = request.body
     return result

@@ -1,7 +1,7 @@
-"""The proxy that requests leave through (PROXY_URL).
+"""The outgoing proxy that PROXY_URL configures.
 
-It is told the verified address, never a name, so it cannot be led anywhere else. Its own faults are nobody
-else's: a delivery that did not get past it waits, and no receiver is blamed.
+The proxy receives a validated IP address instead of a host name, so DNS cannot redirect it. If the proxy
+itself fails, deliveries are postponed and the failure does not count against their endpoints.
 """
 
 import logging
@@ -17,20 +17,19 @@ from urllib.parse import unquote, urlsplit
 
 from ..exceptions import OutOfResources, ProxyUnavailable
 from . import guard
-from .sockets import GuardedSocket, dial
+from .sockets import GuardedSocket, open_connection
 
 logger = logging.getLogger("webhooks_app.net")
 
-MAX_HEAD: Final = 8_192
-# Seconds. How long a proxy may think about a question that needs no network, and how long the answer holds.
-PROBE, PROBE_EVERY = 1.0, 5.0
-LOG_EVERY: Final = 60.0
+MAX_HEADER_BYTES: Final = 8_192
+PROBE_TIMEOUT_SECONDS, PROBE_INTERVAL_SECONDS = 1.0, 5.0
+LOG_INTERVAL_SECONDS: Final = 60.0
 
 
 class TunnelRefused(Exception):
-    """The proxy answers that it does not connect us: by its own rules (403), or because it cannot (5xx).
+    """The proxy did not open a tunnel, because its rules forbid it (403) or it could not connect (5xx).
 
-    Every policy tries that again: it may as well be a slip in the proxy's rules.
+    Every policy retries this error, because the proxy may be misconfigured.
     """
 
     def __init__(self, status: int) -> None:
@@ -39,125 +38,131 @@ class TunnelRefused(Exception):
 
 
 class Proxy:
-    """One proxy; thread-safe."""
+    """A thread-safe client for one proxy."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
         self.host, self.port = parts.hostname or "", parts.port or 80
-        names = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}"
-        self._login = f"Proxy-Authorization: Basic {b64encode(names.encode()).decode()}\r\n"
+        credentials = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}"
+        self._auth_header = f"Proxy-Authorization: Basic {b64encode(credentials.encode()).decode()}\r\n"
         if not parts.username:
-            self._login = ""
-        # Whether it answers nobody, as the last probe found.
-        self.is_silent = False
-        self._probed_at, self._logged_at = -PROBE_EVERY, -LOG_EVERY
+            self._auth_header = ""
+        # Whether the last probe received no response.
+        self.is_unresponsive = False
+        self._probed_at, self._logged_at = -PROBE_INTERVAL_SECONDS, -LOG_INTERVAL_SECONDS
 
     def connect(self, address: str, port: int, *, until: float) -> GuardedSocket:
-        """Return a connection that leads to this address.
+        """Open a tunnel to an address.
 
-        Raises TunnelRefused, TimeoutError when the receiver does not answer, and ProxyUnavailable.
+        Raises TunnelRefused, ProxyUnavailable, or TimeoutError if the receiver does not respond.
         """
-        self.watch()
+        self.schedule_probe()
         try:
-            connection = dial(self._addresses(), self.port, until=until)
+            connection = open_connection(self._resolve_host(), self.port, until=until)
         except OSError:
-            raise self.unavailable() from None
+            raise self.report_unavailable() from None
         try:
-            place = f"{place_of(address)}:{port}"
-            connection.sendall(f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{self._login}\r\n".encode())
-            self.check(_status(connection, until))
+            authority = f"{format_host(address)}:{port}"
+            connection.sendall(
+                f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{self._auth_header}\r\n".encode()
+            )
+            self.check_status(_read_status(connection, until))
         except TimeoutError:
             connection.close()
-            if self.is_silent:
-                raise self.unavailable() from None
+            if self.is_unresponsive:
+                raise self.report_unavailable() from None
             raise
         except OSError:
             connection.close()
-            raise self.unavailable() from None
+            raise self.report_unavailable() from None
         except BaseException:
             connection.close()
             raise
         connection.peer = address
         return connection
 
-    def check(self, status: int) -> None:
-        """Take the status of an answer, 0 for no HTTP. Raises TunnelRefused and ProxyUnavailable."""
+    def check_status(self, status: int) -> None:
+        """Check the status of a CONNECT response (0 if invalid). Raises TunnelRefused or ProxyUnavailable."""
         if status == 403 or 500 <= status <= 599:
             raise TunnelRefused(status)
         if not 200 <= status <= 299:
-            raise self.unavailable(f"answers {status}" if status else "answers no HTTP")
+            raise self.report_unavailable(
+                f"returned status {status}" if status else "sent an invalid response"
+            )
 
-    def unavailable(self, why: str = "does not answer") -> ProxyUnavailable:
-        """Return the fault of the proxy itself, and log it now and then."""
-        if monotonic() - self._logged_at > LOG_EVERY:
+    def report_unavailable(self, reason: str = "is not responding") -> ProxyUnavailable:
+        """Return a ProxyUnavailable exception, and log the reason at most once a minute."""
+        if monotonic() - self._logged_at > LOG_INTERVAL_SECONDS:
             self._logged_at = monotonic()
-            logger.error("the proxy of PROXY_URL %s; webhooks wait", why)
+            logger.error("The proxy in PROXY_URL %s. Deliveries are postponed.", reason)
         return ProxyUnavailable()
 
-    def watch(self) -> None:
-        """Begin to find out whether it answers; called for each new connection, and never waits.
+    def schedule_probe(self) -> None:
+        """Start a background probe if one is due. This is called for each new connection.
 
-        When a connection takes too long, that tells a frozen proxy from a receiver that does not answer.
+        After a timeout, the probe's result shows whether the proxy or the receiver is unresponsive.
         """
-        if monotonic() - self._probed_at > PROBE_EVERY:
+        if monotonic() - self._probed_at > PROBE_INTERVAL_SECONDS:
             self._probed_at = monotonic()
-            with suppress(RuntimeError):  # the system gives no thread: the next connection asks
+            with suppress(RuntimeError):  # If no thread can be started, a later connection tries again.
                 Thread(target=self.probe, name="webhooks-proxy", daemon=True).start()
 
     def probe(self) -> bool:
-        """Ask it something that needs no network; return whether it is silent.
+        """Send a request that the proxy handles locally, and return whether the proxy is unresponsive.
 
-        Any answer will do, and so will its hanging up: whoever hangs up is alive.
+        Any response, or a closed connection, shows that the proxy is running.
         """
-        question = f"OPTIONS * HTTP/1.1\r\nHost: {place_of(self.host)}\r\nConnection: close\r\n\r\n"
+        request = f"OPTIONS * HTTP/1.1\r\nHost: {format_host(self.host)}\r\nConnection: close\r\n\r\n"
         try:
-            with closing(dial(self._addresses(), self.port, until=monotonic() + PROBE)) as connection:
-                connection.sendall(question.encode())
+            with closing(
+                open_connection(self._resolve_host(), self.port, until=monotonic() + PROBE_TIMEOUT_SECONDS)
+            ) as connection:
+                connection.sendall(request.encode())
                 connection.recv(1)
-            self.is_silent = False
+            self.is_unresponsive = False
         except ConnectionResetError:
-            self.is_silent = False
+            self.is_unresponsive = False
         except OSError:
-            self.is_silent = True
-        except OutOfResources:  # which says nothing of the proxy
+            self.is_unresponsive = True
+        except OutOfResources:  # This is a local problem, so the proxy's state is unknown.
             pass
-        return self.is_silent
+        return self.is_unresponsive
 
-    def _addresses(self) -> tuple[str, ...]:
+    def _resolve_host(self) -> tuple[str, ...]:
         try:
             return (str(ip_address(self.host)),)
         except ValueError:
             pass
         try:
-            return guard.look_up(self.host, PROBE)
+            return guard.look_up(self.host, PROBE_TIMEOUT_SECONDS)
         except guard.ResolutionError as error:
-            raise OSError("the proxy's name has no address") from error
+            raise OSError("the proxy's host name does not resolve") from error
 
 
 @lru_cache(maxsize=4)
 def proxy_at(url: str) -> Proxy:
-    """Return the proxy of a URL."""
+    """Return the shared client for a proxy URL."""
     return Proxy(url)
 
 
-def place_of(host: str) -> str:
-    """Return a host or address as it stands before a port."""
+def format_host(host: str) -> str:
+    """Return a host for use in `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
 
 
-def first_choice(addresses: tuple[str, ...] | list[str]) -> str:
-    """Return the address that a proxy is told: it gets one, and not every proxy has IPv6."""
+def choose_address(addresses: tuple[str, ...] | list[str]) -> str:
+    """Choose the address to send to the proxy. IPv4 is preferred because some proxies lack IPv6."""
     return min(addresses, key=lambda address: ":" in address)
 
 
-def _status(connection: socket.socket, until: float) -> int:
-    """Read the answer to CONNECT, and nothing behind it. 0: it is no HTTP."""
+def _read_status(connection: socket.socket, until: float) -> int:
+    """Read only the CONNECT response from the socket. Return its status, or 0 if it is not valid HTTP."""
     head = bytearray()
-    while not head.endswith(b"\r\n\r\n") and len(head) < MAX_HEAD:
+    while not head.endswith(b"\r\n\r\n") and len(head) < MAX_HEADER_BYTES:
         connection.settimeout(max(0.001, until - monotonic()))
         byte = connection.recv(1)
         if not byte:
-            raise ConnectionResetError("the proxy has hung up")
+            raise ConnectionResetError("the proxy closed the connection")
         head += byte
     words = bytes(head).split(b" ", 2)
     is_http = head.startswith(b"HTTP/1.") and len(words) > 1 and len(words[1]) == 3 and words[1].isdigit()

@@ -1,4 +1,4 @@
-"""What is kept of a reply: capped while it is read, and made valid text."""
+"""Classify network errors, and truncate and sanitize responses for storage."""
 
 import errno
 import http.client
@@ -25,7 +25,7 @@ class Failure(NamedTuple):
 
 
 # X.509 verification results of OpenSSL (x509_vfy.h).
-CERTIFICATE_FAULTS = {
+CERTIFICATE_ERRORS = {
     9: "not_yet_valid",
     10: "expired",
     18: "self_signed",
@@ -35,8 +35,8 @@ CERTIFICATE_FAULTS = {
     62: "wrong_host",
     64: "wrong_host",
 }
-# What receivers say of a client certificate, in the names that OpenSSL has for their alerts (RFC 8446, 6.2).
-_CLIENT_FAULTS = {
+# Error details for the TLS alerts about client certificates, by OpenSSL name (RFC 8446, 6.2).
+_CLIENT_CERTIFICATE_ERRORS = {
     "certificate_required": "client_certificate_required",
     "certificate_expired": "client_certificate_expired",
     **dict.fromkeys(
@@ -53,37 +53,44 @@ _CLIENT_FAULTS = {
 }
 _CLOSED = (ssl.SSLEOFError, ssl.SSLZeroReturnError, http.client.RemoteDisconnected)
 _RESET = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError)
-UNREACHABLE = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL})
-_NOT_OPEN = frozenset({sockets.DNS, sockets.CONNECT, sockets.TLS})
+UNREACHABLE_ERRNOS = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL})
+_CONNECTING_PHASES = frozenset({sockets.DNS, sockets.CONNECT, sockets.TLS})
 
 
-def failure_of(error: BaseException, budget: Budget) -> Failure:
-    """Classify what an attempt raised; anything that is no failure of the network is raised again.
+def classify_network_error(error: BaseException, budget: Budget) -> Failure:
+    """Classify an exception from an attempt, or re-raise it if it is not a network error.
 
-    What is in the chain of exceptions decides, then the phase: urllib3 makes a refused connection look like
-    a timeout, and a handshake that times out like a read.
+    The result depends on the whole exception chain and on the phase, because urllib3 reports a refused
+    connection as a timeout and a handshake timeout as a read timeout.
     """
-    chain = list(_chain(error, budget.foreign))
-    for rule in (_of_ours, _of_tls, _of_system, _of_libraries):
-        for link in chain:
-            failure = rule(link, budget.phase)
+    chain = list(_walk_exception_chain(error, budget.outer_exception))
+    for classify in (
+        _classify_guard_error,
+        _classify_tls_error,
+        _classify_socket_error,
+        _classify_library_error,
+    ):
+        for cause in chain:
+            failure = classify(cause, budget.phase)
             if failure is not None:
                 return failure
     raise error
 
 
-def _chain(error: BaseException, foreign: BaseException | None) -> Iterator[BaseException]:
-    seen: set[int] = {id(foreign)}
-    waiting: list[object] = [error]
-    while waiting:
-        link = waiting.pop(0)
-        if isinstance(link, BaseException) and id(link) not in seen:
-            seen.add(id(link))
-            yield link
-            waiting += [getattr(link, "reason", None), link.__cause__, link.__context__, *link.args]
+def _walk_exception_chain(
+    error: BaseException, outer_exception: BaseException | None
+) -> Iterator[BaseException]:
+    seen: set[int] = {id(outer_exception)}
+    pending: list[object] = [error]
+    while pending:
+        cause = pending.pop(0)
+        if isinstance(cause, BaseException) and id(cause) not in seen:
+            seen.add(id(cause))
+            yield cause
+            pending += [getattr(cause, "reason", None), cause.__cause__, cause.__context__, *cause.args]
 
 
-def _of_ours(error: BaseException, phase: str) -> Failure | None:
+def _classify_guard_error(error: BaseException, phase: str) -> Failure | None:
     if isinstance(error, Refused):
         return Failure(error.code, error.rule)
     if isinstance(error, BadRequestError):
@@ -95,37 +102,41 @@ def _of_ours(error: BaseException, phase: str) -> Failure | None:
     return Failure("invalid_response", "too_large") if isinstance(error, TooMuchData) else None
 
 
-def _of_tls(error: BaseException, phase: str) -> Failure | None:
+def _classify_tls_error(error: BaseException, phase: str) -> Failure | None:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return Failure("tls", CERTIFICATE_FAULTS.get(error.verify_code, f"certificate_{error.verify_code}"))
+        return Failure("tls", CERTIFICATE_ERRORS.get(error.verify_code, f"certificate_{error.verify_code}"))
     if isinstance(error, ssl.SSLError) and not isinstance(error, _CLOSED):
         reason = (getattr(error, "reason", None) or "failed").lower()
-        return Failure("tls", client_fault(reason) or reason)
+        return Failure("tls", classify_tls_alert(reason) or reason)
     return None
 
 
-def client_fault(said: str) -> str | None:
-    """Return what a receiver has against our certificate, or that it wants one; None: something else."""
-    alert = said.lower().replace(" ", "_").partition("_alert_")[2]
-    return next((fault for name, fault in _CLIENT_FAULTS.items() if alert.startswith(name)), None)
+def classify_tls_alert(message: str) -> str | None:
+    """Return the error detail for a TLS alert about the client certificate, or None for other messages."""
+    alert = message.lower().replace(" ", "_").partition("_alert_")[2]
+    return next(
+        (detail for name, detail in _CLIENT_CERTIFICATE_ERRORS.items() if alert.startswith(name)), None
+    )
 
 
-def _of_system(error: BaseException, phase: str) -> Failure | None:
+def _classify_socket_error(error: BaseException, phase: str) -> Failure | None:
     if isinstance(error, TimeoutError):
-        return Failure(phase, f"{phase}_timeout") if phase in _NOT_OPEN else Failure("timeout", phase)
+        return (
+            Failure(phase, f"{phase}_timeout") if phase in _CONNECTING_PHASES else Failure("timeout", phase)
+        )
     if isinstance(error, ConnectionRefusedError):
         return Failure("connect", "refused")
     if isinstance(error, _CLOSED + _RESET):
-        how = "closed" if isinstance(error, _CLOSED) else "reset"
-        return Failure(phase if phase in _NOT_OPEN else "reset", how)
+        detail = "closed" if isinstance(error, _CLOSED) else "reset"
+        return Failure(phase if phase in _CONNECTING_PHASES else "reset", detail)
     if isinstance(error, http.client.HTTPException):
-        return Failure("invalid_response", _what_is_wrong(error))
-    if isinstance(error, OSError) and error.errno in UNREACHABLE:
+        return Failure("invalid_response", _describe_protocol_error(error))
+    if isinstance(error, OSError) and error.errno in UNREACHABLE_ERRNOS:
         return Failure("connect", "unreachable")
     return None
 
 
-def _what_is_wrong(error: http.client.HTTPException) -> str:
+def _describe_protocol_error(error: http.client.HTTPException) -> str:
     if isinstance(error, http.client.IncompleteRead):
         return "incomplete"
     if isinstance(error, http.client.BadStatusLine | http.client.UnknownProtocol):
@@ -135,8 +146,8 @@ def _what_is_wrong(error: http.client.HTTPException) -> str:
     return "too_many_headers" if type(error) is http.client.HTTPException else "malformed"
 
 
-def _of_libraries(error: BaseException, phase: str) -> Failure | None:
-    """What is left: bare exceptions of the libraries, as tests that mock the adapter raise them."""
+def _classify_library_error(error: BaseException, phase: str) -> Failure | None:
+    """Classify a library exception that has no underlying cause, such as one from a mocked adapter."""
     import requests
     import urllib3
 
@@ -147,29 +158,29 @@ def _of_libraries(error: BaseException, phase: str) -> Failure | None:
     if isinstance(error, requests.exceptions.SSLError):
         return Failure("tls", "failed")
     if isinstance(error, requests.ConnectionError) or type(error) is OSError:
-        return Failure(phase if phase in _NOT_OPEN else "reset", "failed")
+        return Failure(phase if phase in _CONNECTING_PHASES else "reset", "failed")
     if isinstance(error, urllib3.exceptions.HTTPError | OSError | ValueError):
         return Failure("invalid_response", "malformed")
     return None
 
 
 MAX_HEADERS = 64
-# Where all do not fit, long values are cut to this.
-MAX_HEADER_VALUE = 512
+# Values are truncated to this length if the headers exceed the limits or need sanitizing.
+MAX_HEADER_VALUE_LENGTH = 512
 MAX_HEADER_BYTES = 1_024
 
-# These steer the sender, so they are kept even from a reply with too many headers.
-_STEERING = frozenset({"retry-after", "webhook-delivery"})
+# These headers control retries and delivery, so they take priority when others are dropped.
+_PRIORITY_HEADERS = frozenset({"retry-after", "webhook-delivery"})
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 _PLAIN = re.compile(f"[\x20-\x7e\t]{{0,{MAX_HEADER_BYTES}}}").fullmatch
-_NO_BODY = frozenset({204, 304})
-# Headers that are looked at where there are too many to look through.
-MAX_STEERING = 4
+_BODYLESS_STATUSES = frozenset({204, 304})
+# The number of priority headers to keep if the headers are too large to search for secrets.
+MAX_PRIORITY_HEADERS = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """The first bytes of a body. `note` names what broke it, "" when nothing did."""
+    """The stored part of a response body. `note` is the error detail if reading it failed."""
 
     data: bytes = b""
     complete: bool = True
@@ -179,76 +190,101 @@ class Body:
 def kept_headers(
     headers: Iterable[tuple[str, str]], hidden: Sequence[Part] = ()
 ) -> tuple[tuple[str, str], ...]:
-    """Return at most 64 rows, 1 kB in all, without what is `hidden`; control characters become U+FFFD."""
-    given = tuple(headers)
-    if not is_searchable(_size(given), hidden):
-        steering = [row for row in given if row[0].lower() in _STEERING and len(row[1]) <= MAX_HEADER_VALUE]
-        given = tuple(steering[:MAX_STEERING])
+    """Return up to 64 headers, 1 kB in total, with secrets redacted and control characters replaced."""
+    received = tuple(headers)
+    if not is_searchable(_measure_headers(received), hidden):
+        priority = [
+            (name, value)
+            for name, value in received
+            if name.lower() in _PRIORITY_HEADERS and len(value) <= MAX_HEADER_VALUE_LENGTH
+        ]
+        received = tuple(priority[:MAX_PRIORITY_HEADERS])
     if hidden:
-        given = tuple((_unless_secret(name, hidden), _unless_secret(value, hidden)) for name, value in given)
-    if len(given) <= MAX_HEADERS and _PLAIN("".join(name + value for name, value in given)):
-        return given
-    rows = [(_text(name), _text(value)) for name, value in given]
-    if len(rows) > MAX_HEADERS or _size(rows) > MAX_HEADER_BYTES:
-        rows = sorted(rows, key=lambda row: row[0].lower() not in _STEERING)[:MAX_HEADERS]
-    while _size(rows) > MAX_HEADER_BYTES:
+        received = tuple((_redact(name, hidden), _redact(value, hidden)) for name, value in received)
+    if len(received) <= MAX_HEADERS and _PLAIN("".join(name + value for name, value in received)):
+        return received
+    rows = [(_sanitize_text(name), _sanitize_text(value)) for name, value in received]
+    if len(rows) > MAX_HEADERS or _measure_headers(rows) > MAX_HEADER_BYTES:
+        rows = sorted(rows, key=_is_low_priority)[:MAX_HEADERS]
+    while _measure_headers(rows) > MAX_HEADER_BYTES:
         rows.pop()
     return tuple(rows)
 
 
-def _unless_secret(text: str, hidden: Sequence[Part]) -> str:
+def _is_low_priority(header: tuple[str, str]) -> bool:
+    name, _ = header
+    return name.lower() not in _PRIORITY_HEADERS
+
+
+def _redact(text: str, hidden: Sequence[Part]) -> str:
     return HIDDEN if repeats(text.encode(), hidden) else text
 
 
-def _text(value: str) -> str:
-    return _CONTROL.sub("\ufffd", value[:MAX_HEADER_VALUE])
+def _sanitize_text(value: str) -> str:
+    return _CONTROL.sub("\ufffd", value[:MAX_HEADER_VALUE_LENGTH])
 
 
-def _size(rows: Sequence[tuple[str, str]]) -> int:
+def _measure_headers(rows: Sequence[tuple[str, str]]) -> int:
     return sum(len(name) + len(value) for name, value in rows)
 
 
-def read_body(raw: Any, budget: Budget, kept: int, hidden: Sequence[Part] = ()) -> Body:
-    """Return at most `kept` bytes, undecoded; the connection goes back to its pool only at the body's end.
+def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[Part] = ()) -> Body:
+    """Read up to `max_bytes` of the raw body. The connection is reused only if the whole body was read.
 
-    With something `hidden`, a body is kept only if all of it was read and repeats nothing of that. All others
-    look the same: a body that is cut could end within a secret, and a reason would help to guess it.
-    A body that breaks or drips never changes the verdict, which is the status.
+    If the request contains secrets (`hidden`), the body is stored only if it is complete and contains none of
+    them. Every other body is replaced with the same placeholder, because a truncated body could end inside a
+    secret and a specific reason would help an attacker to guess it.
+
+    Only the status determines the attempt's outcome. An incomplete or slow body does not change it.
     """
     budget.start_body()
     data = bytearray()
     complete, note = False, ""
     try:
-        complete = _read(raw, data, max(kept, SEARCHED) if kept and hidden else kept, budget)
+        complete = _read_into(
+            raw, data, max(max_bytes, SEARCHED) if max_bytes and hidden else max_bytes, budget
+        )
     except Exception as error:
-        failure = failure_of(error, budget)
+        failure = classify_network_error(error, budget)
         note = f"body_{failure.detail if failure.error == 'invalid_response' else failure.error}"
     finally:
         if not complete:
             raw.close()
         raw.release_conn()
-    return body_of(
-        data, kept, hidden, is_whole=complete, is_packed="content-encoding" in raw.headers, note=note
+    return sanitize_body(
+        data,
+        max_bytes,
+        hidden,
+        is_complete=complete,
+        is_compressed="content-encoding" in raw.headers,
+        note=note,
     )
 
 
-def body_of(
-    data: bytearray, kept: int, hidden: Sequence[Part], *, is_whole: bool, is_packed: bool, note: str
+def sanitize_body(
+    data: bytearray,
+    max_bytes: int,
+    hidden: Sequence[Part],
+    *,
+    is_complete: bool,
+    is_compressed: bool,
+    note: str,
 ) -> Body:
-    """Return what is kept of the bytes that were read."""
-    if hidden and (not is_whole or is_packed or repeats(bytes(data), hidden)):
-        return Body(HIDDEN.encode()[:kept], complete=False)
-    return Body(bytes(data[:kept]), is_whole and len(data) <= kept, note)
+    """Return the part of a body that can be stored, or a placeholder if it might contain a secret."""
+    if hidden and (not is_complete or is_compressed or repeats(bytes(data), hidden)):
+        return Body(HIDDEN.encode()[:max_bytes], complete=False)
+    return Body(bytes(data[:max_bytes]), is_complete and len(data) <= max_bytes, note)
 
 
-def _read(raw: Any, data: bytearray, kept: int, budget: Budget) -> bool:
-    if raw.status < 200 or (raw.status in _NO_BODY and "transfer-encoding" in raw.headers):
-        raw.close()  # RFC 9112 6.3: there is no body, whatever the headers say, and nothing to go on with
+def _read_into(raw: Any, data: bytearray, max_bytes: int, budget: Budget) -> bool:
+    if raw.status < 200 or (raw.status in _BODYLESS_STATUSES and "transfer-encoding" in raw.headers):
+        # The response has no body despite its headers (RFC 9112 6.3), so the connection cannot be reused.
+        raw.close()
         return True
-    while len(data) < kept:
-        chunk = raw.read1(kept - len(data), decode_content=False)
+    while len(data) < max_bytes:
+        chunk = raw.read1(max_bytes - len(data), decode_content=False)
         if not chunk:
             return True
         data += chunk
         budget.step()
-    return bool(kept and raw.length_remaining == 0)
+    return bool(max_bytes and raw.length_remaining == 0)

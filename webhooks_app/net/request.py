@@ -1,4 +1,4 @@
-"""What a transport is asked for, and the request that it sends."""
+"""Requests and network options, which both transports use."""
 
 import re
 from dataclasses import dataclass, field
@@ -13,20 +13,21 @@ StaticHosts = tuple[tuple[str, tuple[str, ...]], ...]
 
 @dataclass(frozen=True, slots=True)
 class NetOptions:
-    """Limits of one process's outgoing requests. Times in seconds, sizes in bytes.
+    """Options for a process's outgoing requests. Times are in seconds and sizes in bytes.
 
-    rules: what the guard admits.
-    static_hosts: (name, addresses) pairs; "*.suffix" covers everything under the suffix. Such names
-        skip DNS and the rules about names; the address rules still decide.
-    ca_bundle: PEM file or folder of hashed certificates used instead of certifi's bundle.
-    pools: hosts whose idle connections are kept; the least recently used one makes room.
-    per_host: idle connections kept for one host.
-    dns_timeout: longest wait for a look-up, within the attempt's total time.
-    body_timeout: longest wait for the body once the status is known; the status is the verdict.
-    max_wire: most bytes received in one attempt, status line and headers included.
-    transport: `auto`, `curl` or `requests`.
-    proxy: URL of the proxy that all requests leave through.
-    conn_max_age: a kept connection older than this is not used again, so that DNS changes are followed.
+    Attributes:
+        rules: The SSRF rules.
+        static_hosts: `(name, addresses)` pairs. `*.suffix` matches all subdomains. These names skip DNS and
+            the host name rules, but their addresses are still validated.
+        ca_bundle: A PEM file or a directory of hashed certificates that replaces certifi's bundle.
+        pools: The number of hosts with idle connections. The least recently used host is evicted.
+        per_host: The maximum number of idle connections per host.
+        dns_timeout: The timeout for a DNS lookup, which counts toward the total timeout.
+        body_timeout: The timeout for reading the body after the status has arrived.
+        max_wire: The maximum size of a response, including the status line and the headers.
+        conn_max_age: Older connections are not reused, so that DNS changes take effect.
+        transport: `auto`, `curl` or `requests`.
+        proxy: The URL of the proxy for all requests.
     """
 
     rules: Rules = field(default_factory=Rules)
@@ -44,11 +45,12 @@ class NetOptions:
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """What one receiver wants in the handshake, each as PEM text; "" for the usual.
+    """An endpoint's TLS credentials as PEM strings. An empty string selects the default.
 
-    own: the certificate that we present, and those between it and its authority.
-    key: its private key.
-    trusted: whom the receiver's certificate has to be from, instead of the public authorities.
+    Attributes:
+        own: The client certificate, followed by its intermediate certificates.
+        key: The private key of the client certificate.
+        trusted: The CA certificates to trust instead of the public certificate authorities.
     """
 
     own: str = ""
@@ -58,16 +60,19 @@ class Certificates:
 
 @dataclass(slots=True)
 class Request:
-    """One request. Times in seconds, sizes in bytes. (A frozen one would take three times as long to make.)
+    """An outgoing request. Times are in seconds and sizes in bytes.
 
-    headers: rows as sent. Host, Content-Length and Accept-Encoding belong to the transport; names that
-        would change the framing, and cookies, are refused. User-Agent is added when absent.
-    connect_timeout: for the TCP connection and the TLS handshake together.
-    total_timeout: for everything, from the look-up to the last byte that is read.
-    reply_bytes: how much of the reply's body is kept; no more is read, unless there are secrets.
-    secrets: values that no kept reply may repeat, so that up to 8 KiB are read to look for them.
-    owner: whose webhook it is; a receiver whose handshake costs too much closes TLS to its owner for a while.
-    certificates: what this receiver wants in the handshake.
+    The class is not frozen because that would make it three times slower to instantiate.
+
+    Attributes:
+        headers: `(name, value)` pairs. The transport sets Host, Content-Length, Accept-Encoding and a default
+            User-Agent. Cookies and headers that affect framing are rejected.
+        connect_timeout: The combined timeout for the TCP connection and the TLS handshake.
+        total_timeout: The timeout from the DNS lookup to the last byte of the response.
+        reply_bytes: How much of the response body to read and store.
+        secrets: Values that must not appear in a stored response. Up to 8 KiB are read to search for them.
+        owner: The endpoint owner. An expensive handshake temporarily blocks the owner's TLS connections.
+        certificates: The endpoint's TLS credentials.
     """
 
     url: str
@@ -88,7 +93,7 @@ _NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 
 
 class BadRequestError(Exception):
-    """A request that must not be sent. `detail`: "method" or "header"."""
+    """The request is invalid and must not be sent. `detail` is "method" or "header"."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(detail)
@@ -96,18 +101,18 @@ class BadRequestError(Exception):
 
 
 @lru_cache(maxsize=4_096)
-def _checked_name(name: str) -> str:
-    """Return the name of a header in small letters. Raises BadRequestError for what is none."""
+def _normalize_header_name(name: str) -> str:
+    """Return a header name in lowercase. Raises BadRequestError if it is invalid."""
     if not _NAME.fullmatch(name):
         raise BadRequestError("header")
     return name.lower()
 
 
-def checked_headers(request: Request) -> dict[str, str]:
-    """Return the headers of a request but for its length. Raises BadRequestError.
+def prepare_headers(request: Request) -> dict[str, str]:
+    """Validate a request and return its headers, except for Content-Length. Raises BadRequestError.
 
-    Header rows keep their order and case. Names are tokens and values visible ASCII (RFC 9110 5.1, 5.5):
-    the library below would send folded lines and raw bytes. A repeated name is refused.
+    Order and case are preserved. Names must be unique tokens and values must be printable ASCII (RFC 9110
+    5.1, 5.5), because the HTTP libraries would send folded lines and raw bytes unchanged.
     """
     if not _METHOD.fullmatch(request.method):
         raise BadRequestError("method")
@@ -118,7 +123,7 @@ def checked_headers(request: Request) -> dict[str, str]:
     for name, value in request.headers:
         if value != value.strip(" "):
             raise BadRequestError("header")
-        names.add(_checked_name(name))
+        names.add(_normalize_header_name(name))
     if len(names) < len(request.headers) or names & OF_TRANSPORT:
         raise BadRequestError("header")
     headers = dict(request.headers)

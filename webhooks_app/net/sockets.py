@@ -1,7 +1,7 @@
-"""Sockets that obey the attempt's limits, and the dialling of verified addresses.
+"""Sockets that connect to validated addresses and enforce an attempt's time and size limits.
 
-Limits sit here, below HTTP: status line, headers, interim answers, chunk framing and body are bounded
-by time and by bytes alike, whatever the libraries above do.
+The limits apply below the HTTP library, so they cover the status line, the headers, interim responses, chunk
+framing and the body.
 """
 
 import errno
@@ -17,35 +17,34 @@ from typing import Any
 from ..exceptions import OutOfResources
 from .request import NetOptions, Request
 
-# The phases of an attempt, in their order: what a failure means depends on how far it had come.
+# The phases of an attempt, in order. The error code of a failure depends on the phase.
 DNS, CONNECT, TLS, SEND, WAIT, BODY = "dns", "connect", "tls", "send", "wait", "body"
 
 
 class DeadlineExceeded(TimeoutError):
-    """The attempt's time is over. A TimeoutError, so that urllib3 takes it for one of its own."""
+    """The attempt timed out. This subclasses TimeoutError so that urllib3 handles it as a timeout."""
 
 
 class TooMuchData(Exception):
-    """The receiver sent more than an attempt may read. Not an OSError: nobody may swallow it."""
+    """The response exceeds the size limit. This is not an OSError, so that libraries do not suppress it."""
 
 
-# What a read, a line or a chunk costs at least, in bytes: a reply that comes in thousands of them costs CPU.
-STEP = 128
-# Bytes of one read.
-MOST_AT_ONCE = 65_536
+# The minimum charge for a read, a line or a chunk. It limits the CPU cost of a fragmented response.
+MIN_CHARGE_BYTES = 128
+MAX_READ_BYTES = 65_536
 
 
 class Budget:
-    """Time and bytes left for one attempt, its phase, and the connection it uses."""
+    """The remaining time and bytes of one attempt, with its current phase and connection details."""
 
     __slots__ = (
         "bytes_left",
         "connect_timeout",
         "deadline",
-        "foreign",
         "fresh_only",
         "headers",
         "options",
+        "outer_exception",
         "owner",
         "path",
         "peer",
@@ -71,118 +70,121 @@ class Budget:
         self.peer: str | None = None
         self.reused = False
         self.fresh_only = False
-        # An exception the caller is handling becomes the context of ours; it says nothing about us.
-        self.foreign = sys.exc_info()[1]
+        # An exception that the caller is handling appears in `__context__`, but must not be classified.
+        self.outer_exception = sys.exc_info()[1]
 
     def left(self) -> float:
-        """Seconds left, always more than 0. Raises DeadlineExceeded."""
+        """Return the remaining seconds, always more than 0. Raises DeadlineExceeded."""
         left = self.deadline - monotonic()
         if left <= 0:
-            raise DeadlineExceeded("the attempt's time is over")
+            raise DeadlineExceeded("the attempt timed out")
         return left
 
     def count(self, received: int) -> None:
-        """Note received bytes. Raises TooMuchData."""
+        """Charge the budget for received bytes. Raises TooMuchData."""
         self.received += received
-        self._spend(max(received, STEP))
+        self._spend(max(received, MIN_CHARGE_BYTES))
 
     def step(self) -> None:
-        """Note a line or a chunk. Raises TooMuchData."""
-        self._spend(STEP)
+        """Charge the budget for a line or a chunk. Raises TooMuchData."""
+        self._spend(MIN_CHARGE_BYTES)
 
     def _spend(self, size: int) -> None:
         self.bytes_left -= size
         if self.bytes_left < 0:
-            raise TooMuchData("the reply is too large")
+            raise TooMuchData("the response is too large")
 
     def start_body(self) -> None:
-        """The status is known: the body gets a short leash of its own."""
+        """Enter the body phase, and shorten the deadline to the body timeout."""
         self.phase = BODY
         self.deadline = min(self.deadline, monotonic() + self.options.body_timeout)
 
-    def start_afresh(self) -> None:
-        """Try again on a new connection, with what is left of the time."""
+    def reset_for_retry(self) -> None:
+        """Prepare to retry on a new connection within the remaining time."""
         self.phase = DNS
         self.peer = None
         self.reused = False
         self.fresh_only = True
 
     def duration_ms(self) -> int:
-        """Milliseconds since the attempt began."""
+        """Return the milliseconds since the attempt started."""
         return round((monotonic() - self.started) * 1000)
 
 
-running: ContextVar[Budget | None] = ContextVar("webhooks_attempt", default=None)
+current_budget: ContextVar[Budget | None] = ContextVar("webhooks_attempt", default=None)
 
 
-def current() -> Budget:
-    """Return the running attempt's budget. Raises RuntimeError outside: nothing is sent without limits."""
-    budget = running.get()
+def get_budget() -> Budget:
+    """Return the current attempt's budget. Raises RuntimeError outside an attempt."""
+    budget = current_budget.get()
     if budget is None:
         raise RuntimeError("guarded connections work only inside an attempt of a transport")
     return budget
 
 
 class GuardedSocket(socket.socket):
-    """A socket whose every read and write gets what is left of the attempt's time and bytes."""
+    """A socket that limits each read and write to the remaining budget."""
 
     budget: Budget | None = None
     peer: str | None = None
-    spoiled = False
-    _muted = False
+    has_trailing_data = False
+    _reads_disabled = False
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
-        """Read, within the budget."""
-        if self._muted:
-            raise BlockingIOError(errno.EAGAIN, "muted")
+        """Read into `buffer` within the budget."""
+        if self._reads_disabled:
+            raise BlockingIOError(errno.EAGAIN, "reads are disabled")
         if self.budget is None:
             return super().recv_into(buffer, nbytes or len(buffer), flags)
-        if self.gettimeout() != 0:  # else somebody only looks whether anything is there
+        if self.gettimeout() != 0:  # A non-blocking socket must stay non-blocking.
             self.settimeout(self.budget.left())
         received = super().recv_into(buffer, nbytes or len(buffer), flags)
         self.budget.count(received)
         return received
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        """Read at most so many bytes, within the budget.
+        """Read up to `size` bytes within the budget.
 
-        Libraries ask for as much as a server has announced, and that may be any number.
+        The buffer size is capped because libraries request whatever length the server has announced.
         """
-        buffer = bytearray(min(size, MOST_AT_ONCE))
+        buffer = bytearray(min(size, MAX_READ_BYTES))
         return bytes(memoryview(buffer)[: self.recv_into(buffer, 0, flags)])
 
     def send(self, data: Any, flags: int = 0) -> int:
-        """Write, within the budget."""
+        """Write data within the budget."""
         if self.budget is not None:
             self.settimeout(self.budget.left())
         return super().send(data, flags)
 
     def sendall(self, data: Any, flags: int = 0) -> None:
-        """Write everything, within the budget: plain sockets take one timeout for the whole call."""
+        """Write all data within the budget. The socket timeout applies to the whole call."""
         if self.budget is not None:
             self.settimeout(self.budget.left())
         super().sendall(data, flags)
 
-    def note_surplus(self, reader: io.BufferedReader) -> None:
-        """Mark the connection as spoiled when `reader` holds bytes that no answer asked for."""
-        self._muted = True
+    def check_trailing_data(self, reader: io.BufferedReader) -> None:
+        """Prevent the connection from being reused if `reader` has data beyond the end of the response."""
+        self._reads_disabled = True
         try:
-            self.spoiled = self.spoiled or bool(reader.peek(1))
+            self.has_trailing_data = self.has_trailing_data or bool(reader.peek(1))
         except OSError:
-            self.spoiled = True
+            self.has_trailing_data = True
         finally:
-            self._muted = False
+            self._reads_disabled = False
 
 
-# Faults of opening a socket that say nothing of the receiver: no files, buffers or memory left.
-OURS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+# These errors mean that this machine has run out of file descriptors, buffers or memory.
+RESOURCE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
-def dial(addresses: Sequence[str], port: int, *, until: float) -> GuardedSocket:
-    """Connect to the first of `addresses` that answers, all of them sharing the time `until` a moment.
+def open_connection(addresses: Sequence[str], port: int, *, until: float) -> GuardedSocket:
+    """Try the addresses in order, dividing the remaining time between them, and return a connected socket.
 
-    `until` is a `time.monotonic()` value. Raises OSError: TimeoutError when the time is over, else the
-    last address's error; OutOfResources when no socket can be opened.
+    `until` is a `time.monotonic()` deadline.
+
+    Raises:
+        OSError: The error from the last address, or TimeoutError if no time was left.
+        OutOfResources: No socket could be opened.
     """
     error: OSError = TimeoutError("no time left to connect")
     for index, address in enumerate(addresses):
@@ -190,18 +192,18 @@ def dial(addresses: Sequence[str], port: int, *, until: float) -> GuardedSocket:
         if left <= 0:
             break
         try:
-            return _connected(address, port, timeout=left / (len(addresses) - index))
+            return _connect_address(address, port, timeout=left / (len(addresses) - index))
         except OSError as failure:
             error = failure
     raise error
 
 
-def _connected(address: str, port: int, *, timeout: float) -> GuardedSocket:
+def _connect_address(address: str, port: int, *, timeout: float) -> GuardedSocket:
     family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6
     try:
         connection = GuardedSocket(family, socket.SOCK_STREAM)
     except OSError as error:
-        if error.errno in OURS:
+        if error.errno in RESOURCE_ERRNOS:
             raise OutOfResources from error
         raise
     try:
@@ -217,10 +219,11 @@ def _connected(address: str, port: int, *, timeout: float) -> GuardedSocket:
 
 
 def _check_peer(connection: socket.socket, address: str) -> None:
-    """The peer is the verified address, and not ourselves (a loopback port can connect to itself)."""
+    """Check that the peer has the validated address and that a loopback socket did not connect to itself."""
     try:
-        peer, own = connection.getpeername()[:2], connection.getsockname()[:2]
+        peer, local = connection.getpeername()[:2], connection.getsockname()[:2]
     except OSError as error:
         raise ConnectionResetError(errno.ECONNRESET, "reset while connecting") from error
-    if ip_address(peer[0]) != ip_address(address) or peer == own:
-        raise ConnectionRefusedError(errno.ECONNREFUSED, "connected to somebody else")
+    peer_address, _ = peer
+    if ip_address(peer_address) != ip_address(address) or peer == local:
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "connected to an unexpected address")

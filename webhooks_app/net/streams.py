@@ -1,7 +1,7 @@
-"""Connections for the clients of brokers: to checked addresses alone, and bounded as a whole.
+"""Connections for broker clients, with SSRF protection and a deadline for the whole batch.
 
-The time limits of such clients hold for each read, so a server that drips bytes would never meet them. Here
-every read and write gets what is left of the time of the batch that it belongs to.
+Client libraries apply their timeouts to each read, so a server that sends one byte at a time never triggers
+them. These connections limit every read and write to the batch's remaining time.
 """
 
 import select
@@ -11,29 +11,29 @@ from typing import Final
 
 from ..core.ssrf import Target
 from . import guard, sockets
-from .proxy import first_choice, proxy_at
+from .proxy import choose_address, proxy_at
 from .request import Certificates, NetOptions, Request
-from .sockets import Budget, GuardedSocket, dial
-from .tls import GuardedTLSSocket, client_context
+from .sockets import Budget, GuardedSocket, open_connection
+from .tls import GuardedTLSSocket, get_client_context
 
-# What a broker may say about one batch, in bytes.
+# The maximum size in bytes of a broker's responses to one batch.
 MOST_READ: Final = 4_194_304
 
 
 def budget_for(
     options: NetOptions, *, until: float, connect_timeout: float, owner: str, most_read: int = MOST_READ
 ) -> Budget:
-    """Return the limits of one batch, which ends at a `time.monotonic()` moment."""
+    """Return the budget for one batch. `until` is a `time.monotonic()` deadline."""
     left = max(0.001, until - monotonic())
     batch = Request("", (), b"", connect_timeout=connect_timeout, total_timeout=left, reply_bytes=0)
     batch.owner = owner
     budget = Budget(batch, replace(options, max_wire=most_read))
-    budget.phase = sockets.WAIT  # unless there is no connection yet
+    budget.phase = sockets.WAIT  # `connect()` changes the phase if a new connection is needed.
     return budget
 
 
 def is_quiet(stream: GuardedSocket) -> bool:
-    """Whether nothing has come since a stream was last read: not even its end."""
+    """Return whether the stream is still open and has no unread data."""
     if stream.fileno() < 0:
         return False
     poll = select.poll()
@@ -42,7 +42,7 @@ def is_quiet(stream: GuardedSocket) -> bool:
 
 
 def wait_for(stream: GuardedSocket, seconds: float) -> bool:
-    """Wait so long for something to read, or for the end; return whether there is."""
+    """Wait up to `seconds`, and return whether the stream is readable or closed."""
     if isinstance(stream, GuardedTLSSocket) and stream.has_more:
         return True
     poll = select.poll()
@@ -53,19 +53,19 @@ def wait_for(stream: GuardedSocket, seconds: float) -> bool:
 def connect(
     target: Target, budget: Budget, *, is_encrypted: bool, certificates: Certificates | None = None
 ) -> GuardedSocket:
-    """Look the host up, check its addresses, and connect within the budget, by TLS if it is encrypted.
+    """Resolve the host, validate its addresses and connect within the budget, using TLS if `is_encrypted`.
 
-    Raises Refused, ResolutionError, OSError (ssl.SSLError among them), and OutOfResources for faults of ours.
+    Raises Refused, ResolutionError, OSError (including ssl.SSLError), or OutOfResources for a local problem.
     """
     options = budget.options
     budget.phase = sockets.DNS
-    addresses = guard.verified_addresses(target.host, options, timeout=budget.left())
+    addresses = guard.resolve_and_validate(target.host, options, timeout=budget.left())
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:
-        stream = proxy_at(options.proxy).connect(first_choice(addresses), target.port, until=until)
+        stream = proxy_at(options.proxy).connect(choose_address(addresses), target.port, until=until)
     else:
-        stream = dial(addresses, target.port, until=until)
+        stream = open_connection(addresses, target.port, until=until)
     budget.peer = stream.peer
     budget.phase = sockets.WAIT
     stream.budget = budget
@@ -82,16 +82,17 @@ def encrypt(
     until: float,
     certificates: Certificates | None = None,
 ) -> GuardedSocket:
-    """Go on by TLS, for protocols that begin without it; `until` is a `time.monotonic()` moment.
+    """Upgrade a plain connection to TLS. `until` is a `time.monotonic()` deadline.
 
-    Takes the connection over, and closes it if that fails. Raises OSError, ssl.SSLError among them.
+    The returned socket replaces `stream`. If the handshake fails, the connection is closed and OSError
+    (including ssl.SSLError) is raised.
     """
     budget.phase = sockets.TLS
     try:
-        context = client_context(budget.options.ca_bundle, certificates, protocols=())
+        context = get_client_context(budget.options.ca_bundle, certificates, protocols=())
         encrypted = GuardedTLSSocket(stream, context, host)
         stream = encrypted
-        encrypted.shake_hands(until, owner=budget.owner)
+        encrypted.do_handshake(until, owner=budget.owner)
     except BaseException:
         stream.close()
         raise

@@ -1,8 +1,8 @@
-"""TLS over guarded sockets, whose limits hold for each encrypted byte.
+"""TLS over guarded sockets, with limits that apply to the encrypted bytes.
 
-Given a socket of its own, OpenSSL reads for as long as messages come that are no data, past any limit. So it
-gets its bytes from memory, and what it does with them is quick; unless they were made to be slow, and for
-that the webhook's owner pays with a pause.
+With direct access to a socket, OpenSSL reads protocol messages indefinitely, regardless of any limit. It
+therefore works on memory buffers. If a server makes its handshake expensive to process, new handshakes for
+the endpoint's owner are blocked temporarily.
 """
 
 import os
@@ -16,43 +16,44 @@ from typing import Any
 from .request import Certificates
 from .sockets import DeadlineExceeded, GuardedSocket
 
-# A long chain of certificates has 10 kB.
-MAX_HANDSHAKE = 16_384
-_CHUNK = 16_384
+# A long certificate chain is about 10 kB.
+MAX_HANDSHAKE_BYTES = 16_384
+_CHUNK_BYTES = 16_384
 
-# Seconds of CPU that no honest handshake takes (they take a few ms), and the pause for each second taken.
-COSTLY, PAUSE = 0.1, 100.0
+# A normal handshake uses a few milliseconds of CPU time. One that exceeds the limit blocks its owner for the
+# time it used, multiplied by the factor.
+MAX_HANDSHAKE_CPU_SECONDS, PENALTY_FACTOR = 0.1, 100.0
 
 
-# The default differs by build. No DHE: there a server chooses numbers that cost us much CPU.
+# OpenSSL's default list varies by build. DHE is excluded because servers can pick expensive parameters.
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 
 
 class HandshakeRefused(ssl.SSLError):
-    """The receiver's handshake is too large or costs too much."""
+    """The receiver's handshake is too large or uses too much CPU time."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = reason
 
 
-class _Owner:
-    """Whose webhooks shake hands: one at a time is worked on, and none for a while after a costly one."""
+class _HandshakeThrottle:
+    """The state that serializes an endpoint owner's handshakes and blocks them after an expensive one."""
 
-    __slots__ = ("closed_until", "lock")
+    __slots__ = ("blocked_until", "lock")
 
     def __init__(self) -> None:
         self.lock = Lock()
-        self.closed_until = 0.0
+        self.blocked_until = 0.0
 
 
 @lru_cache(maxsize=65_536)
-def _owner_called(name: str) -> _Owner:
-    return _Owner()
+def _get_throttle(name: str) -> _HandshakeThrottle:
+    return _HandshakeThrottle()
 
 
 class GuardedTLSSocket(GuardedSocket):
-    """Takes over a connected socket and speaks TLS on it, once `shake_hands` was called."""
+    """A TLS socket that takes over a connected socket. Call `do_handshake()` before using it."""
 
     def __init__(self, plain: GuardedSocket, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -60,24 +61,24 @@ class GuardedTLSSocket(GuardedSocket):
         super().__init__(plain.family, plain.type, plain.proto, fileno=plain.detach())
         self.peer = plain.peer
 
-    def shake_hands(self, until: float, *, owner: str) -> None:
-        """Do the handshake, until a `time.monotonic()` moment. Raises OSError, ssl.SSLError among them."""
-        payer, left = _owner_called(owner), MAX_HANDSHAKE
-        while not self._step(payer, until):
-            data = bytearray(_CHUNK)
-            self.settimeout(_seconds_to(until))
+    def do_handshake(self, until: float, *, owner: str) -> None:
+        """Perform the handshake by a `time.monotonic()` deadline. Raises OSError, including ssl.SSLError."""
+        throttle, remaining = _get_throttle(owner), MAX_HANDSHAKE_BYTES
+        while not self._advance_handshake(throttle, until):
+            data = bytearray(_CHUNK_BYTES)
+            self.settimeout(_get_remaining_seconds(until))
             size = super().recv_into(data)
-            left -= size
-            if left < 0:
+            remaining -= size
+            if remaining < 0:
                 raise HandshakeRefused("handshake_too_large")
-            self._take(data, size)
+            self._buffer_incoming(data, size)
 
-    def _step(self, owner: _Owner, until: float) -> bool:
-        """Work on what has arrived and answer it; return whether the handshake is done."""
-        if not owner.lock.acquire(timeout=_seconds_to(until)):
+    def _advance_handshake(self, owner: _HandshakeThrottle, until: float) -> bool:
+        """Process the received data, send any output, and return whether the handshake is complete."""
+        if not owner.lock.acquire(timeout=_get_remaining_seconds(until)):
             raise DeadlineExceeded("no time left for the handshake")
         try:
-            if monotonic() < owner.closed_until:
+            if monotonic() < owner.blocked_until:
                 raise HandshakeRefused("handshake_too_costly")
             started = thread_time()
             try:
@@ -87,51 +88,51 @@ class GuardedTLSSocket(GuardedSocket):
                 return False
             finally:
                 cost = thread_time() - started
-                if cost > COSTLY:
-                    owner.closed_until = monotonic() + cost * PAUSE
+                if cost > MAX_HANDSHAKE_CPU_SECONDS:
+                    owner.blocked_until = monotonic() + cost * PENALTY_FACTOR
         finally:
             owner.lock.release()
             self._flush()
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
-        """Read, within the budget, in which what is encrypted counts."""
+        """Read decrypted data. The encrypted bytes are charged to the budget."""
         while True:
             try:
                 size = int(self._tls.read(nbytes or len(buffer), buffer))
                 if self.budget is not None:
-                    self.budget.step()  # what arrived in one piece may be hundreds of records
+                    self.budget.step()  # A single socket read can contain hundreds of TLS records.
                 return size
             except ssl.SSLWantReadError:
                 self._flush()
             except ssl.SSLEOFError:
                 return 0
-            data = bytearray(_CHUNK)
-            self._take(data, super().recv_into(data))
+            data = bytearray(_CHUNK_BYTES)
+            self._buffer_incoming(data, super().recv_into(data))
 
     def send(self, data: Any, flags: int = 0) -> int:
-        """Write everything, within the budget."""
+        """Write all data within the budget and return its length."""
         self.sendall(data)
         return len(data)
 
     def sendall(self, data: Any, flags: int = 0) -> None:
-        """Write everything, within the budget."""
+        """Write all data within the budget."""
         view = memoryview(data)
-        # In pieces, for the buffer in between keeps its largest size while the connection lives.
-        for start in range(0, len(view), _CHUNK):
-            self._tls.write(view[start : start + _CHUNK])
+        # Write in chunks, because the memory buffer never shrinks while the connection is open.
+        for start in range(0, len(view), _CHUNK_BYTES):
+            self._tls.write(view[start : start + _CHUNK_BYTES])
             self._flush()
 
-    def note_surplus(self, reader: Any) -> None:
-        """Mark the connection as spoiled when more came than the answer."""
-        super().note_surplus(reader)
-        self.spoiled = self.spoiled or self.has_more
+    def check_trailing_data(self, reader: Any) -> None:
+        """Prevent the connection from being reused if data arrived after the end of the response."""
+        super().check_trailing_data(reader)
+        self.has_trailing_data = self.has_trailing_data or self.has_more
 
     @property
     def has_more(self) -> bool:
-        """Whether something has arrived that was not read."""
+        """Whether the TLS buffers contain unread data."""
         return bool(self._incoming.pending or self._tls.pending())
 
-    def _take(self, data: bytearray, size: int) -> None:
+    def _buffer_incoming(self, data: bytearray, size: int) -> None:
         if size:
             self._incoming.write(memoryview(data)[:size])
         else:
@@ -142,31 +143,31 @@ class GuardedTLSSocket(GuardedSocket):
             super().sendall(self._outgoing.read())
 
 
-def bundle_of(ca_bundle: str | None) -> str:
-    """Return the file or folder of the certificates that are trusted."""
+def get_ca_bundle(ca_bundle: str | None) -> str:
+    """Return the file or directory that contains the trusted CA certificates."""
     from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
     return ca_bundle or DEFAULT_CA_BUNDLE_PATH
 
 
-def _seconds_to(until: float) -> float:
-    left = until - monotonic()
-    if left <= 0:
+def _get_remaining_seconds(until: float) -> float:
+    remaining = until - monotonic()
+    if remaining <= 0:
         raise DeadlineExceeded("no time left for the handshake")
-    return left
+    return remaining
 
 
 @lru_cache(maxsize=64)
-def client_context(
+def get_client_context(
     ca_bundle: str | None = None,
     certificates: Certificates | None = None,
     *,
     protocols: tuple[str, ...] = ("http/1.1",),
 ) -> ssl.SSLContext:
-    """Return the shared context that trusts `ca_bundle`, a PEM file or a folder; None: what certifi has.
+    """Return a TLS context that trusts `ca_bundle` (a PEM file or a directory) or certifi's bundle.
 
-    One context for all connections: reading a bundle costs more CPU than a handshake. TLS 1.2 or later,
-    and names are compared with subject alternative names only (RFC 9525 6.3). Raises OSError when the
+    Connections share the context because loading a bundle costs more than a handshake. It requires TLS 1.2 or
+    later and matches host names only against subject alternative names (RFC 9525 6.3). Raises OSError if the
     bundle cannot be read.
     """
     certificates = certificates or Certificates()
@@ -178,8 +179,8 @@ def client_context(
     if protocols:
         context.set_alpn_protocols(list(protocols))
     if certificates.own:
-        _present(context, certificates)
-    bundle = bundle_of(ca_bundle)
+        _load_client_certificate(context, certificates)
+    bundle = get_ca_bundle(ca_bundle)
     if certificates.trusted:
         context.load_verify_locations(cadata=certificates.trusted)
     elif os.path.isdir(bundle):
@@ -189,8 +190,8 @@ def client_context(
     return context
 
 
-def _present(context: ssl.SSLContext, certificates: Certificates) -> None:
-    """Have a context present a certificate. Python reads keys from files alone: this one is encrypted."""
+def _load_client_certificate(context: ssl.SSLContext, certificates: Certificates) -> None:
+    """Load a client certificate. Python reads keys only from files, so the temporary copy is encrypted."""
     from cryptography.hazmat.primitives.serialization import (
         BestAvailableEncryption,
         Encoding,

@@ -1,4 +1,4 @@
-"""One request of the `curl` transport: what libcurl is told of it, what comes back, and what that means."""
+"""The state, libcurl callbacks and error classification for one request of the `curl` transport."""
 
 import re
 import socket
@@ -14,19 +14,26 @@ from ..core.states import AttemptResult
 from ..core.untrusted import SEARCHED, parts_of
 from ..exceptions import OutOfResources, ProxyUnavailable
 from .proxy import Proxy, TunnelRefused
-from .replies import CERTIFICATE_FAULTS, UNREACHABLE, Failure, body_of, client_fault, kept_headers
+from .replies import (
+    CERTIFICATE_ERRORS,
+    UNREACHABLE_ERRNOS,
+    Failure,
+    classify_tls_alert,
+    kept_headers,
+    sanitize_body,
+)
 from .request import Certificates, NetOptions, Request
-from .sockets import OURS, STEP
+from .sockets import MIN_CHARGE_BYTES, RESOURCE_ERRNOS
 
-# What ends an attempt: its result, or that there was nothing to send it with.
-Done = Callable[[AttemptResult | OutOfResources], None]
+# Called with the attempt's result, or with OutOfResources if the request could not be sent.
+ResultCallback = Callable[[AttemptResult | OutOfResources], None]
 
 MAX_HEADERS: Final = 100
-MAX_LINE: Final = 65_536
+MAX_LINE_BYTES: Final = 65_536
 _STATUS_LINE = re.compile(rb"HTTP/(?:1\.[0-9]|2|3) ([1-9][0-9]{2})(?: [^\r\n]*)?\r?\n")
-# Codes that pycurl has no names for.
-_WEIRD_ANSWER, _STREAM_RESET, _TOO_LARGE = 8, 92, 100
-_HANGS_UP: Final = frozenset(
+# pycurl has no constants for these error codes.
+_WEIRD_SERVER_REPLY, _STREAM_RESET, _TOO_LARGE = 8, 92, 100
+_DISCONNECT_ERRORS: Final = frozenset(
     {
         pycurl.E_GOT_NOTHING,
         pycurl.E_RECV_ERROR,
@@ -36,265 +43,270 @@ _HANGS_UP: Final = frozenset(
         _STREAM_RESET,
     }
 )
-# The last two: our certificate, or those that are trusted, are of no use to OpenSSL.
-_OF_TLS: Final = frozenset(
+# The last two mean that OpenSSL cannot load the client certificate or the CA certificates.
+_TLS_ERRORS: Final = frozenset(
     {pycurl.E_SSL_CONNECT_ERROR, pycurl.E_SSL_CERTPROBLEM, pycurl.E_SSL_CACERT_BADFILE}
 )
-_NOT_HTTP: Final = {pycurl.E_UNSUPPORTED_PROTOCOL: "bad_status", _TOO_LARGE: "too_large"}
+_PROTOCOL_ERRORS: Final = {pycurl.E_UNSUPPORTED_PROTOCOL: "bad_status", _TOO_LARGE: "too_large"}
 
 
-class Host:
-    """What is known of a host and port: its open connections, and the requests that are under way.
+class HostState:
+    """The numbers of open connections and active requests (`busy`) for a host and port.
 
-    `behind_proxy` is the address that a proxy was told last.
+    `tunnel_address` is the address that was last sent to the proxy.
     """
 
-    __slots__ = ("behind_proxy", "busy", "connections", "is_shared", "place")
+    __slots__ = ("busy", "connections", "is_multiplexed", "key", "tunnel_address")
 
-    def __init__(self, place: Hashable) -> None:
-        self.place = place
-        self.connections, self.busy, self.is_shared, self.behind_proxy = 0, 0, False, ""
+    def __init__(self, key: Hashable) -> None:
+        self.key = key
+        self.connections, self.busy, self.is_multiplexed, self.tunnel_address = 0, 0, False, ""
 
     @property
-    def is_free(self) -> bool:
-        """Whether libcurl will find a connection for one more request."""
-        return self.connections > (0 if self.is_shared else self.busy)
+    def has_free_connection(self) -> bool:
+        """Whether libcurl can send another request without opening a connection."""
+        return self.connections > (0 if self.is_multiplexed else self.busy)
 
 
 class Transfer:
-    """One request and what has come of it; libcurl's handle is used again for the next one.
+    """A libcurl handle and the state of its current request. Instances are reused.
 
-    ``addresses``   that were checked for this request; empty while it relies on a kept connection
-    ``wants_more``  it found none, or a dead one: it has to be sent again on a new connection
-    ``on_head``     is told when the answer's head is there
-    ``alike``       is what the handle knows already
-    ``serial``      tells its requests apart
-    ``is_repeated`` it is sent for the second time, and on a connection of its own
-    ``was_sent``    on the present connection: libcurl would repeat a request by itself, on each one it keeps
+    Attributes:
+        addresses: The addresses validated for this request. Empty if it expects to reuse a connection.
+        needs_connection: No connection could be reused, so the request must restart with a DNS lookup.
+        on_headers: Called when the response headers are complete.
+        applied_settings: The option values that are already set on the handle.
+        serial: Distinguishes the successive requests that use this instance.
+        is_retry: The request is being sent for the second time, on a new connection.
+        was_sent: The request has been sent. This stops libcurl from retrying it on every idle connection.
     """
 
     __slots__ = (
         "addresses",
-        "alike",
+        "applied_settings",
         "body",
+        "bytes_left",
         "done",
-        "fault",
-        "final",
+        "failure",
         "handle",
+        "header_lines",
         "headers",
+        "headers_complete",
         "host",
         "is_added",
-        "is_cut",
-        "is_repeated",
-        "left",
-        "most",
-        "on_head",
+        "is_retry",
+        "is_truncated",
+        "max_body_bytes",
+        "needs_connection",
+        "on_headers",
         "proxy",
         "request",
-        "rows",
         "serial",
         "started",
         "status",
         "target",
-        "wants_more",
         "was_sent",
     )
 
-    def __init__(self, on_head: "Callable[[Transfer], None]", proxy: Proxy | None) -> None:
+    def __init__(self, on_headers: "Callable[[Transfer], None]", proxy: Proxy | None) -> None:
         self.handle, self.serial, self.is_added = pycurl.Curl(), 0, False
-        self.on_head, self.proxy = on_head, proxy
+        self.on_headers, self.proxy = on_headers, proxy
         self.request: Request
-        self.done: Done
+        self.done: ResultCallback
         self.target: Target
-        self.host: Host
-        self.rows: list[str] = []
-        self.alike: tuple[str, str, float, float, bool] | None = None
+        self.host: HostState
+        self.header_lines: list[str] = []
+        self.applied_settings: tuple[str, str, float, float, bool] | None = None
 
-    def begin(self, request: Request, done: Done, options: NetOptions) -> None:
-        """Take a new request."""
+    def begin(self, request: Request, done: ResultCallback, options: NetOptions) -> None:
+        """Initialize the state for a new request."""
         self.serial += 1
         self.request, self.done, self.started = request, done, monotonic()
-        self.left, self.most = options.max_wire, request.reply_bytes
-        if request.secrets and self.most:
-            self.most = max(self.most, SEARCHED)
-        self.is_repeated = False
-        self.start_afresh()
+        self.bytes_left, self.max_body_bytes = options.max_wire, request.reply_bytes
+        if request.secrets and self.max_body_bytes:
+            self.max_body_bytes = max(self.max_body_bytes, SEARCHED)
+        self.is_retry = False
+        self.reset_for_retry()
 
-    def start_afresh(self) -> None:
-        """Forget what came back, for the request is sent anew within its time."""
+    def reset_for_retry(self) -> None:
+        """Clear the response so that the request can be sent again before its original deadline."""
         self.was_sent = False
         self.addresses: tuple[str, ...] = ()
-        self.status, self.final, self.is_cut, self.wants_more = 0, False, False, False
+        self.status, self.headers_complete, self.is_truncated, self.needs_connection = 0, False, False, False
         self.headers: list[tuple[str, str]] = []
         self.body = bytearray()
-        self.fault: Failure | OutOfResources | None = None
+        self.failure: Failure | OutOfResources | None = None
 
-    def present(self, certificates: Certificates) -> None:
-        """Use what this receiver wants in the handshake."""
+    def set_certificates(self, certificates: Certificates) -> None:
+        """Set the endpoint's client certificate and trusted CA certificates."""
         if certificates.own:
             self.handle.setopt(pycurl.SSLCERT_BLOB, certificates.own)
             self.handle.setopt(pycurl.SSLKEY_BLOB, certificates.key)
         if certificates.trusted:
-            self.handle.unsetopt(pycurl.CAPATH)  # it would be trusted as well
+            self.handle.unsetopt(pycurl.CAPATH)  # Otherwise, the directory would also be trusted.
             self.handle.setopt(pycurl.CAINFO_BLOB, certificates.trusted)
 
     def before_sending(self, *_: object) -> int:
-        """Let libcurl send a request, once."""
+        """Allow libcurl to send the request once, and abort its automatic retries."""
         if self.was_sent:
             return pycurl.PREREQFUNC_ABORT
         self.was_sent = True
         return pycurl.PREREQFUNC_OK
 
-    def take_line(self, line: bytes) -> int | None:
-        """Take a line of the answer's head, or a trailer. A returned 0 ends the request."""
-        self.left -= max(len(line), STEP)
-        if self.left < 0:
-            return self._refuse("too_large")
-        if self.final:
+    def on_header_line(self, line: bytes) -> int | None:
+        """Handle a status, header or trailer line. Returning 0 aborts the transfer."""
+        self.bytes_left -= max(len(line), MIN_CHARGE_BYTES)
+        if self.bytes_left < 0:
+            return self._abort("too_large")
+        if self.headers_complete:
             return None
         if not self.status:
             match = _STATUS_LINE.fullmatch(line)
             if match is None:
-                return self._refuse("bad_status")
+                return self._abort("bad_status")
             self.status = int(match[1])
         elif line in (b"\r\n", b"\n"):
-            if 100 <= self.status <= 199 and self.status != 101:  # RFC 9110 15.2: interim, whatever it says
+            if 100 <= self.status <= 199 and self.status != 101:  # Skip an interim response (RFC 9110 15.2).
                 self.status, self.headers = 0, []
             else:
-                self.final = True
-                self.on_head(self)
-        elif len(line) > MAX_LINE:
-            return self._refuse("line_too_long")
+                self.headers_complete = True
+                self.on_headers(self)
+        elif len(line) > MAX_LINE_BYTES:
+            return self._abort("line_too_long")
         elif len(self.headers) == MAX_HEADERS:
-            return self._refuse("too_many_headers")
+            return self._abort("too_many_headers")
         else:
             name, _, value = line.decode("latin-1").partition(":")
             self.headers.append((name, value.strip(" \t\r\n").replace("\r", " ")))
         return None
 
-    def take_body(self, data: bytes) -> int | None:
-        """Take a piece of the body. A returned 0 ends the request: more is not wanted."""
-        self.left -= max(len(data), STEP)
-        if self.left < 0:
-            return self._refuse("too_large")
-        room = self.most - len(self.body)
-        self.body += data[:room] if len(data) > room else data
-        if len(data) > room:
-            self.is_cut = True
+    def on_body_chunk(self, data: bytes) -> int | None:
+        """Handle a chunk of the body. Returning 0 aborts the transfer once enough has been read."""
+        self.bytes_left -= max(len(data), MIN_CHARGE_BYTES)
+        if self.bytes_left < 0:
+            return self._abort("too_large")
+        capacity = self.max_body_bytes - len(self.body)
+        self.body += data[:capacity] if len(data) > capacity else data
+        if len(data) > capacity:
+            self.is_truncated = True
             return 0
         return None
 
-    def _refuse(self, why: str) -> int:
-        self.fault = Failure("invalid_response", why)
+    def _abort(self, reason: str) -> int:
+        self.failure = Failure("invalid_response", reason)
         return 0
 
     def open_socket(self, address: Any) -> int:
-        """Open a socket to an address that was checked for this very request; libcurl gets no other."""
-        host = address.addr[0]
-        dialled = host.decode() if isinstance(host, bytes) else host
-        # A proxy's own address is the operator's choice, and the one that it is told was checked.
-        if not self.addresses or (self.proxy is None and dialled not in self.addresses):
-            self.wants_more = not self.addresses
+        """Open a socket for libcurl, but only for an address that was validated for this request."""
+        host, *_ = address.addr
+        ip = host.decode() if isinstance(host, bytes) else host
+        # The proxy's address comes from the settings, and the tunnel's address has been validated.
+        if not self.addresses or (self.proxy is None and ip not in self.addresses):
+            self.needs_connection = not self.addresses
             return pycurl.SOCKET_BAD
         if self.proxy is not None:
-            self.proxy.watch()
+            self.proxy.schedule_probe()
         try:
             return socket.socket(address.family, address.socktype, address.protocol).detach()
         except OSError as error:
-            self.fault = OutOfResources() if error.errno in OURS else None
+            self.failure = OutOfResources() if error.errno in RESOURCE_ERRNOS else None
             return pycurl.SOCKET_BAD
 
     def was_stale(self, code: int) -> bool:
-        """Whether a kept connection turned out to be closed already: the receiver has answered nothing."""
-        return code in _HANGS_UP and not self.status and not self.handle.getinfo(pycurl.NUM_CONNECTS)
+        """Return whether a reused connection was closed before any part of the response arrived."""
+        return code in _DISCONNECT_ERRORS and not self.status and not self.handle.getinfo(pycurl.NUM_CONNECTS)
 
     def result(self, code: int, message: str) -> AttemptResult | OutOfResources:
-        """Return what the attempt has come to; `code` is libcurl's, 0 for none."""
-        if isinstance(self.fault, OutOfResources):
-            return self.fault
+        """Return the attempt's result. `code` is libcurl's error code, or 0 on success."""
+        if isinstance(self.failure, OutOfResources):
+            return self.failure
         peer = self.handle.getinfo(pycurl.PRIMARY_IP) or None if self.is_added else None
         if peer and self.proxy:
-            peer = self.host.behind_proxy
-        # A head that is broken after its status changes no verdict: the receiver has the event.
-        if not self.final and not (self.status >= 200 and code == _WEIRD_ANSWER and self.fault is None):
+            peer = self.host.tunnel_address
+        # Malformed headers after a valid status do not change the outcome, because the event was received.
+        if not self.headers_complete and not (
+            self.status >= 200 and code == _WEIRD_SERVER_REPLY and self.failure is None
+        ):
             try:
-                error, detail = self.fault or self._failure(code, message)
-            except ProxyUnavailable as fault:
-                return fault
+                error, detail = self.failure or self._classify_error(code, message)
+            except ProxyUnavailable as failure:
+                return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
         hidden = parts_of(self.request.secrets)
-        kept = body_of(
+        body = sanitize_body(
             self.body,
             self.request.reply_bytes,
             hidden,
-            is_whole=not code and not self.is_cut,
-            is_packed=any(name.lower() == "content-encoding" for name, _ in self.headers),
-            note=f"body_{self._what_broke(code, message)}" if code and not self.is_cut else "",
+            is_complete=not code and not self.is_truncated,
+            is_compressed=any(name.lower() == "content-encoding" for name, _ in self.headers),
+            note=f"body_{self._describe_body_error(code, message)}" if code and not self.is_truncated else "",
         )
         return AttemptResult(
             error=error_of(self.status),
             http_status=self.status,
-            detail=kept.note,
+            detail=body.note,
             duration_ms=self.duration_ms(),
             target_ip=peer,
             headers=kept_headers(self.headers, hidden),
-            body=kept.data,
-            body_complete=kept.complete,
+            body=body.data,
+            body_complete=body.complete,
         )
 
     def duration_ms(self) -> int:
-        """Milliseconds since the attempt began."""
+        """Return the milliseconds since the attempt started."""
         return round((monotonic() - self.started) * 1000)
 
-    def _failure(self, code: int, message: str) -> Failure:
-        """Return what libcurl's code means, by how far the request had come."""
-        ask, phase, said = self.handle.getinfo, self._phase(), message.lower()
+    def _classify_error(self, code: int, message: str) -> Failure:
+        """Classify a libcurl error according to the phase in which it occurred."""
+        getinfo, phase, text = self.handle.getinfo, self._get_phase(), message.lower()
         is_open = phase in ("send", "wait")
-        if self.proxy and not is_open and ask(pycurl.HTTP_CONNECTCODE) // 100 != 2:
-            return self._proxys_failure(self.proxy, code)
+        if self.proxy and not is_open and getinfo(pycurl.HTTP_CONNECTCODE) // 100 != 2:
+            return self._classify_tunnel_error(self.proxy, code)
         if code == pycurl.E_OPERATION_TIMEDOUT:
             return Failure("timeout", phase) if is_open else Failure(phase, f"{phase}_timeout")
         if code == pycurl.E_COULDNT_CONNECT:
-            is_far = ask(pycurl.OS_ERRNO) in UNREACHABLE
-            return Failure("connect", "unreachable" if is_far else "refused")
+            is_unreachable = getinfo(pycurl.OS_ERRNO) in UNREACHABLE_ERRNOS
+            return Failure("connect", "unreachable" if is_unreachable else "refused")
         if code == pycurl.E_PEER_FAILED_VERIFICATION:
-            found = CERTIFICATE_FAULTS.get(ask(pycurl.SSL_VERIFYRESULT))
-            return Failure("tls", found or "wrong_host")
-        if refused := client_fault(message):
-            return Failure("tls", refused)
-        is_cut_off = code == pycurl.E_SSL_CONNECT_ERROR and any(word in said for word in _CUT_OFF)
-        if code in _HANGS_UP or is_cut_off:
-            return Failure("reset" if is_open else phase, "reset" if "reset" in said else "closed")
-        if code in _OF_TLS:
+            detail = CERTIFICATE_ERRORS.get(getinfo(pycurl.SSL_VERIFYRESULT))
+            return Failure("tls", detail or "wrong_host")
+        if alert := classify_tls_alert(message):
+            return Failure("tls", alert)
+        is_disconnected = code == pycurl.E_SSL_CONNECT_ERROR and any(
+            word in text for word in _DISCONNECT_WORDS
+        )
+        if code in _DISCONNECT_ERRORS or is_disconnected:
+            return Failure("reset" if is_open else phase, "reset" if "reset" in text else "closed")
+        if code in _TLS_ERRORS:
             return Failure("tls", "failed")
-        return Failure("invalid_response", _NOT_HTTP.get(code, "malformed"))
+        return Failure("invalid_response", _PROTOCOL_ERRORS.get(code, "malformed"))
 
-    def _proxys_failure(self, proxy: Proxy, code: int) -> Failure:
-        """Return what it means that no tunnel was opened. Raises ProxyUnavailable."""
+    def _classify_tunnel_error(self, proxy: Proxy, code: int) -> Failure:
+        """Classify a failure to open a tunnel. Raises ProxyUnavailable if the proxy itself has failed."""
         status = self.handle.getinfo(pycurl.HTTP_CONNECTCODE)
         if status:
             try:
-                proxy.check(status)
-            except TunnelRefused as turned:
-                return Failure("connect", turned.detail)
-        if code == pycurl.E_OPERATION_TIMEDOUT and not proxy.is_silent:
+                proxy.check_status(status)
+            except TunnelRefused as error:
+                return Failure("connect", error.detail)
+        if code == pycurl.E_OPERATION_TIMEDOUT and not proxy.is_unresponsive:
             return Failure("connect", "connect_timeout")
-        raise proxy.unavailable()
+        raise proxy.report_unavailable()
 
-    def _phase(self) -> str:
-        ask = self.handle.getinfo
+    def _get_phase(self) -> str:
+        getinfo = self.handle.getinfo
         if self.was_sent:  # Some versions of libcurl set PRETRANSFER_TIME after a failed handshake too.
-            return "send" if ask(pycurl.SIZE_UPLOAD_T) < len(self.request.body) else "wait"
-        return "tls" if ask(pycurl.CONNECT_TIME) else "connect"
+            return "send" if getinfo(pycurl.SIZE_UPLOAD_T) < len(self.request.body) else "wait"
+        return "tls" if getinfo(pycurl.CONNECT_TIME) else "connect"
 
-    def _what_broke(self, code: int, message: str) -> str:
-        """Return why a body has no end."""
-        if isinstance(self.fault, Failure):
-            return self.fault.detail
+    def _describe_body_error(self, code: int, message: str) -> str:
+        """Return the error detail for an incomplete body."""
+        if isinstance(self.failure, Failure):
+            return self.failure.detail
         if code == pycurl.E_OPERATION_TIMEDOUT:
             return "timeout"
         return "reset" if "reset" in message.lower() else "incomplete"
 
 
-# What OpenSSL says of a handshake whose connection has ended.
-_CUT_OFF: Final = ("reset", "syscall", "eof", "closed")
+# OpenSSL's message contains one of these words if the connection was closed during the handshake.
+_DISCONNECT_WORDS: Final = ("reset", "syscall", "eof", "closed")

@@ -1,4 +1,4 @@
-"""Looks after a process's loops: a stuck one is freed, and a forked process leaves its parent's alone."""
+"""Unblock stuck libcurl loops, and keep a forked child from closing its parent's loops."""
 
 import os
 import socket
@@ -11,17 +11,17 @@ from weakref import WeakSet
 if TYPE_CHECKING:
     from .curl import Loop
 
-# Seconds. OpenSSL reads the messages of a handshake for as long as they come: then their connection is cut.
-LONGEST, LOOK_EVERY = 0.25, 0.125
+# OpenSSL reads handshake messages indefinitely, so a socket that blocks its loop is shut down.
+MAX_BLOCKED_SECONDS, CHECK_INTERVAL_SECONDS = 0.25, 0.125
 
 _loops: "WeakSet[Loop]" = WeakSet()
 _thread: threading.Thread | None = None
-# The loops of the parent process. To close them here would end its TLS connections.
+# References to the parent's loops. Closing them in the child would end the parent's TLS sessions.
 _inherited: "list[Loop]" = []
 
 
-def watch(loop: "Loop") -> None:
-    """Look after a loop as long as it lives."""
+def watch_loop(loop: "Loop") -> None:
+    """Monitor a loop until it is garbage collected."""
     global _thread
     _loops.add(loop)
     if _thread is None or not _thread.is_alive():
@@ -31,31 +31,36 @@ def watch(loop: "Loop") -> None:
 
 def _run() -> None:
     while _loops:
-        sleep(LOOK_EVERY)
-        for loop in _living():
-            busy = loop.at_work
-            if busy is not None and monotonic() - busy[1] > LONGEST:
-                with suppress(OSError), socket.socket(fileno=os.dup(busy[0])) as connection:
+        sleep(CHECK_INTERVAL_SECONDS)
+        for loop in _list_loops():
+            busy = loop.active_socket
+            if busy is None:
+                continue
+            fd, started_at = busy
+            if monotonic() - started_at > MAX_BLOCKED_SECONDS:
+                with suppress(OSError), socket.socket(fileno=os.dup(fd)) as connection:
                     connection.shutdown(socket.SHUT_RDWR)
 
 
-def _living() -> "list[Loop]":
+def _list_loops() -> "list[Loop]":
     while True:
-        with suppress(RuntimeError):  # another thread has just begun or ended one
+        with suppress(RuntimeError):  # Another thread changed the set during iteration.
             return list(_loops)
 
 
 def _before_fork() -> None:
-    _inherited.extend(_living())
+    _inherited.extend(_list_loops())
 
 
-def _in_parent() -> None:
+def _after_fork_in_parent() -> None:
     _inherited[:] = [loop for loop in _inherited if loop.pid != os.getpid()]
 
 
-def _in_child() -> None:
+def _after_fork_in_child() -> None:
     global _loops, _thread
     _loops, _thread = WeakSet(), None
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_in_parent, after_in_child=_in_child)
+os.register_at_fork(
+    before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
+)

@@ -1,6 +1,6 @@
-"""What the systems have in common whose topics can be read.
+"""The interface for reading events from broker topics.
 
-To add one, write a file with a subclass of `Source`, and name it in `kinds`.
+To support another broker, subclass `Source` and add its dotted path to the TOPIC_SOURCES setting.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,14 +15,14 @@ from ..net.sockets import Budget
 EARLIEST: Final = "earliest"
 LATEST: Final = "latest"
 IN_USE: Final = "in_use"
-# Records that are read, and written, at once; and for how many seconds a reader waits for the first.
+# The maximum number of records per batch, and how many seconds a reader waits for the first record.
 MOST_RECORDS: Final = 500
 WAIT: Final = 1.0
-# Bytes after which a read ends.
+# A read stops once it has returned this many bytes.
 USUAL_READ: Final = 4_000_000
-# Records that the first read asks for, where it cannot say how many bytes it wants.
+# The initial batch size for brokers that cannot limit a read by its size in bytes.
 FIRST_READ: Final = 32
-# A record that has ended as many readings is refused.
+# A record is rejected after this many deliveries without an acknowledgment.
 MOST_TRIES: Final = 5
 
 
@@ -30,9 +30,12 @@ MOST_TRIES: Final = 5
 class Record:
     """One record of a topic.
 
-    `id` is the same whenever it is read again. `attributes` are those of a CloudEvent that stand beside its
-    data. `sent_as` is the id of the webhook, if one of ours wrote the record. `offset` is what to go on
-    behind, in a system that asks for it. `fault` says why it could not be read.
+    Attributes:
+        id: An ID that stays the same when the record is redelivered.
+        attributes: The CloudEvents attributes in binary mode.
+        sent_as: The `webhook-id` header, which is used to detect events that this project sent.
+        offset: The position to resume after, if the broker needs the consumer to track it.
+        fault: The reason why the record could not be read, if any.
     """
 
     id: str
@@ -56,9 +59,12 @@ def record_id(position: str, body: bytes, timestamp: object = "") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """Where to begin: behind the positions, by partition; without any at the `start` of the subscription.
+    """Where a reader starts.
 
-    `since` is when that was made.
+    Attributes:
+        start: `earliest` or `latest`. It applies to partitions without a stored position.
+        positions: The offset of the last stored record in each partition.
+        since: When the subscription was created.
     """
 
     start: str
@@ -67,13 +73,13 @@ class Beginning:
 
 
 def next_most(most: int, records: Collection[Record]) -> int:
-    """Return how many records to ask for after these: large ones come in smaller numbers."""
-    is_light = sum(len(each.body) for each in records) < USUAL_READ
-    return min(2 * most, MOST_RECORDS) if is_light else max(1, most // 2)
+    """Return the next batch size: half of `most` if the records were large, and up to double otherwise."""
+    is_small = sum(len(record.body) for record in records) < USUAL_READ
+    return min(2 * most, MOST_RECORDS) if is_small else max(1, most // 2)
 
 
 class TopicError(Exception):
-    """The topic cannot be read; `code` says why: `target_missing`, `in_use`."""
+    """The topic cannot be read. `code` gives the reason, such as `target_missing` or `in_use`."""
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -81,45 +87,45 @@ class TopicError(Exception):
 
 
 class Reader(Protocol):
-    """Open connections that read one topic.
+    """A connected consumer of one topic.
 
     A reader can also have an attribute `has_competitor`, which `lag()` updates. While it is true, reading
     continues and the subscription shows the error `in_use`.
     """
 
     def within(self, budget: Budget) -> None:
-        """Bound what is asked next."""
+        """Set the time and size limits for the next operation."""
 
     def read(self) -> list[Record]:
-        """Return the next records in their order, at most MOST_RECORDS; none when none came within WAIT."""
+        """Return up to MOST_RECORDS records in order, or an empty list after WAIT seconds without any."""
 
     def acknowledge(self) -> None:
-        """Tell the system that all that was read need not be read again."""
+        """Acknowledge all records that have been read."""
 
     def lag(self) -> int | None:
-        """Return how many records wait; None: the system does not say."""
+        """Return the number of unprocessed records, or None if the broker does not report it."""
 
     def close(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
 
 
 class Source:
-    """A kind of system. One instance serves the process."""
+    """A type of broker whose topics can be read. Each process has one instance."""
 
-    # Whose URLs and errors it shares.
+    # The destination that defines the URL schemes and classifies errors.
     broker: ClassVar[Broker]
-    # What may stand in the URL's query.
+    # The allowed query parameters.
     options: ClassVar[Collection[str]] = ()
-    # Bytes that one read may take.
+    # The maximum number of bytes that one operation can receive.
     most_read: ClassVar[int] = 32_000_000
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Refuse a URL that names no topic, and a start that there is not. Raises Fault."""
+        """Validate the URL's path and query, and the start position. Raises Fault."""
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> Reader:
-        """Connect within the budget.
+        """Connect within the budget and return a reader.
 
-        Raises TopicError, what the broker's library does, and errors of the network.
+        Raises TopicError, an exception from the client library, or a network error.
         """
         raise NotImplementedError
 

@@ -1,7 +1,7 @@
-"""Who reads a topic: one worker at a time, by a claim that lapses when it dies.
+"""Expiring claims that assign each subscription to one worker at a time.
 
-Whoever holds the claim prolongs it with everything it writes. A worker that was frozen finds another claim in
-the row, and writes nothing.
+Every write extends the claim. If a stalled worker resumes after another has taken over, its claim token no
+longer matches and it writes nothing.
 """
 
 from datetime import datetime, timedelta
@@ -14,51 +14,51 @@ from ..conf import node_name
 from ..db.transactions import db_now
 from ..models import TopicSubscription
 
-# So long a topic waits for a worker that died; longer than one reads without writing.
-CLAIM: Final = timedelta(seconds=12)
-# After a failure.
-REST: Final = timedelta(seconds=5)
-_LOOKED_AT: Final = 20
+# The takeover delay after a worker dies. It must exceed the longest time between a reader's writes.
+CLAIM_DURATION: Final = timedelta(seconds=12)
+# The delay before a subscription is read again after an error.
+RETRY_DELAY: Final = timedelta(seconds=5)
+_MAX_CANDIDATES: Final = 20
 
 
 class ClaimLostError(Exception):
-    """Another worker reads the topic now, or somebody has changed or paused its subscription."""
+    """Another worker has claimed the subscription, or it has been changed or paused."""
 
 
 def claim(alias: str) -> TopicSubscription | None:
-    """Take a subscription that nobody reads; None: there is none."""
+    """Claim and return an available subscription, or return None."""
     now = db_now(alias)
-    free = _free(alias, now)
-    for key in list(free.order_by("next_at").values_list("pk", flat=True)[:_LOOKED_AT]):
+    claimable = _filter_claimable(alias, now)
+    for pk in list(claimable.order_by("next_at").values_list("pk", flat=True)[:_MAX_CANDIDATES]):
         token = uuid4()
-        # Whoever was quicker has moved `next_at`.
-        if free.filter(pk=key).update(claim=token, owner=node_name(), next_at=now + CLAIM):
-            return TopicSubscription.objects.using(alias).filter(pk=key, claim=token).first()
+        # The update matches no row if another worker has claimed it and advanced `next_at`.
+        if claimable.filter(pk=pk).update(claim=token, owner=node_name(), next_at=now + CLAIM_DURATION):
+            return TopicSubscription.objects.using(alias).filter(pk=pk, claim=token).first()
     return None
 
 
 def is_any_free(alias: str) -> bool:
-    """Whether there is a subscription that nobody reads."""
-    return _free(alias, db_now(alias)).exists()
+    """Return whether any subscription is available to claim."""
+    return _filter_claimable(alias, db_now(alias)).exists()
 
 
-def _free(alias: str, now: datetime) -> QuerySet[TopicSubscription]:
+def _filter_claimable(alias: str, now: datetime) -> QuerySet[TopicSubscription]:
     return TopicSubscription.objects.using(alias).filter(enabled=True, next_at__lte=now)
 
 
-def held(alias: str, subscription: TopicSubscription) -> QuerySet[TopicSubscription]:
-    """Return the row, unless the claim is lost."""
+def filter_claimed(alias: str, subscription: TopicSubscription) -> QuerySet[TopicSubscription]:
+    """Return a queryset that contains the subscription only while the claim is held."""
     rows = TopicSubscription.objects.using(alias)
     return rows.filter(pk=subscription.pk, claim=subscription.claim, enabled=True)
 
 
-def keep(alias: str, subscription: TopicSubscription, **noted: Any) -> None:
-    """Prolong the claim, and note something with it. Raises ClaimLostError."""
-    if not held(alias, subscription).update(next_at=db_now(alias) + CLAIM, **noted):
+def extend_claim(alias: str, subscription: TopicSubscription, **fields: Any) -> None:
+    """Extend the claim and update `fields`. Raises ClaimLostError."""
+    if not filter_claimed(alias, subscription).update(next_at=db_now(alias) + CLAIM_DURATION, **fields):
         raise ClaimLostError
 
 
-def release(alias: str, subscription: TopicSubscription, *, error: str = "") -> None:
-    """Let others have it: at once, or after a rest if there was an error."""
-    next_at = db_now(alias) + (REST if error else timedelta())
-    held(alias, subscription).update(claim=None, next_at=next_at, error=error[:80])
+def release_claim(alias: str, subscription: TopicSubscription, *, error: str = "") -> None:
+    """Release the claim. After an error, the subscription becomes available only after a delay."""
+    next_at = db_now(alias) + (RETRY_DELAY if error else timedelta())
+    filter_claimed(alias, subscription).update(claim=None, next_at=next_at, error=error[:80])

@@ -1,7 +1,7 @@
-"""From a record of a topic to the arguments of `emit`.
+"""Convert topic records into arguments for `emit()`.
 
-CloudEvents are taken in both forms, with the attributes that the REST API knows. Any other record is the data
-of an event whose type the subscription names.
+Structured and binary CloudEvents are accepted, with the same attributes as in the REST API. Any other record
+becomes the data of an event with the subscription's `event_type`.
 """
 
 from collections.abc import Mapping
@@ -19,14 +19,14 @@ from ..models import TopicSubscription
 from .base import Record
 
 _CLOUDEVENTS: Final = "application/cloudevents"
-_REQUIRED: Final = ("specversion", "id", "source", "type")
-# Attributes that are passed on, by the arguments of `emit`.
-_PASSED_ON: Final = {"subject": "subject", "identity": "identityid"}
-_MOMENTS: Final = {"occurred_at": "time", "expires_at": "expirytime"}
+_REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
+# The CloudEvents attribute for each `emit()` argument.
+_STRING_ATTRIBUTES: Final = {"subject": "subject", "identity": "identityid"}
+_TIME_ATTRIBUTES: Final = {"occurred_at": "time", "expires_at": "expirytime"}
 
 
-def arguments_of(subscription: TopicSubscription, record: Record) -> dict[str, Any]:
-    """Return what to give to `emit`, which checks the values. Raises Fault for what can be no event."""
+def build_emit_arguments(subscription: TopicSubscription, record: Record) -> dict[str, Any]:
+    """Return the arguments for `emit()`, which validates their values. Raises Fault for an invalid record."""
     if record.fault:
         raise Fault("", record.fault)
     if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
@@ -35,61 +35,69 @@ def arguments_of(subscription: TopicSubscription, record: Record) -> dict[str, A
     if media_type == STRUCTURED:
         event = loads(record.body)
         if not isinstance(event, dict):
-            raise Fault("", "is no JSON object")
-        return _of_cloudevent(subscription, event)
+            raise Fault("", "is not a JSON object")
+        return _convert_cloudevent(subscription, event)
     if media_type.startswith(_CLOUDEVENTS):
-        raise Fault("", "holds several CloudEvents, or one in another form than JSON")
+        raise Fault("", "must be a single CloudEvent in JSON format")
     if record.attributes:
         data = {"data": loads(record.body)} if record.body else {}
-        return _of_cloudevent(subscription, {**record.attributes, **data})
+        return _convert_cloudevent(subscription, {**record.attributes, **data})
     if subscription.event_type is None:
-        raise Fault("type", "is missing: it is no CloudEvent, and the subscription has no event_type")
+        raise Fault(
+            "type", "is missing: the record is not a CloudEvent, and the subscription has no event_type"
+        )
     return {
         "type": subscription.event_type,
         "data": loads(record.body),
-        "tenant": _tenant(subscription, {}),
+        "tenant": _get_tenant(subscription, {}),
         "event_id": topic_event_id(subscription.public_id, "", record.id),
         "environment": subscription.environment,
     }
 
 
-def _of_cloudevent(subscription: TopicSubscription, event: Mapping[str, Any]) -> dict[str, Any]:
-    given = {name: value for name, value in event.items() if value is not None}
-    for name in _REQUIRED:
-        if not isinstance(given.get(name), str) or not given[name]:
-            raise Fault(name, "is missing, or no text")
-    if given["specversion"] != "1.0":
+def _convert_cloudevent(subscription: TopicSubscription, event: Mapping[str, Any]) -> dict[str, Any]:
+    attributes = {name: value for name, value in event.items() if value is not None}
+    for name in _REQUIRED_ATTRIBUTES:
+        if not isinstance(attributes.get(name), str) or not attributes[name]:
+            raise Fault(name, "is missing or is not a string")
+    if attributes["specversion"] != "1.0":
         raise Fault("specversion", "must be 1.0")
-    if "data_base64" in given:
-        raise Fault("data_base64", "is binary; only JSON can be sent on")
-    owner = given.get("ownerkind"), given.get("ownerid")
+    if "data_base64" in attributes:
+        raise Fault("data_base64", "is not supported; the data must be JSON")
+    owner = attributes.get("ownerkind"), attributes.get("ownerid")
     return {
-        "type": given["type"],
-        "data": given.get("data", {}),
-        "tenant": _tenant(subscription, given),
+        "type": attributes["type"],
+        "data": attributes.get("data", {}),
+        "tenant": _get_tenant(subscription, attributes),
         "owner": owner if any(owner) else None,
-        "event_id": topic_event_id(subscription.public_id, given["source"], given["id"]),
+        "event_id": topic_event_id(subscription.public_id, attributes["source"], attributes["id"]),
         "environment": subscription.environment,
-        **{argument: given.get(name) for argument, name in _PASSED_ON.items()},
-        **{argument: _moment(name, given.get(name)) for argument, name in _MOMENTS.items()},
+        **{argument: attributes.get(name) for argument, name in _STRING_ATTRIBUTES.items()},
+        **{
+            argument: _parse_timestamp(name, attributes.get(name))
+            for argument, name in _TIME_ATTRIBUTES.items()
+        },
     }
 
 
-def _tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
-    """Return whose event it is. One that does not say so, but should, must not become everybody's."""
+def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
+    """Return the event's tenant.
+
+    A missing attribute is an error, so that the event does not become global.
+    """
     name = subscription.tenant_attribute
     if name is None:
         return subscription.tenant_id
     if not event.get(name):
-        raise Fault(name, "is missing: it names the tenant")
+        raise Fault(name, "is missing; it is required to identify the tenant")
     return event[name]
 
 
-def _moment(name: str, value: object) -> datetime | None:
+def _parse_timestamp(name: str, value: object) -> datetime | None:
     if value is None:
         return None
     if not isinstance(value, str):
-        raise Fault(name, "must be a time with zone, such as 2026-10-01T12:00:00Z")
+        raise Fault(name, "must be a timestamp with a time zone, such as 2026-10-01T12:00:00Z")
     try:
         return parse_time(value)
     except Fault as fault:

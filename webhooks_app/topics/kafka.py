@@ -1,10 +1,12 @@
-"""Kafka: `kafka+tls://host/orders`. All partitions are read by one worker, and their positions are ours.
+"""Read a Kafka topic, such as `kafka+tls://host/orders`. One worker reads all partitions.
 
-They are written together with the events, so nothing is read twice but what was written by nobody.
+The offsets are stored in the database in the same transaction as the events, so a record is read again only
+if it was not stored.
 """
 
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
+from operator import attrgetter
 from typing import Any, Final
 
 from kafka import errors
@@ -18,33 +20,33 @@ from ..destinations.kafka import Kafka as Destination
 from ..destinations.kafka_cluster import Cluster, Connection
 from ..net.sockets import Budget
 from .base import EARLIEST, MOST_RECORDS, USUAL_READ, WAIT, Beginning, Record, Source, TopicError, record_id
-from .kafka_batches import MOST_BYTES, Unreadable, records_of
+from .kafka_batches import MAX_DECOMPRESSED_BYTES, Unreadable, decode_records
 
-_ATTRIBUTE: Final = "ce_"
-# What a question for an offset says in place of a time.
-_FIRST, _END = -2, -1
-_COMMITTED: Final = 1
-# The format of records since Kafka 0.11.
+_ATTRIBUTE_PREFIX: Final = "ce_"
+# The special timestamps of a ListOffsets request.
+_EARLIEST_TIMESTAMP, _LATEST_TIMESTAMP = -2, -1
+_READ_COMMITTED: Final = 1
+# The record format version since Kafka 0.11.
 _MAGIC: Final = 2
 
 
 class KafkaTopics(Source):
-    """Reads topics."""
+    """Read Kafka topics."""
 
     broker = Destination()
     options = broker.options
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Refuse what names no topic, or more than one."""
+        """Check that the URL specifies exactly one topic. Raises Fault."""
         self.broker.check(path, options)
         if "$" in path:
             raise Fault("url", "must name one topic, without $")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
-        """Connect, and find out where each partition begins."""
+        """Connect, and find the starting offset of each partition."""
         reader = _Reader(place, beginning, budget, is_encrypted=self.broker.is_encrypted(place))
         try:
-            reader.look_up()
+            reader.refresh_partitions()
         except BaseException:
             reader.close()
             raise
@@ -55,12 +57,12 @@ class _Reader:
     def __init__(self, place: Place, beginning: Beginning, budget: Budget, *, is_encrypted: bool) -> None:
         self._cluster = Cluster(place, is_encrypted=is_encrypted)
         self._topic, self._beginning, self._budget = place.path, beginning, budget
-        # By partition: who leads it, the offset to read next, and the one behind its last record.
+        # The leader, the next offset to read and the high watermark of each partition.
         self._leaders: dict[int, Target] = {}
-        self._next: dict[int, int] = {}
-        self._ends: dict[int, int] = {}
+        self._next_offsets: dict[int, int] = {}
+        self._end_offsets: dict[int, int] = {}
         self._fetched = deque[Record]()
-        self._room = 0
+        self._bytes_left = 0
 
     def within(self, budget: Budget) -> None:
         self._budget = budget
@@ -68,21 +70,23 @@ class _Reader:
     def close(self) -> None:
         self._cluster.close()
 
-    def look_up(self) -> None:
-        """Learn who leads the partitions now, and where to begin in those that are new."""
-        found = self._cluster.leaders([self._topic], self._budget)[self._topic]
-        if not isinstance(found, tuple):
-            raise found
-        self._leaders = dict(enumerate(found))
+    def refresh_partitions(self) -> None:
+        """Refresh the partition leaders, and find the starting offsets of new partitions."""
+        leaders = self._cluster.fetch_leaders([self._topic], self._budget)[self._topic]
+        if not isinstance(leaders, tuple):
+            raise leaders
+        self._leaders = dict(enumerate(leaders))
         positions = self._beginning.positions
-        self._next |= {int(number): int(offset) + 1 for number, offset in positions.items()} | self._next
-        new = self._leaders.keys() - self._next.keys()
+        self._next_offsets |= {
+            int(number): int(offset) + 1 for number, offset in positions.items()
+        } | self._next_offsets
+        new = self._leaders.keys() - self._next_offsets.keys()
         if self._beginning.start == EARLIEST:
-            self._next |= self._offsets(new, _FIRST)
+            self._next_offsets |= self._list_offsets(new, _EARLIEST_TIMESTAMP)
             return
-        since = self._offsets(new, int(self._beginning.since.timestamp() * 1000))
+        since = self._list_offsets(new, int(self._beginning.since.timestamp() * 1000))
         later = {number: offset for number, offset in since.items() if offset >= 0}
-        self._next |= self._offsets(new - later.keys(), _END) | later
+        self._next_offsets |= self._list_offsets(new - later.keys(), _LATEST_TIMESTAMP) | later
 
     def read(self) -> list[Record]:
         if not self._fetched:
@@ -96,104 +100,111 @@ class _Reader:
         return records
 
     def acknowledge(self) -> None:
-        """Do nothing: the positions are written already."""
+        """Do nothing, because the offsets are already stored in the database."""
 
     def lag(self) -> int | None:
-        self.look_up()
-        behind = (max(0, end - self._next[number]) for number, end in self._ends.items())
-        return sum(behind) + len(self._fetched)
+        self.refresh_partitions()
+        lags = (max(0, end - self._next_offsets[number]) for number, end in self._end_offsets.items())
+        return sum(lags) + len(self._fetched)
 
-    def _led(self, numbers: Collection[int]) -> Iterator[tuple[Connection, list[int]]]:
-        """Yield each broker that leads some of these partitions, with their numbers."""
+    def _group_by_leader(self, numbers: Collection[int]) -> Iterator[tuple[Connection, list[int]]]:
+        """Yield a connection to each leader of these partitions, with the partitions that it leads."""
         for leader in {self._leaders[number] for number in numbers}:
-            led = [number for number in numbers if self._leaders[number] == leader]
-            yield self._cluster.connection(leader, self._budget), led
+            assigned = [number for number in numbers if self._leaders[number] == leader]
+            yield self._cluster.get_connection(leader, self._budget), assigned
 
-    def _offsets(self, numbers: Collection[int], time: int) -> dict[int, int]:
-        """Return the first offset at a time, by partition; -1 where there is none yet."""
-        Topic, found = ListOffsetsRequest.ListOffsetsTopic, dict[int, int]()
-        for connection, led in self._led(numbers):
-            places = [Topic.ListOffsetsPartition(partition_index=each, timestamp=time) for each in led]
-            topic = Topic(name=self._topic, partitions=places)
-            answer = connection.ask(ListOffsetsRequest(replica_id=-1, topics=[topic], max_version=6))
-            for each in answer.topics[0].partitions:
+    def _list_offsets(self, numbers: Collection[int], time: int) -> dict[int, int]:
+        """Return each partition's first offset at or after a timestamp, or -1 if it has none."""
+        Topic, offsets = ListOffsetsRequest.ListOffsetsTopic, dict[int, int]()
+        for connection, assigned in self._group_by_leader(numbers):
+            partitions = [
+                Topic.ListOffsetsPartition(partition_index=each, timestamp=time) for each in assigned
+            ]
+            topic = Topic(name=self._topic, partitions=partitions)
+            response = connection.call(ListOffsetsRequest(replica_id=-1, topics=[topic], max_version=6))
+            for each in response.topics[0].partitions:
                 if each.error_code:
                     raise errors.for_code(each.error_code)
-                found[each.partition_index] = each.offset
-        return found
+                offsets[each.partition_index] = each.offset
+        return offsets
 
     def _fetch(self, seconds: float) -> None:
-        """Ask all leaders at once, and wait so long for something to come."""
-        asked, self._room = [], MOST_BYTES
-        for connection, led in self._led(self._leaders.keys()):
-            request = self._request(led, seconds)
+        """Fetch from all leaders in parallel, waiting up to `seconds` for records."""
+        in_flight, self._bytes_left = [], MAX_DECOMPRESSED_BYTES
+        for connection, assigned in self._group_by_leader(self._leaders.keys()):
+            request = self._build_fetch_request(assigned, seconds)
             connection.send(request)
-            asked.append((connection, request))
-        lost = set[int]()
-        for connection, request in asked:
-            answer = connection.receive(request, most=KafkaTopics.most_read)
-            for each in (each for topic in answer.responses for each in topic.partitions):
+            in_flight.append((connection, request))
+        out_of_range = set[int]()
+        for connection, request in in_flight:
+            response = connection.receive(request, max_bytes=KafkaTopics.most_read)
+            for each in (each for topic in response.responses for each in topic.partitions):
                 if each.error_code == errors.OffsetOutOfRangeError.errno:
-                    lost.add(each.partition_index)
+                    out_of_range.add(each.partition_index)
                 elif each.error_code:
                     raise errors.for_code(each.error_code)
                 else:
-                    self._take(each)
-        for number, first in self._offsets(lost, _FIRST).items():
+                    self._buffer_records(each)
+        for number, first in self._list_offsets(out_of_range, _EARLIEST_TIMESTAMP).items():
             self._restart(number, first)
 
     def _restart(self, partition: int, first: int) -> None:
         """Continue at the oldest record, and report any gap that the topic's retention has left."""
-        expected, self._next[partition] = self._next[partition], first
+        expected, self._next_offsets[partition] = self._next_offsets[partition], first
         if first > expected:
             reason = f"offsets {expected} to {first - 1} were deleted before they were read"
-            self._fetched.append(_record(partition, Unreadable(first - 1, reason)))
+            self._fetched.append(_convert_record(partition, Unreadable(first - 1, reason)))
 
-    def _request(self, numbers: Collection[int], seconds: float) -> FetchRequest:
-        Topic, most = FetchRequest.FetchTopic, min(USUAL_READ // 4, USUAL_READ // len(self._leaders))
-        places = [
-            Topic.FetchPartition(partition=each, fetch_offset=self._next[each], partition_max_bytes=most)
+    def _build_fetch_request(self, numbers: Collection[int], seconds: float) -> FetchRequest:
+        Topic, max_bytes = FetchRequest.FetchTopic, min(USUAL_READ // 4, USUAL_READ // len(self._leaders))
+        partitions = [
+            Topic.FetchPartition(
+                partition=each, fetch_offset=self._next_offsets[each], partition_max_bytes=max_bytes
+            )
             for each in numbers
         ]
         return FetchRequest(
             replica_id=-1,
             max_wait_ms=round(seconds * 1000),
             min_bytes=1,
-            max_bytes=USUAL_READ // len(set(self._leaders.values())),  # all answer in one step
-            isolation_level=_COMMITTED,
+            # The responses of all leaders share one budget.
+            max_bytes=USUAL_READ // len(set(self._leaders.values())),
+            isolation_level=_READ_COMMITTED,
             session_epoch=-1,
-            topics=[Topic(topic=self._topic, partitions=places)],
-            max_version=11,  # later ones know topics by number
+            topics=[Topic(topic=self._topic, partitions=partitions)],
+            max_version=11,  # Later versions can identify topics by ID.
         )
 
-    def _take(self, partition: Any) -> None:
-        """Take in what came of one partition, but for transactions that were given up."""
+    def _buffer_records(self, partition: Any) -> None:
+        """Buffer the fetched records of one partition, skipping aborted transactions."""
         number = partition.partition_index
-        self._ends[number] = partition.high_watermark
-        given_up = sorted(
-            (each.first_offset, each.producer_id) for each in partition.aborted_transactions or ()
-        )
-        producers = set[int]()
+        self._end_offsets[number] = partition.high_watermark
+        aborted = sorted(partition.aborted_transactions or (), key=attrgetter("first_offset"))
+        aborted_producers = set[int]()
         for batch in MemoryRecords(bytes(partition.records or b"")):
-            if self._room < 0:
-                break  # the rest is asked for again
+            if self._bytes_left < 0:
+                break  # The remaining batches will be fetched again.
             if batch.magic < _MAGIC:
                 raise TopicError("unsupported_format")
-            while given_up and given_up[0][0] <= batch.last_offset:
-                producers.add(given_up.pop(0)[1])
-            records = records_of(batch)
+            while aborted and aborted[0].first_offset <= batch.last_offset:
+                aborted_producers.add(aborted.pop(0).producer_id)
+            records = decode_records(batch)
             if batch.is_control_batch:
                 if any(each.abort for each in records):
-                    producers.discard(batch.producer_id)
-            elif not (batch.is_transactional and batch.producer_id in producers):
-                # A batch may begin before what was asked for.
-                new = [_record(number, each) for each in records if each.offset >= self._next[number]]
-                self._room -= sum(len(each.body) for each in new)
+                    aborted_producers.discard(batch.producer_id)
+            elif not (batch.is_transactional and batch.producer_id in aborted_producers):
+                # A batch can start before the requested offset.
+                new = [
+                    _convert_record(number, each)
+                    for each in records
+                    if each.offset >= self._next_offsets[number]
+                ]
+                self._bytes_left -= sum(len(each.body) for each in new)
                 self._fetched += new
-            self._next[number] = batch.next_offset
+            self._next_offsets[number] = batch.next_offset
 
 
-def _record(partition: int, record: Any) -> Record:
+def _convert_record(partition: int, record: Any) -> Record:
     if isinstance(record, Unreadable):
         offset = str(record.offset)
         return Record(
@@ -207,9 +218,9 @@ def _record(partition: int, record: Any) -> Record:
         body=record.value or b"",
         media_type=headers.get("content-type", ""),
         attributes={
-            name.removeprefix(_ATTRIBUTE): value
+            name.removeprefix(_ATTRIBUTE_PREFIX): value
             for name, value in headers.items()
-            if name.startswith(_ATTRIBUTE)
+            if name.startswith(_ATTRIBUTE_PREFIX)
         },
         sent_as=headers.get("webhook-id", ""),
         fault="" if record.value or headers else "has no value",

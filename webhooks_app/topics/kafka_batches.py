@@ -1,6 +1,6 @@
-"""The records of one of Kafka's batches, which anybody who may write to the topic has made.
+"""Decode Kafka record batches, which are untrusted input.
 
-One that cannot be read stops no other, and a small batch cannot fill the memory.
+A malformed record does not block other records, and decompression is limited to protect memory.
 """
 
 import gzip
@@ -13,21 +13,20 @@ from kafka.record.util import decode_varint
 
 from .base import TopicError
 
-# Bytes that a batch may have when it is decompressed.
-MOST_BYTES: Final = 64_000_000
+MAX_DECOMPRESSED_BYTES: Final = 64_000_000
 _GZIP, _LZ4, _ZSTD = 1, 3, 4
 
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """Stands for a record, or for all of a batch up to its last offset."""
+    """A placeholder for an unreadable record, or for a whole batch that ends at `offset`."""
 
     offset: int
     fault: str
 
 
-def records_of(batch: Any) -> list[Any]:
-    """Return the records, or what stands for them. Raises TopicError (`unsupported_format`)."""
+def decode_records(batch: Any) -> list[Any]:
+    """Return a batch's records and `Unreadable` placeholders. Raises TopicError (`unsupported_format`)."""
     try:
         if not _decompress(batch):
             return [Unreadable(batch.last_offset, "is in a batch that is too large when decompressed")]
@@ -37,28 +36,28 @@ def records_of(batch: Any) -> list[Any]:
         raise
     except Exception:  # Each codec has its own exceptions.
         return [Unreadable(batch.last_offset, "is in a batch that cannot be decompressed")]
-    found = list[Any]()
-    while len(found) < batch.records_count:
+    records = list[Any]()
+    while len(records) < batch.records_count:
         try:
-            found.append(next(batch))
+            records.append(next(batch))
         except CorruptRecordError:
-            found.append(_skip(batch))
-    return found
+            records.append(_skip_record(batch))
+    return records
 
 
 def _decompress(batch: Any) -> bool:
-    """Decompress a batch, unless it is too large."""
+    """Decompress a batch in place. Return False if the result would be too large."""
     if batch.compression_type in (_GZIP, _LZ4, _ZSTD):
-        with _opened(batch.compression_type, BytesIO(batch._buffer[batch._pos :])) as file:
-            data = file.read(MOST_BYTES + 1)
-        if len(data) > MOST_BYTES:
+        with _open_decompressor(batch.compression_type, BytesIO(batch._buffer[batch._pos :])) as file:
+            data = file.read(MAX_DECOMPRESSED_BYTES + 1)
+        if len(data) > MAX_DECOMPRESSED_BYTES:
             return False
         batch._buffer, batch._pos, batch._decompressed = bytearray(data), 0, True
-    iter(batch)  # decompresses Snappy, which makes nothing more than 22 times as small
+    iter(batch)  # This decompresses Snappy, whose compression ratio is at most 22.
     return True
 
 
-def _opened(codec: int, data: BytesIO) -> Any:
+def _open_decompressor(codec: int, data: BytesIO) -> Any:
     if codec == _GZIP:
         return gzip.GzipFile(fileobj=data)
     if codec == _LZ4:
@@ -70,12 +69,12 @@ def _opened(codec: int, data: BytesIO) -> Any:
     return ZstdDecompressor().stream_reader(data, read_across_frames=True)
 
 
-def _skip(batch: Any) -> Unreadable:
-    """Go on behind a record that the library cannot read, such as one with a header whose name is no text."""
+def _skip_record(batch: Any) -> Unreadable:
+    """Skip a record that kafka-python cannot decode, such as one with a header name that is not UTF-8."""
     length, start = decode_varint(batch._buffer, batch._pos)
-    _, place = decode_varint(batch._buffer, start)  # attributes
-    _, place = decode_varint(batch._buffer, place)  # time
-    number, _ = decode_varint(batch._buffer, place)
+    _, position = decode_varint(batch._buffer, start)  # The attributes.
+    _, position = decode_varint(batch._buffer, position)  # The timestamp delta.
+    offset_delta, _ = decode_varint(batch._buffer, position)
     batch._pos = start + max(0, length)
     batch._next_record_index += 1
-    return Unreadable(batch.base_offset + number, "is malformed")
+    return Unreadable(batch.base_offset + offset_delta, "is malformed")

@@ -1,4 +1,4 @@
-"""NATS JetStream: `nats+tls://host/orders`, in which `orders` is a subject; `orders.%3E` are all below it.
+"""Read a NATS JetStream subject, such as `nats+tls://host/orders` or, with a wildcard, `…/orders.%3E`.
 
 Each matching stream gets a durable consumer, which keeps the position. Messages that a dead worker had
 received are redelivered after a delay, and the reader waits for them to preserve the order.
@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from ..core.faults import Fault
 from ..destinations.broker import Place
 from ..destinations.nats import NATS
-from ..destinations.nats_client import Answer, Client, NATSError
+from ..destinations.nats_client import Client, InboxMessage, NATSError
 from ..net.sockets import Budget
 from ..net.streams import connect
 from .base import (
@@ -33,26 +33,26 @@ from .base import (
     next_most,
     record_id,
 )
-from .claims import CLAIM
+from .claims import CLAIM_DURATION
 
 _SUBJECT: Final = re.compile(r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f\x7f.$]+)*").fullmatch
 _API: Final = "$JS.API"
 _NANOSECONDS: Final = 1_000_000_000
-_ATTRIBUTE: Final = "ce-"
+_ATTRIBUTE_PREFIX: Final = "ce-"
 # Seconds between polls of several idle streams. A single stream is read with a waiting request.
-_POLL_INTERVAL: Final = 0.2
+_POLL_INTERVAL_SECONDS: Final = 0.2
 _CONSUMER_NOT_FOUND: Final = 10014
 # A work queue already has a consumer for these subjects.
 _CONSUMER_CONFLICTS: Final = (10099, 10100)
 
 
 class JetStream(Source):
-    """Reads subjects of streams."""
+    """Read subjects from JetStream streams."""
 
     broker = NATS()
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Refuse what is no subject."""
+        """Validate the subject. Raises Fault."""
         if not _SUBJECT(path):
             raise Fault("url", "must name a subject: …/orders")
 
@@ -81,10 +81,10 @@ class _Reader:
         self._client, self._subject, self._name = client, place.path, place.name
         self._streams = deque[str]()
         self._config: dict[str, Any] = {}
-        self._read: list[str] = []
+        self._ack_subjects: list[str] = []
         # The batch size of each stream.
-        self._sizes: dict[str, int] = {}
-        self._rests_until = 0.0
+        self._batch_sizes: dict[str, int] = {}
+        self._paused_until = 0.0
 
     def within(self, budget: Budget) -> None:
         self._client.stream.budget = budget
@@ -97,7 +97,7 @@ class _Reader:
             "durable_name": self._name,
             "deliver_policy": "all" if beginning.start == EARLIEST else "by_start_time",
             "ack_policy": "explicit",
-            "ack_wait": round(CLAIM.total_seconds() * _NANOSECONDS),
+            "ack_wait": round(CLAIM_DURATION.total_seconds() * _NANOSECONDS),
             "max_ack_pending": MOST_RECORDS,
             "filter_subject": self._subject,
         }
@@ -106,13 +106,13 @@ class _Reader:
         self._discover_streams()
 
     def delete_consumers(self) -> None:
-        for stream in self._stream_names():
-            self._ask(f"CONSUMER.DELETE.{stream}.{self._name}", ignore=_CONSUMER_NOT_FOUND)
+        for stream in self._list_streams():
+            self._call_api(f"CONSUMER.DELETE.{stream}.{self._name}", ignore=_CONSUMER_NOT_FOUND)
 
-    def _stream_names(self) -> list[str]:
+    def _list_streams(self) -> list[str]:
         names = list[str]()
         while True:
-            page = self._ask("STREAM.NAMES", {"subject": self._subject, "offset": len(names)})
+            page = self._call_api("STREAM.NAMES", {"subject": self._subject, "offset": len(names)})
             names += page.get("streams") or ()
             if not page.get("streams") or len(names) >= page["total"]:
                 break
@@ -122,84 +122,89 @@ class _Reader:
 
     def _discover_streams(self) -> None:
         """Update the list of matching streams, and create a consumer on each new one."""
-        names = self._stream_names()
+        names = self._list_streams()
         if not names:
             raise TopicError("target_missing")
         self._streams = deque(stream for stream in self._streams if stream in names)
         for stream in sorted(set(names) - set(self._streams)):
             consumer = f"{stream}.{self._name}"
-            self._ask(f"CONSUMER.DURABLE.CREATE.{consumer}", {"stream_name": stream, "config": self._config})
+            self._call_api(
+                f"CONSUMER.DURABLE.CREATE.{consumer}", {"stream_name": stream, "config": self._config}
+            )
             self._streams.append(stream)
-            self._sizes[stream] = FIRST_READ
-            if self._ask(f"CONSUMER.INFO.{consumer}")["num_ack_pending"]:
-                self._rests_until = monotonic() + CLAIM.total_seconds()
-                self._sizes[stream] = 1
+            self._batch_sizes[stream] = FIRST_READ
+            if self._call_api(f"CONSUMER.INFO.{consumer}")["num_ack_pending"]:
+                self._paused_until = monotonic() + CLAIM_DURATION.total_seconds()
+                self._batch_sizes[stream] = 1
 
     def read(self) -> list[Record]:
-        if monotonic() < self._rests_until:
+        if monotonic() < self._paused_until:
             sleep(WAIT)
             return []
         for _ in range(len(self._streams)):
             self._streams.rotate(-1)
             stream = self._streams[-1]
-            if records := self._fetch(stream, {"batch": self._sizes[stream], "no_wait": True}):
+            if records := self._fetch(stream, {"batch": self._batch_sizes[stream], "no_wait": True}):
                 return records
         if len(self._streams) == 1:
             return self._fetch(self._streams[0], {"batch": 1, "expires": round(WAIT * _NANOSECONDS)})
-        sleep(_POLL_INTERVAL)
+        sleep(_POLL_INTERVAL_SECONDS)
         return []
 
     def _fetch(self, stream: str, request: Mapping[str, Any]) -> list[Record]:
-        answers = self._next(stream, request)
-        self._read = [each.reply for each in answers]
-        records = [_record(each) for each in answers]
-        if any(_metadata(each).deliveries > 1 for each in answers):
+        messages = self._pull_messages(stream, request)
+        self._ack_subjects = [message.reply for message in messages]
+        records = [_convert_message(message) for message in messages]
+        if any(_parse_metadata(message).deliveries > 1 for message in messages):
             # Redeliveries are read singly, so that a message that fails uses up only its own attempts.
-            self._sizes[stream] = 1
+            self._batch_sizes[stream] = 1
         elif records:
-            self._sizes[stream] = next_most(self._sizes[stream], records)
+            self._batch_sizes[stream] = next_most(self._batch_sizes[stream], records)
         return records
 
     def acknowledge(self) -> None:
-        """Acknowledge each, and wait until the server has taken note of the last."""
-        *others, last = self._read
-        self._client.send(b"".join(b"PUB %b 4\r\n+ACK\r\n" % each.encode() for each in others))
-        self._request(last, b"+ACK")
-        self._client.answer()
+        """Acknowledge each message, and wait for the server to confirm the last acknowledgment."""
+        *others, last = self._ack_subjects
+        self._client.send(b"".join(b"PUB %b 4\r\n+ACK\r\n" % subject.encode() for subject in others))
+        self._send_request(last, b"+ACK")
+        self._client.read_message()
 
     def lag(self) -> int | None:
         self._discover_streams()
-        consumers = [self._ask(f"CONSUMER.INFO.{stream}.{self._name}") for stream in self._streams]
+        consumers = [self._call_api(f"CONSUMER.INFO.{stream}.{self._name}") for stream in self._streams]
         return sum(int(info["num_pending"]) + int(info["num_ack_pending"]) for info in consumers)
 
-    def _next(self, stream: str, request: Mapping[str, Any]) -> list[Answer]:
-        """Return the next messages: as many as asked for, or as many as there are in time."""
+    def _pull_messages(self, stream: str, request: Mapping[str, Any]) -> list[InboxMessage]:
+        """Pull messages until the batch is complete or the server reports that there are no more."""
         subject = f"{_API}.CONSUMER.MSG.NEXT.{stream}.{self._name}"
-        self._request(subject, json.dumps(request).encode())
-        found = list[Answer]()
-        while len(found) < request["batch"]:
-            answer = self._client.answer(most=JetStream.most_read)
-            if not answer.reply:
+        self._send_request(subject, json.dumps(request).encode())
+        messages = list[InboxMessage]()
+        while len(messages) < request["batch"]:
+            message = self._client.read_message(max_bytes=JetStream.most_read)
+            if not message.reply:
                 break
-            found.append(answer)
-        return found
+            messages.append(message)
+        return messages
 
-    def _ask(self, name: str, question: Mapping[str, Any] | None = None, *, ignore: int | None = None) -> Any:
-        self._request(f"{_API}.{name}", json.dumps(question or {}).encode())
-        answer = self._client.answer(most=JetStream.most_read)
-        if answer.headers.startswith(b"NATS/1.0 503"):  # nobody answers: the account has no JetStream
+    def _call_api(
+        self, name: str, params: Mapping[str, Any] | None = None, *, ignore: int | None = None
+    ) -> Any:
+        self._send_request(f"{_API}.{name}", json.dumps(params or {}).encode())
+        message = self._client.read_message(max_bytes=JetStream.most_read)
+        # "No responders" means that JetStream is not enabled for the account.
+        if message.headers.startswith(b"NATS/1.0 503"):
             raise TopicError("target_missing")
-        said = json.loads(answer.body)
-        if error := said.get("error"):
+        response = json.loads(message.body)
+        if error := response.get("error"):
             code = int(error.get("err_code", 0))
             if code in _CONSUMER_CONFLICTS:
                 raise TopicError(IN_USE)
             if code != ignore:
                 raise NATSError("unavailable", str(code))
-        return said
+        return response
 
-    def _request(self, subject: str, body: bytes) -> None:
-        reply = f"{self._client.inbox}.{next(self._client.numbers)}"
+    def _send_request(self, subject: str, body: bytes) -> None:
+        reply = f"{self._client.inbox}.{next(self._client.reply_ids)}"
         self._client.send(f"PUB {subject} {reply} {len(body)}\r\n".encode() + body + b"\r\n")
 
 
@@ -210,27 +215,27 @@ class _Metadata(NamedTuple):
     timestamp: str
 
 
-def _metadata(answer: Answer) -> _Metadata:
+def _parse_metadata(message: InboxMessage) -> _Metadata:
     # $JS.ACK.[domain.account.]stream.consumer.deliveries.sequence.consumer_sequence.time.pending[.random]
-    parts = answer.reply.split(".")
+    parts = message.reply.split(".")
     stream, _, deliveries, sequence, _, timestamp = parts[2:8] if len(parts) == 9 else parts[4:10]
     return _Metadata(stream, int(deliveries), sequence, timestamp)
 
 
-def _record(answer: Answer) -> Record:
-    stream, deliveries, sequence, timestamp = _metadata(answer)
-    lines = answer.headers.decode("utf-8", "replace").split("\r\n")[1:]
+def _convert_message(message: InboxMessage) -> Record:
+    stream, deliveries, sequence, timestamp = _parse_metadata(message)
+    lines = message.headers.decode("utf-8", "replace").split("\r\n")[1:]
     pairs = (line.partition(":")[::2] for line in lines if line)
     headers = {name.strip().lower(): unquote(value.strip()) for name, value in pairs}
     return Record(
-        id=record_id(f"{stream}/{sequence}", answer.body, timestamp),
+        id=record_id(f"{stream}/{sequence}", message.body, timestamp),
         previous_id=sequence if deliveries > 1 else "",
-        body=answer.body,
+        body=message.body,
         media_type=headers.get("content-type") or headers.get("ce-datacontenttype", ""),
         attributes={
-            name.removeprefix(_ATTRIBUTE): value
+            name.removeprefix(_ATTRIBUTE_PREFIX): value
             for name, value in headers.items()
-            if name.startswith(_ATTRIBUTE)
+            if name.startswith(_ATTRIBUTE_PREFIX)
         },
         sent_as=headers.get("webhook-id", ""),
         fault=f"could not be read in {MOST_TRIES} tries" if deliveries > MOST_TRIES else "",

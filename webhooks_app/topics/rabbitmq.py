@@ -1,6 +1,6 @@
-"""RabbitMQ: queues, `amqps://host/vhost?queue=orders`, and streams, `amqps://host/vhost?stream=orders`.
+"""Read a RabbitMQ queue (`amqps://host/vhost?queue=orders`) or stream (`…?stream=orders`).
 
-A queue forgets what is acknowledged. A stream keeps everything, and the position is ours to know.
+A queue deletes acknowledged messages. A stream retains them, so its offset is stored in the database.
 """
 
 from collections.abc import Mapping
@@ -31,27 +31,27 @@ from .base import (
 )
 from .rabbitmq_headers import UNREADABLE, tolerant_frame_handler
 
-# The AMQP binding of CloudEvents allows both.
-_ATTRIBUTES: Final = ("cloudEvents_", "cloudEvents:")
+# The CloudEvents AMQP binding allows both prefixes.
+_ATTRIBUTE_PREFIXES: Final = ("cloudEvents_", "cloudEvents:")
 _OFFSET: Final = "x-stream-offset"
-# Seconds. The server gives up a worker that has been silent for twice as long.
-HEARTBEAT: Final = 5
+# The server disconnects a worker after two intervals without traffic.
+HEARTBEAT_SECONDS: Final = 5
 
 
 class RabbitMQQueues(Source):
-    """Reads queues and streams."""
+    """Read RabbitMQ queues and streams."""
 
     broker = Destination()
     options = ("queue", "stream")
-    # Servers take messages of 128 MiB unless they are told otherwise, and to pass one it must be read.
+    # Servers can accept 128 MiB messages by default, and a message must be read before it can be skipped.
     most_read = 150_000_000
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Refuse a URL without a queue or a stream, and a queue of which only the latest are wanted."""
+        """Check that the URL specifies one queue or stream, and that a queue starts at `earliest`."""
         if len(options) != 1 or "$" in "".join(options.values()):
             raise Fault("url", "must name a queue or a stream: …/vhost?queue=orders")
         if "queue" in options and start != EARLIEST:
-            raise Fault("from", "must be earliest: a queue hands out all that waits in it")
+            raise Fault("from", "must be earliest, because a queue delivers all of its messages")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and check that the queue exists and has no other consumer."""
@@ -60,14 +60,16 @@ class RabbitMQQueues(Source):
 
 class _Reader:
     def __init__(self, place: Place, beginning: Beginning, budget: Budget, *, is_encrypted: bool) -> None:
-        trusted = place.certificates
-        self._stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=trusted)
-        self._client = Client(self._stream, place, heartbeat=HEARTBEAT, frame_handler=tolerant_frame_handler)
+        certificates = place.certificates
+        self._stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=certificates)
+        self._client = Client(
+            self._stream, place, heartbeat=HEARTBEAT_SECONDS, frame_handler=tolerant_frame_handler
+        )
         self._is_queue = "queue" in place.options
         self._name = place.options["queue" if self._is_queue else "stream"]
-        self._arrived: list[Message] = []
+        self._received: list[Message] = []
         self._last_tag = 0
-        self._arguments = None if self._is_queue else {_OFFSET: _offset(beginning)}
+        self._arguments = None if self._is_queue else {_OFFSET: _get_start_offset(beginning)}
         self._is_consuming = self._has_single_active_consumer = self.has_competitor = False
         try:
             self._client.connect()
@@ -88,7 +90,7 @@ class _Reader:
         self._channel.basic_qos(0, MOST_RECORDS, False)
         try:
             self._channel.basic_consume(
-                self._name, exclusive=exclusive, callback=self._arrived.append, arguments=self._arguments
+                self._name, exclusive=exclusive, callback=self._received.append, arguments=self._arguments
             )
         except AccessRefused as error:
             if "in exclusive use" not in str(error):
@@ -114,16 +116,16 @@ class _Reader:
             self._consume(exclusive=True)
         self._client.send_heartbeat()
         size = 0
-        while len(self._arrived) < MOST_RECORDS and size < USUAL_READ:
-            if not (self._client.transport.has_more or wait_for(self._stream, 0 if self._arrived else WAIT)):
+        while len(self._received) < MOST_RECORDS and size < USUAL_READ:
+            if not (self._client.transport.has_more or wait_for(self._stream, 0 if self._received else WAIT)):
                 break
-            before = len(self._arrived)
-            self._client.blocking_read()  # a frame, of which a message has several
-            size += sum(len(each.body) for each in self._arrived[before:])
-        records = [self._record(each) for each in self._arrived]
+            before = len(self._received)
+            self._client.blocking_read()  # This reads one frame. A message consists of several.
+            size += sum(len(message.body) for message in self._received[before:])
+        records = [self._convert_message(message) for message in self._received]
         if records:
-            self._last_tag = self._arrived[-1].delivery_tag
-            self._arrived.clear()
+            self._last_tag = self._received[-1].delivery_tag
+            self._received.clear()
         return records
 
     def acknowledge(self) -> None:
@@ -132,14 +134,16 @@ class _Reader:
     def lag(self) -> int | None:
         self._client.send_heartbeat()
         if not self._is_queue:
-            return None  # for a stream the server says 0
+            return None  # The server always reports 0 for a stream.
         queue = self._channel.queue_declare(self._name, passive=True)
         others = queue.consumer_count - int(self._is_consuming)
         self.has_competitor = others > 0 and not self._has_single_active_consumer
         return int(queue.message_count)
 
-    def _record(self, message: Message) -> Record:
-        headers = {_text(name): value for name, value in (message.headers or {}).items() if value is not None}
+    def _convert_message(self, message: Message) -> Record:
+        headers = {
+            _to_text(name): value for name, value in (message.headers or {}).items() if value is not None
+        }
         offset = "" if self._is_queue else str(headers.get(_OFFSET, ""))
         message_id = "" if offset else message.properties.get("message_id", "")
         body = bytes(message.body or b"")  # py-amqp represents an empty body as a string.
@@ -151,32 +155,32 @@ class _Reader:
             body=body,
             media_type=message.properties.get("content_type", ""),
             attributes={
-                name[len(_ATTRIBUTES[0]) :]: _text(value)
+                name[len(_ATTRIBUTE_PREFIXES[0]) :]: _to_text(value)
                 for name, value in headers.items()
-                if name.startswith(_ATTRIBUTES)
+                if name.startswith(_ATTRIBUTE_PREFIXES)
             },
-            sent_as=_text(headers.get("webhook-id", "")),
-            fault=_header_error(headers.get(UNREADABLE)),
+            sent_as=_to_text(headers.get("webhook-id", "")),
+            fault=_get_header_error(headers.get(UNREADABLE)),
         )
 
 
-def _header_error(removed: object) -> str:
+def _get_header_error(removed: object) -> str:
     """Return the reason to reject a message if its event depends on a header that could not be decoded."""
     for name in map(str, removed if isinstance(removed, list) else ()):
-        if name.startswith((*_ATTRIBUTES, "*")):
+        if name.startswith((*_ATTRIBUTE_PREFIXES, "*")):
             return f"has a header that cannot be decoded: {name}"
     return ""
 
 
-def _offset(beginning: Beginning) -> Any:
-    """Return where a stream is to begin, as the server takes it."""
+def _get_start_offset(beginning: Beginning) -> Any:
+    """Return the `x-stream-offset` argument at which to start reading a stream."""
     if position := beginning.positions.get(""):
         return int(position) + 1
     return "first" if beginning.start == EARLIEST else beginning.since.astimezone(UTC).replace(tzinfo=None)
 
 
-def _text(value: object) -> str:
-    """Return the value of an attribute; AMQP has a type for times."""
+def _to_text(value: object) -> str:
+    """Convert a header name or value to a string. AMQP timestamps become ISO 8601."""
     if isinstance(value, bytes):
         return value.decode(errors="backslashreplace")
     return value.replace(tzinfo=UTC).isoformat() if isinstance(value, datetime) else str(value)

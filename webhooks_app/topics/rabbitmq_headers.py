@@ -44,20 +44,20 @@ def tolerant_frame_handler(connection: Any, callback: Any) -> Callable[[Frame], 
                 raise
         prefix, properties = payload[:_FLAGS_OFFSET], payload[_FLAGS_OFFSET:]
         try:
-            return handle((frame_type, channel, prefix + _repair(properties)))
+            return handle((frame_type, channel, prefix + _repair_properties(properties)))
         except Exception:
             return handle((frame_type, channel, prefix + dumps("BF", [_HEADERS, {UNREADABLE: ["*"]}])))
 
     return on_frame
 
 
-def _repair(data: bytes) -> bytes:
+def _repair_properties(data: bytes) -> bytes:
     """Return the encoded content type, message ID and decodable headers. No other property is needed."""
-    properties = dict(_properties(data))
+    properties = dict(_parse_properties(data))
     readable, removed = list[bytes](), list[str]()
-    for name, entry in _table_entries(properties.get(_HEADERS, b"")):
+    for name, entry in _split_table(properties.get(_HEADERS, b"")):
         try:
-            loads("F", _table(entry), 0)
+            loads("F", _encode_table(entry), 0)
             readable.append(entry)
         except Exception:
             removed.append(name.decode(errors="replace"))
@@ -68,10 +68,10 @@ def _repair(data: bytes) -> bytes:
         message_id = properties.get(_MESSAGE_ID, b"").decode()
     except UnicodeDecodeError:
         message_id = sha256(properties[_MESSAGE_ID]).hexdigest()
-    return b"".join((flags, content_type, _table(b"".join(readable)), dumps("s", [message_id])))
+    return b"".join((flags, content_type, _encode_table(b"".join(readable)), dumps("s", [message_id])))
 
 
-def _properties(data: bytes) -> Iterator[tuple[int, bytes]]:
+def _parse_properties(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the flag and raw value of each property, from the content type to the message ID."""
     flags, offset, flag = int.from_bytes(data[:2]), 2, _CONTENT_TYPE
     while flag >= _MESSAGE_ID:
@@ -84,7 +84,7 @@ def _properties(data: bytes) -> Iterator[tuple[int, bytes]]:
         flag >>= 1
 
 
-def _table_entries(table: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _split_table(table: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the name and the complete encoding of each entry."""
     start = 0
     while start < len(table):
@@ -95,5 +95,5 @@ def _table_entries(table: bytes) -> Iterator[tuple[bytes, bytes]]:
         start = end
 
 
-def _table(entries: bytes) -> bytes:
+def _encode_table(entries: bytes) -> bytes:
     return struct.pack(">I", len(entries)) + entries

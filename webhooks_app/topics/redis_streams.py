@@ -1,7 +1,7 @@
-"""Redis Streams: `rediss://host:6380/orders`, in which `orders` is the stream.
+"""Read a Redis stream, such as `rediss://host:6380/orders`.
 
-A consumer group of our own keeps the position, and shows it to the server's tools. It has one consumer,
-whichever worker that is, so that the next worker first gets what the last one has not acknowledged.
+A dedicated consumer group tracks the position and makes it visible to Redis tools. All workers use the same
+consumer name, so a worker that takes over first receives the unacknowledged entries.
 """
 
 import json
@@ -19,28 +19,28 @@ from .base import EARLIEST, FIRST_READ, MOST_TRIES, WAIT, Beginning, Record, Sou
 
 CONSUMER: Final = "webhooks"
 _UNACKNOWLEDGED, _NEW = "0", ">"
-_ATTRIBUTE: Final = "ce_"
+_ATTRIBUTE_PREFIX: Final = "ce_"
 
 Entry = tuple[bytes, Sequence[bytes] | None]
 
 
 class RedisStreams(Source):
-    """Reads streams."""
+    """Read Redis streams."""
 
     broker = Destination()
     options = ("db",)
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Refuse what names no stream, or more than one."""
+        """Check that the URL specifies exactly one stream. Raises Fault."""
         self.broker.check(path, options)
         if "$" in path:
             raise Fault("url", "must name one stream, without $")
 
-    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
-        """Connect, and make the group if it is missing."""
-        reader = _Reader(place, budget, is_encrypted=self.broker.is_encrypted(place))
+    def open(self, entry_id: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+        """Connect, and create the consumer group if it does not exist."""
+        reader = _Reader(entry_id, budget, is_encrypted=self.broker.is_encrypted(entry_id))
         try:
-            reader.make_group(beginning)
+            reader.create_group(beginning)
         except BaseException:
             reader.close()
             raise
@@ -48,11 +48,11 @@ class RedisStreams(Source):
 
 
 class _Reader:
-    def __init__(self, place: Place, budget: Budget, *, is_encrypted: bool) -> None:
-        self._connection = RedisConnection(place, budget, is_encrypted=is_encrypted)
-        self._stream, self._group = place.path, place.name
-        self._read: list[str] = []
-        self._most = FIRST_READ
+    def __init__(self, entry_id: Place, budget: Budget, *, is_encrypted: bool) -> None:
+        self._connection = RedisConnection(entry_id, budget, is_encrypted=is_encrypted)
+        self._stream, self._group = entry_id.path, entry_id.name
+        self._entry_ids: list[str] = []
+        self._batch_size = FIRST_READ
 
     def within(self, budget: Budget) -> None:
         self._connection.stream.budget = budget
@@ -60,21 +60,23 @@ class _Reader:
     def close(self) -> None:
         self._connection.close()
 
-    def make_group(self, beginning: Beginning) -> None:
+    def create_group(self, beginning: Beginning) -> None:
         position = beginning.positions.get("", "0")
         if not beginning.positions and beginning.start != EARLIEST:
-            # Ids are times, unless writers choose their own: then it begins at the end.
-            position = min(f"{round(beginning.since.timestamp() * 1000)}-0", self._last_id(), key=_order)
+            # Entry IDs are normally timestamps. If producers assign smaller IDs, start after the last entry.
+            position = min(
+                f"{round(beginning.since.timestamp() * 1000)}-0", self._get_last_id(), key=_parse_entry_id
+            )
         try:
-            # A stream begins with its first entry, which may be still to come.
-            self._ask("XGROUP", "CREATE", self._stream, self._group, position, "MKSTREAM")
+            # MKSTREAM is needed because a stream does not exist until its first entry is added.
+            self._execute("XGROUP", "CREATE", self._stream, self._group, position, "MKSTREAM")
         except ResponseError as error:
-            if not str(error).startswith("BUSYGROUP"):  # it is there already
+            if not str(error).startswith("BUSYGROUP"):  # BUSYGROUP means that the group already exists.
                 raise
 
-    def _last_id(self) -> str:
+    def _get_last_id(self) -> str:
         try:
-            row = self._ask("XINFO", "STREAM", self._stream)
+            row = self._execute("XINFO", "STREAM", self._stream)
         except ResponseError as error:
             if "no such key" in str(error):
                 return "0-0"
@@ -83,78 +85,93 @@ class _Reader:
         return last.decode()
 
     def read(self) -> list[Record]:
-        records = self._unacknowledged() or [
-            _record(*each) for each in self._entries(_NEW, self._most, "BLOCK", round(WAIT * 1000))
+        records = self._read_pending() or [
+            _convert_entry(*item)
+            for item in self._read_entries(_NEW, self._batch_size, "BLOCK", round(WAIT * 1000))
         ]
-        self._read = [each.id for each in records]
-        self._most = next_most(self._most, records)
+        self._entry_ids = [record.id for record in records]
+        self._batch_size = next_most(self._batch_size, records)
         return records
 
     def acknowledge(self) -> None:
-        self._ask("XACK", self._stream, self._group, *self._read)
+        self._execute("XACK", self._stream, self._group, *self._entry_ids)
 
     def lag(self) -> int | None:
-        for row in self._ask("XINFO", "GROUPS", self._stream):
+        for row in self._execute("XINFO", "GROUPS", self._stream):
             group = dict(zip(row[::2], row[1::2], strict=True))
             if group[b"name"] == self._group.encode():
                 unread = group.get(b"lag")
                 return None if unread is None else unread + group[b"pending"]
         return None
 
-    def _unacknowledged(self) -> list[Record]:
-        """Return what an earlier reading left; if that failed more than once, a single entry."""
-        found = self._ask("XPENDING", self._stream, self._group, "-", "+", 1, CONSUMER)
-        if not found:
+    def _read_pending(self) -> list[Record]:
+        """Return the entries that an earlier reader left pending, one at a time after repeated failures."""
+        reply = self._execute("XPENDING", self._stream, self._group, "-", "+", 1, CONSUMER)
+        if not reply:
             return []
-        entry, _, _, tries = found[0]
+        entry, _, _, tries = reply[0]
         if tries > MOST_TRIES:
             return [Record(entry.decode(), b"", fault=f"could not be read in {MOST_TRIES} tries")]
-        return [_record(*each) for each in self._entries(_UNACKNOWLEDGED, self._most if tries == 1 else 1)]
+        return [
+            _convert_entry(*item)
+            for item in self._read_entries(_UNACKNOWLEDGED, self._batch_size if tries == 1 else 1)
+        ]
 
-    def _entries(self, after: str, most: int, *options: object) -> list[Entry]:
-        group = "GROUP", self._group, CONSUMER, "COUNT", most, *options
-        found = self._ask("XREADGROUP", *group, "STREAMS", self._stream, after)
-        return found[0][1] if found else []
+    def _read_entries(self, after: str, count: int, *options: object) -> list[Entry]:
+        group = "GROUP", self._group, CONSUMER, "COUNT", count, *options
+        reply = self._execute("XREADGROUP", *group, "STREAMS", self._stream, after)
+        entries: list[Entry] = []
+        if reply:
+            _, entries = reply[0]
+        return entries
 
-    def _ask(self, *command: object) -> Any:
-        self._connection.ask([command])
-        answer = self._connection.answer()
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+    def _execute(self, *command: object) -> Any:
+        self._connection.send_commands([command])
+        reply = self._connection.read_reply()
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
 
 
-def _order(entry_id: str) -> tuple[int, ...]:
+def _parse_entry_id(entry_id: str) -> tuple[int, ...]:
     return tuple(int(part) for part in entry_id.split("-"))
 
 
-def _record(entry: bytes, fields: Sequence[bytes] | None) -> Record:
-    """Return an entry as it was meant: as a message with headers, if it has `data`, else as an object."""
-    place = entry.decode()
+def _convert_entry(entry: bytes, fields: Sequence[bytes] | None) -> Record:
+    """Convert an entry into a record.
+
+    `data` is the body if it is the only field or if `content-type` is present, and the other fields are
+    headers. Otherwise, all fields form a JSON object.
+    """
+    entry_id = entry.decode()
     if fields is None:
-        return Record(place, b"", offset=place, fault="was deleted before it was read")
-    given = {
+        return Record(entry_id, b"", offset=entry_id, fault="was deleted before it was read")
+    values = {
         name.decode("utf-8", "replace"): value for name, value in zip(fields[::2], fields[1::2], strict=True)
     }
-    if 2 * len(given) < len(fields):
-        return Record(place, b" ".join(fields), offset=place, fault="has several fields with the same name")
-    if "data" in given and ("content-type" in given or len(given) == 1):
-        body = given.pop("data")
-        headers = {name: value.decode("utf-8", "replace") for name, value in given.items()}
+    if 2 * len(values) < len(fields):
         return Record(
-            place,
+            entry_id, b" ".join(fields), offset=entry_id, fault="has several fields with the same name"
+        )
+    if "data" in values and ("content-type" in values or len(values) == 1):
+        body = values.pop("data")
+        headers = {name: value.decode("utf-8", "replace") for name, value in values.items()}
+        return Record(
+            entry_id,
             body,
             media_type=headers.get("content-type", ""),
             attributes={
-                name.removeprefix(_ATTRIBUTE): value
+                name.removeprefix(_ATTRIBUTE_PREFIX): value
                 for name, value in headers.items()
-                if name.startswith(_ATTRIBUTE)
+                if name.startswith(_ATTRIBUTE_PREFIX)
             },
             sent_as=headers.get("webhook-id", ""),
-            offset=place,
+            offset=entry_id,
         )
     try:
-        body = json.dumps({name: value.decode() for name, value in given.items()}).encode()
+        body = json.dumps({name: value.decode() for name, value in values.items()}).encode()
     except UnicodeDecodeError:
-        return Record(place, b"".join(given.values()), offset=place, fault="has fields that are no text")
-    return Record(place, body, offset=place)
+        return Record(
+            entry_id, b"".join(values.values()), offset=entry_id, fault="has fields that are not valid UTF-8"
+        )
+    return Record(entry_id, body, offset=entry_id)

@@ -1,4 +1,4 @@
-"""Writing what was read: events, refused records and the position, all in one transaction."""
+"""Store the events, rejected records and offsets of a batch in one transaction."""
 
 import hashlib
 import logging
@@ -18,40 +18,42 @@ from ..events import emit_many
 from ..exceptions import InvalidEvent
 from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
 from .base import IN_USE, Record
-from .claims import CLAIM, ClaimLostError, held
-from .events import arguments_of
+from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
+from .events import build_emit_arguments
 
 logger = logging.getLogger("webhooks_app.topics")
 
-# Of each subscription the newest are kept.
-MOST_REFUSED: Final = 1_000
-MOST_BODY: Final = 65_536
-MAX_ID: Final = 256
-_WRITTEN: Final = ("positions", "events", "refused", "repeats", "last_event_at", "next_at", "error")
+# The limit per subscription. The oldest rejected records are deleted first.
+MAX_REJECTED_RECORDS: Final = 1_000
+MAX_STORED_BODY_BYTES: Final = 65_536
+MAX_ID_LENGTH: Final = 256
+_UPDATED_FIELDS: Final = ("positions", "events", "refused", "repeats", "last_event_at", "next_at", "error")
 Reasons = dict[int, str]
 
 
 def store(alias: str, subscription: TopicSubscription, records: Sequence[Record]) -> None:
-    """Write each record once, in its order, as an event or as refused.
+    """Store each record once and in order, as an event or as a rejected record.
 
     Raises:
-        ClaimLostError: nothing was written.
+        ClaimLostError: The claim was lost, and the transaction wrote nothing.
         DatabaseError: The error is not caused by a record. The caller should try again.
     """
     try:
-        _write(alias, subscription, records)
+        _write_batch(alias, subscription, records)
     except DatabaseError as error:
         if not _is_caused_by_data(error):
             raise
         if len(records) > 1:
-            # A broker does not wait for long; one by one they would take it.
+            # Bisect the batch. Storing records individually could exceed the broker's timeout.
             middle = len(records) // 2
             store(alias, subscription, records[:middle])
             store(alias, subscription, records[middle:])
             return
-        # The type alone: the database's own words may hold what the record says.
-        logger.error("the database refuses a record of %s: %s", subscription, type(error).__name__)
-        _write(alias, subscription, records, {0: "the database refuses it"})
+        # Log only the exception type, because the message can contain the record's data.
+        logger.error(
+            "The database rejected a record of subscription %s: %s", subscription, type(error).__name__
+        )
+        _write_batch(alias, subscription, records, {0: "was rejected by the database"})
 
 
 def _is_caused_by_data(error: DatabaseError) -> bool:
@@ -61,48 +63,48 @@ def _is_caused_by_data(error: DatabaseError) -> bool:
     )
 
 
-def _write(
+def _write_batch(
     alias: str, subscription: TopicSubscription, records: Sequence[Record], reasons: Reasons | None = None
 ) -> None:
-    refused = dict(reasons or {})
+    rejected = dict(reasons or {})
     events: dict[int, dict[str, Any]] = {}
-    for place, record in enumerate(records):
-        if place not in refused:
+    for index, record in enumerate(records):
+        if index not in rejected:
             try:
-                events[place] = arguments_of(subscription, record)
+                events[index] = build_emit_arguments(subscription, record)
             except Fault as fault:
-                refused[place] = str(fault)
+                rejected[index] = str(fault)
             except Exception as error:
                 logger.exception("Could not convert a record of subscription %s.", subscription)
-                refused[place] = (
+                rejected[index] = (
                     f"could not be converted because of an internal error ({type(error).__name__})"
                 )
-    for place in _stored_before_upgrade(alias, subscription, records, events):
-        del events[place]
+    for index in _find_stored_before_upgrade(alias, subscription, records, events):
+        del events[index]
     with transaction.atomic(using=alias):
         with reading(alias) as tx:
             if limits := tx.dialect.limits(durable=True):
                 tx.execute(limits)
-        row = held(alias, subscription).select_for_update(no_key=True).first()
+        row = filter_claimed(alias, subscription).select_for_update(no_key=True).first()
         if row is None:
             raise ClaimLostError
-        for place in _own(alias, records):
-            events.pop(place, None)
-        created = _emit(alias, events, refused)
+        for index in _find_own_events(alias, records):
+            events.pop(index, None)
+        created = _emit_valid_events(alias, events, rejected)
         now = db_now(alias)
-        _keep_refused(
-            alias, row, [(records[place], reason) for place, reason in sorted(refused.items())], now
+        _store_rejected(
+            alias, row, [(records[index], reason) for index, reason in sorted(rejected.items())], now
         )
         row.positions.update({record.partition: record.offset for record in records if record.offset})
         row.events += created
-        row.refused += len(refused)
-        row.repeats += len(records) - created - len(refused)
+        row.refused += len(rejected)
+        row.repeats += len(records) - created - len(rejected)
         row.last_event_at = now if created else row.last_event_at
-        row.next_at, row.error = now + CLAIM, IN_USE if row.error == IN_USE else ""
-        row.save(using=alias, update_fields=_WRITTEN)
+        row.next_at, row.error = now + CLAIM_DURATION, IN_USE if row.error == IN_USE else ""
+        row.save(using=alias, update_fields=_UPDATED_FIELDS)
 
 
-def _stored_before_upgrade(
+def _find_stored_before_upgrade(
     alias: str,
     subscription: TopicSubscription,
     records: Sequence[Record],
@@ -120,61 +122,63 @@ def _stored_before_upgrade(
     return [index for index, key in ids.items() if key in data and data[key] == events[index]["data"]]
 
 
-def _own(alias: str, records: Sequence[Record]) -> Collection[int]:
-    """Return the places of events of ours that have come back: sent on again they would go round for ever."""
-    sent = {place: each.sent_as for place, each in enumerate(records) if parse_id("evt", each.sent_as)}
+def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
+    """Return the indexes of records that this project sent. Emitting them again would create a loop."""
+    sent = {index: record.sent_as for index, record in enumerate(records) if parse_id("evt", record.sent_as)}
     if not sent:
         return ()
-    known = Event.objects.using(alias).filter(public_id__in=set(sent.values()))
-    ours = set(known.values_list("public_id", flat=True))
-    return [place for place, event_id in sent.items() if event_id in ours]
+    events = Event.objects.using(alias).filter(public_id__in=set(sent.values()))
+    own_ids = set(events.values_list("public_id", flat=True))
+    return [index for index, event_id in sent.items() if event_id in own_ids]
 
 
-def _emit(alias: str, events: Mapping[int, dict[str, Any]], refused: Reasons) -> int:
-    """Emit the events in their order, and note those that are refused; return how many are new."""
-    places, created = list(events), 0
-    while places:
+def _emit_valid_events(alias: str, events: Mapping[int, dict[str, Any]], rejected: Reasons) -> int:
+    """Emit the events in order, add invalid ones to `rejected`, and return the number of new events."""
+    indexes, created = list(events), 0
+    while indexes:
         try:
-            return created + _emitted(alias, events, places)
+            return created + _emit_batch(alias, events, indexes)
         except InvalidEvent as error:
             number, _, path = error.path.lstrip("/").partition("/")
-            bad = int(number)
-            refused[places[bad]] = f"{path}: {error.message}"
-        # Some checks come after others, so one before it may be refused as well.
-        created += _emit(alias, {place: events[place] for place in places[:bad]}, refused)
-        places = places[bad + 1 :]
+            invalid = int(number)
+            rejected[indexes[invalid]] = f"{path}: {error.message}"
+        # Validation runs in stages, so an earlier event can also turn out to be invalid.
+        created += _emit_valid_events(alias, {index: events[index] for index in indexes[:invalid]}, rejected)
+        indexes = indexes[invalid + 1 :]
     return created
 
 
-def _emitted(alias: str, events: Mapping[int, dict[str, Any]], places: Sequence[int]) -> int:
-    return sum(each.created for each in emit_many([events[place] for place in places], using=alias))
+def _emit_batch(alias: str, events: Mapping[int, dict[str, Any]], indexes: Sequence[int]) -> int:
+    return sum(event.created for event in emit_many([events[index] for index in indexes], using=alias))
 
 
-def _keep_refused(
-    alias: str, row: TopicSubscription, refused: Sequence[tuple[Record, str]], now: datetime
+def _store_rejected(
+    alias: str, row: TopicSubscription, rejected: Sequence[tuple[Record, str]], now: datetime
 ) -> None:
-    if not refused:
+    if not rejected:
         return
     rows = RefusedRecord.objects.using(alias)
-    made = [
+    new_rows = [
         RefusedRecord(
             subscription=row,
-            record_id=_id_of(record),
+            record_id=_get_storage_id(record),
             reason=printable(reason)[:200],
-            body=record.body[:MOST_BODY],
+            body=record.body[:MAX_STORED_BODY_BYTES],
             size=len(record.body),
             refused_at=now,
         )
-        for record, reason in refused
+        for record, reason in rejected
     ]
-    rows.bulk_create(made, ignore_conflicts=True)
+    rows.bulk_create(new_rows, ignore_conflicts=True)
     older = rows.filter(subscription=row).order_by("-pk").values_list("pk", flat=True)
-    if last := list(older[MOST_REFUSED : MOST_REFUSED + 1]):
+    if last := list(older[MAX_REJECTED_RECORDS : MAX_REJECTED_RECORDS + 1]):
         rows.filter(subscription=row, pk__lte=last[0]).delete()
 
 
-def _id_of(record: Record) -> str:
+def _get_storage_id(record: Record) -> str:
     text = printable(record.id)
     return (
-        text if len(text) <= MAX_ID else hashlib.sha256(record.id.encode(errors="surrogatepass")).hexdigest()
+        text
+        if len(text) <= MAX_ID_LENGTH
+        else hashlib.sha256(record.id.encode(errors="surrogatepass")).hexdigest()
     )

@@ -1,4 +1,4 @@
-"""What operators do with subscriptions: create, change, pause and delete them."""
+"""Create, update, pause and delete topic subscriptions."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -25,12 +25,14 @@ from ..models import TopicSubscription
 from .base import EARLIEST, LATEST
 from .kinds import check_topic
 
-MAX_TYPE, MAX_TENANT, MAX_ATTRIBUTE = 128, 128, 20
-CHANGEABLE: Final = frozenset({"event_type", "tenant_id", "tenant_attribute", "authentication", "enabled"})
+MAX_TYPE_LENGTH, MAX_TENANT_LENGTH, MAX_ATTRIBUTE = 128, 128, 20
+EDITABLE_FIELDS: Final = frozenset(
+    {"event_type", "tenant_id", "tenant_attribute", "authentication", "enabled"}
+)
 
 
 def visible_subscriptions(actor: Actor) -> QuerySet[TopicSubscription]:
-    """Return all subscriptions, but for those of the other environment; only the platform sees any."""
+    """Return the subscriptions in the actor's environment. Only platform actors can see subscriptions."""
     rows = TopicSubscription.objects.using(conf.current().DATABASE)
     if actor.scope != "platform":
         return rows.none()
@@ -38,12 +40,12 @@ def visible_subscriptions(actor: Actor) -> QuerySet[TopicSubscription]:
 
 
 def get_subscription(actor: Actor, public_id: str) -> TopicSubscription:
-    """Return one. Raises NotFound (`subscription_not_found`)."""
+    """Return a subscription by its public ID. Raises NotFound (`subscription_not_found`)."""
     rows = visible_subscriptions(actor)
-    found = rows.filter(public_id=public_id).first() if parse_id("sub", public_id) is not None else None
-    if found is None:
+    result = rows.filter(public_id=public_id).first() if parse_id("sub", public_id) is not None else None
+    if result is None:
         raise not_found("subscription_not_found")
-    return found
+    return result
 
 
 def create_subscription(
@@ -58,24 +60,24 @@ def create_subscription(
     authentication: Mapping[str, Any] | None = None,
     enabled: bool = True,
 ) -> TopicSubscription:
-    """Have the records of a topic become events.
+    """Create a subscription that turns a topic's records into events.
 
     Args:
-        url: the topic, as webhooks that send to one have it: `rediss://redis.example.com/orders`.
-        start: `earliest`: with the oldest record that there is; `latest`: with those that come from now on.
-        event_type: of records that are no CloudEvents; None: these are refused.
-        tenant_id: whose all of the events are.
-        tenant_attribute: the attribute of each CloudEvent that says whose it is, instead.
-        environment: the actor's own, else `live`.
-        authentication: `login`, `client_certificate` and `ca_certificates`, as webhooks have them.
+        url: The topic, in the same format as an endpoint URL: `rediss://redis.example.com/orders`.
+        start: `earliest` to start at the oldest available record, or `latest` to read only new records.
+        event_type: The type for records that are not CloudEvents. If None, those records are rejected.
+        tenant_id: The tenant of all events.
+        tenant_attribute: Instead of `tenant_id`, the CloudEvents attribute that contains each event's tenant.
+        environment: Defaults to the actor's environment, or to `live`.
+        authentication: `login`, `client_certificate` and `ca_certificates`, as for endpoints.
 
     Raises:
-        InvalidRequest: naming every field that is refused.
-        PermissionDenied: the actor is not the platform's, or lacks `webhooks:manage`.
+        InvalidRequest: The error lists every invalid field.
+        PermissionDenied: The actor lacks the platform scope or `webhooks:manage`.
     """
-    _require(actor)
+    _require_permission(actor)
     subscription = TopicSubscription(public_id=new_id("sub"), url=url, start=start)
-    given = {
+    values = {
         "event_type": event_type,
         "tenant_id": tenant_id,
         "tenant_attribute": tenant_attribute,
@@ -84,8 +86,8 @@ def create_subscription(
     }
     faults = Faults()
     faults.check(rules.choice, "from", start, (EARLIEST, LATEST))
-    subscription.environment = faults.check(_environment, actor, environment) or ""
-    _change(subscription, given, faults)
+    subscription.environment = faults.check(_validate_environment, actor, environment) or ""
+    _apply_changes(subscription, values, faults)
     faults.check(check_topic, url, start)
     faults.check(check_not_written, url)
     faults.finish()
@@ -102,14 +104,16 @@ def create_subscription(
 def update_subscription(
     actor: Actor, subscription: TopicSubscription, changes: Mapping[str, Any]
 ) -> TopicSubscription:
-    """Change the fields named in `changes`, by the names `create_subscription` has.
+    """Update a subscription. The keys of `changes` are argument names of `create_subscription()`.
 
-    `enabled: false` pauses it: the topic keeps its records. Whoever reads it stops, and begins anew with the
-    changes. Raises as `create_subscription` does, and NotFound when it was deleted meanwhile.
+    The current reader stops, and reading restarts with the new values. Setting `enabled` to False pauses the
+    subscription and leaves the records in the topic.
+
+    Raises the same errors as `create_subscription()`, or NotFound if the subscription has been deleted.
     """
-    _require(actor)
+    _require_permission(actor)
     faults = Faults()
-    for name in changes.keys() - CHANGEABLE:
+    for name in changes.keys() - EDITABLE_FIELDS:
         faults.add(str(name), "cannot be changed; create another subscription")
     if not changes:
         faults.add("", "must name at least one field to change")
@@ -117,115 +121,119 @@ def update_subscription(
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         rows = visible_subscriptions(actor).select_for_update(no_key=True)
-        fresh = rows.filter(pk=subscription.pk).first()
-        if fresh is None:
+        locked = rows.filter(pk=subscription.pk).first()
+        if locked is None:
             raise not_found("subscription_not_found")
-        _change(fresh, changes, faults)
+        _apply_changes(locked, changes, faults)
         faults.finish()
         now = transactions.db_now(alias)
-        fresh.updated_at = fresh.next_at = now
-        fresh.claim, fresh.error = None, ""
-        fresh.save(using=alias)
-        shown = {name: changes[name] for name in sorted(changes.keys() - {"authentication"})}
-        details = {"fields": sorted(changes), **shown}
-        audit.record(actor, "subscription.updated", fresh, details=details, now=now)
-    return fresh
+        locked.updated_at = locked.next_at = now
+        locked.claim, locked.error = None, ""
+        locked.save(using=alias)
+        public_changes = {name: changes[name] for name in sorted(changes.keys() - {"authentication"})}
+        details = {"fields": sorted(changes), **public_changes}
+        audit.record(actor, "subscription.updated", locked, details=details, now=now)
+    return locked
 
 
 def pause(actor: Actor, subscription: TopicSubscription) -> None:
-    """Read no more for now. Raises as `update_subscription` does."""
+    """Pause reading. Raises the same errors as `update_subscription()`."""
     update_subscription(actor, subscription, {"enabled": False})
 
 
 def resume(actor: Actor, subscription: TopicSubscription) -> None:
-    """Read on where it was paused. Raises as `update_subscription` does."""
+    """Resume reading at the last position. Raises the same errors as `update_subscription()`."""
     update_subscription(actor, subscription, {"enabled": True})
 
 
 def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
-    """Read no more, and forget what was refused; events stay, and so does the topic.
+    """Delete a subscription and its rejected records. Its events and the topic are not deleted.
 
-    Raises NotFound when it was deleted already, and PermissionDenied as `create_subscription` does.
+    Raises PermissionDenied, or NotFound if the subscription has already been deleted.
     """
-    _require(actor)
+    _require_permission(actor)
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         rows = visible_subscriptions(actor).select_for_update()
-        fresh = rows.filter(pk=subscription.pk).first()
-        if fresh is None:
+        locked = rows.filter(pk=subscription.pk).first()
+        if locked is None:
             raise not_found("subscription_not_found")
-        audit.record(actor, "subscription.deleted", fresh)
-        fresh.delete(using=alias)
-        if fresh.owner:  # A subscription that was never read has no consumer on the broker.
+        audit.record(actor, "subscription.deleted", locked)
+        locked.delete(using=alias)
+        if locked.owner:  # A subscription that was never read has no consumer on the broker.
             from .reading import remove_from_broker
 
-            transaction.on_commit(lambda: remove_from_broker(fresh), using=alias)
+            transaction.on_commit(lambda: remove_from_broker(locked), using=alias)
 
 
-def _change(subscription: TopicSubscription, given: Mapping[str, Any], faults: Faults) -> None:
-    """Check values, and set them."""
-    checks = {
-        "event_type": _event_type,
-        "tenant_id": _tenant_id,
-        "tenant_attribute": _tenant_attribute,
-        "enabled": _enabled,
+def _apply_changes(subscription: TopicSubscription, values: Mapping[str, Any], faults: Faults) -> None:
+    """Validate the values and set them on the subscription."""
+    validators = {
+        "event_type": _validate_event_type,
+        "tenant_id": _validate_tenant_id,
+        "tenant_attribute": _validate_tenant_attribute,
+        "enabled": _validate_enabled,
     }
-    for name in given.keys() & checks.keys():
-        setattr(subscription, name, faults.check(checks[name], given[name]))
-    if "authentication" in given:
-        subscription.authentication = faults.check(_authentication, subscription, given["authentication"])
+    for name in values.keys() & validators.keys():
+        setattr(subscription, name, faults.check(validators[name], values[name]))
+    if "authentication" in values:
+        subscription.authentication = faults.check(
+            _validate_authentication, subscription, values["authentication"]
+        )
     if subscription.tenant_id and subscription.tenant_attribute:
-        faults.add("tenant_attribute", "must be null where there is a tenant_id")
+        faults.add("tenant_attribute", "must be null if tenant_id is set")
 
 
-def _environment(actor: Actor, given: str | None) -> str:
-    if given is None:
+def _validate_environment(actor: Actor, value: str | None) -> str:
+    if value is None:
         return actor.environment or "live"
-    rules.choice("environment", given, ENVIRONMENTS)
-    if actor.environment not in (None, given):
-        raise Fault("environment", f"must be {actor.environment}, like the key's")
-    return given
+    rules.choice("environment", value, ENVIRONMENTS)
+    if actor.environment not in (None, value):
+        raise Fault("environment", f"must be {actor.environment} to match the API key")
+    return value
 
 
-def _event_type(given: object) -> str | None:
-    if given is None:
+def _validate_event_type(value: object) -> str | None:
+    if value is None:
         return None
-    if not isinstance(given, str) or len(given) > MAX_TYPE or not EVENT_TYPE.fullmatch(given):
+    if not isinstance(value, str) or len(value) > MAX_TYPE_LENGTH or not EVENT_TYPE.fullmatch(value):
         raise Fault("event_type", "must be an event type such as order.created")
-    if given.startswith(OWN):
-        raise Fault("event_type", "must not begin with webhook., as the sender's own events do")
-    return given
+    if value.startswith(OWN):
+        raise Fault("event_type", "must not start with 'webhook.', which is reserved for operational events")
+    return value
 
 
-def _tenant_id(given: object) -> str | None:
-    if given is not None and not (isinstance(given, str) and 0 < len(given) <= MAX_TENANT):
-        raise Fault("tenant_id", f"must be text of 1 to {MAX_TENANT} characters")
-    return given
+def _validate_tenant_id(value: object) -> str | None:
+    if value is not None and not (isinstance(value, str) and 0 < len(value) <= MAX_TENANT_LENGTH):
+        raise Fault("tenant_id", f"must be a string of 1 to {MAX_TENANT_LENGTH} characters")
+    return value
 
 
-def _tenant_attribute(given: object) -> str | None:
-    if given is None:
+def _validate_tenant_attribute(value: object) -> str | None:
+    if value is None:
         return None
-    if not isinstance(given, str) or len(given) > MAX_ATTRIBUTE or not (given.isascii() and given.isalnum()):
+    if not isinstance(value, str) or len(value) > MAX_ATTRIBUTE or not (value.isascii() and value.isalnum()):
         raise Fault("tenant_attribute", "must be the name of an attribute, such as tenantid")
-    return given.lower()
+    return value.lower()
 
 
-def _enabled(given: object) -> bool:
-    if not isinstance(given, bool):
+def _validate_enabled(value: object) -> bool:
+    if not isinstance(value, bool):
         raise Fault("enabled", "must be true or false")
-    return given
+    return value
 
 
-def _authentication(subscription: TopicSubscription, given: object) -> dict[str, Any] | None:
-    found = authentication(subscription.public_id, given, subscription.authentication)
-    if found and "oauth" in found:
-        raise Fault("authentication/oauth", "is for webhooks; brokers take a login")
-    return found
+def _validate_authentication(subscription: TopicSubscription, value: object) -> dict[str, Any] | None:
+    result = authentication(subscription.public_id, value, subscription.authentication)
+    if result and "oauth" in result:
+        raise Fault("authentication/oauth", "is not supported for brokers; use login instead")
+    return result
 
 
-def _require(actor: Actor) -> None:
+def _require_permission(actor: Actor) -> None:
     require(actor, WEBHOOKS_MANAGE)
     require_django(actor, {"change_endpoint"})
     if actor.scope != "platform":
-        raise PermissionDenied("only the platform may read topics", fix="Use a key of the scope platform.")
+        raise PermissionDenied(
+            "only the platform may read topics", fix="Use an API key with the platform scope."
+        )

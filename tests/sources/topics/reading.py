@@ -1,4 +1,4 @@
-"""What every kind of topic has to do, against a real server. A kind's own tests are a subclass."""
+"""Conformance tests that every topic source must pass against a real server. Each has a subclass."""
 
 import json
 import os
@@ -29,7 +29,7 @@ STRUCTURED = "application/cloudevents+json"
 
 
 def event(number: int, **values: Any) -> bytes:
-    """Return a whole CloudEvent."""
+    """Return a structured CloudEvent."""
     attributes = {"specversion": "1.0", "id": str(number), "source": "/shop", "type": "order.paid"}
     return json.dumps({**attributes, "data": {"n": number}, **values}).encode()
 
@@ -41,7 +41,7 @@ def written() -> list[int]:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait until something is so."""
+    """Wait until a condition is true."""
     deadline = time.monotonic() + PATIENCE
     while not condition():
         assert time.monotonic() < deadline
@@ -50,7 +50,7 @@ def until(condition: Callable[[], bool]) -> None:
 
 @contextmanager
 def worker() -> Iterator[TopicThreads]:
-    """A process's threads for topics."""
+    """Run a worker's topic threads."""
     threads = TopicThreads(every=0.05)
     try:
         yield threads
@@ -61,7 +61,7 @@ def worker() -> Iterator[TopicThreads]:
 
 @contextmanager
 def worker_process(*, dies_after_writing: bool = False) -> Iterator[int]:
-    """Another process that reads topics; yields its number. It is killed in the end, if it still lives."""
+    """Fork a process that reads topics, and yield its PID. The process is killed on exit."""
     if (child := os.fork()) == 0:  # pragma: no cover
         # The parent's connections stay open, but are not used here.
         inherited = [(each, each.connection) for each in connections.all()]
@@ -90,22 +90,22 @@ def has_stopped(child: int) -> bool:
             (task / "stat").read_text().rpartition(")")[2].split()[0]
             for task in Path(f"/proc/{child}/task").iterdir()
         ]
-    except (FileNotFoundError, ProcessLookupError):  # a thread has just ended
+    except (FileNotFoundError, ProcessLookupError):  # A thread has just exited.
         return False
     return set(states) <= {"T", "Z"}
 
 
 def let_claims_lapse() -> None:
-    """Let the time come when another worker may read what a dead one has read."""
+    """Expire the claims so that another worker can take over."""
     TopicSubscription.objects.update(next_at=db_now("default"))
 
 
 class Topics:
-    """The tests. `server` lives for the class; whoever kills it starts it again."""
+    """The shared tests. `server` is class-scoped, so a test that kills it must restart it."""
 
     kind: ClassVar[str]
     login: ClassVar[dict[str, str] | None] = None
-    # Whether it has the same records, and the same port, when it is started again.
+    # Whether the server keeps its records and its port across a restart.
     persists: ClassVar[bool] = True
 
     @classmethod
@@ -118,7 +118,7 @@ class Topics:
         raise NotImplementedError
 
     def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
-        """Add records as a plain client does."""
+        """Publish records with a separate client."""
         raise NotImplementedError
 
     @pytest.fixture(scope="class")
@@ -165,10 +165,10 @@ class Topics:
             self.add(server, "crash", [event(40)])
             until(lambda: 40 in written())
         assert written() == list(range(41))
-        # Where the position is ours, what is written is not even read again.
+        # If the offset is stored in the database, the records are not read again.
         assert TopicSubscription.objects.get().repeats in (0, before)
 
-    def test_when_a_node_is_killed_another_one_goes_on(self, server: Server) -> None:
+    def test_another_worker_takes_over_from_a_killed_one(self, server: Server) -> None:
         url = self.make(server, "killed")
         self.subscribe(url)
         with worker_process():
@@ -185,7 +185,7 @@ class Topics:
             until(lambda: written() == [0, 1, 2])
             assert TopicSubscription.objects.get().owner != owner
 
-    def test_a_frozen_node_that_comes_back_writes_nothing(self, server: Server) -> None:
+    def test_stalled_worker_writes_nothing_after_a_takeover(self, server: Server) -> None:
         url = self.make(server, "frozen")
         self.subscribe(url)
         with worker_process() as child:
@@ -206,7 +206,7 @@ class Topics:
                 assert TopicSubscription.objects.get().claim == claim
         assert written() == list(range(40))
 
-    def test_one_bad_record_stops_no_other(self, server: Server) -> None:
+    def test_invalid_record_does_not_block_others(self, server: Server) -> None:
         url = self.make(server, "bad")
         far = "9999-12-31T23:59:59-14:00"  # in UTC that is the year 10000
         bad = [
@@ -225,7 +225,7 @@ class Topics:
         assert [row.reason.split()[0] for row in rows] == reasons
         assert TopicSubscription.objects.get().refused == 6
 
-    def test_a_busy_database_makes_no_record_unreadable(
+    def test_busy_database_does_not_cause_rejections(
         self, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         url = self.make(server, "busy")
@@ -245,7 +245,7 @@ class Topics:
         found.refresh_from_db()
         assert (written(), found.refused, found.error, found.claim) == ([0, 1], 0, "", None)
 
-    def test_other_records_get_the_type_of_the_subscription(self, server: Server) -> None:
+    def test_plain_records_get_the_subscription_event_type(self, server: Server) -> None:
         url = self.make(server, "plain")
         self.add(server, "plain", [b'{"n": 1}', b'{"n": 1}'], "application/json")
         self.subscribe(url, event_type="stock.changed")
@@ -265,7 +265,7 @@ class Topics:
         assert entry.type == "shop:orders/partly-paid"
         assert RefusedRecord.objects.get().size == 0
 
-    def test_when_the_server_is_away_for_a_while(self, server: Server) -> None:
+    def test_reading_resumes_after_a_broker_outage(self, server: Server) -> None:
         url = self.make(server, "away")
         self.subscribe(url)
         with worker():

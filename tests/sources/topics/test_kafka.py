@@ -1,4 +1,4 @@
-"""Topics of Kafka are read."""
+"""The Kafka topic source."""
 
 from collections.abc import Sequence
 
@@ -9,7 +9,7 @@ from scripts.services import Kafka, Server, Tansu
 from webhooks_app.models import RefusedRecord, TopicSubscription
 from webhooks_app.topics import kafka_batches
 from webhooks_app.topics.kafka import KafkaTopics
-from webhooks_app.topics.kafka_batches import Unreadable, records_of
+from webhooks_app.topics.kafka_batches import Unreadable, decode_records
 
 from .reading import STRUCTURED, Topics, event, until, worker, written
 
@@ -39,7 +39,7 @@ class TestKafka(Topics):
 
     @pytest.mark.parametrize("start", ["earliest", "latest"])
     def test_partitions_of_several_brokers(self, server: Server, start: str) -> None:
-        """What has the same key is read in its order."""
+        """Records with the same key are read in order."""
         name = f"many-{start}"
         url = self.make(server, name, partitions=4)
         self.add(server, name, [event(number) for number in range(100)])
@@ -66,13 +66,13 @@ class TestKafka(Topics):
         expected = f"offsets 1 to {written()[0] - 1} were deleted before they were read"
         assert RefusedRecord.objects.get().reason == expected
 
-    def test_many_brokers_answer_with_no_more_than_one(
+    def test_brokers_share_the_fetch_size_limit(
         self, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(KafkaTopics, "most_read", 6_000_000)
         url = self.make(server, "large", partitions=8)
         records = [event(number, data={"n": number, "x": "x" * 30_000}) for number in range(300)]
-        for first in range(0, 300, 10):  # in small batches, for a broker sends whole ones
+        for first in range(0, 300, 10):  # Use small batches, because a broker always returns whole batches.
             self.add(server, "large", records[first : first + 10])
         self.subscribe(url)
         with worker():
@@ -111,21 +111,21 @@ def batch_of(*records: tuple[bytes, str], codec: int = 0) -> DefaultRecordBatch:
     return DefaultRecordBatch(bytes(builder.build()).replace(b"name", b"\xff\xff\xff\xff"))
 
 
-def test_a_header_whose_name_is_no_text_stops_no_other_record() -> None:
-    first, bad, last = records_of(batch_of((b"1", "a"), (b"2", "name"), (b"3", "a")))
+def test_invalid_header_name_does_not_block_other_records() -> None:
+    first, bad, last = decode_records(batch_of((b"1", "a"), (b"2", "name"), (b"3", "a")))
     assert (first.value, bad, last.value) == (b"1", Unreadable(1, "is malformed"), b"3")
 
 
 def test_corrupt_compressed_batch_is_rejected() -> None:
     batch = batch_of((bytes(1_000), "a"), codec=1)
     batch._buffer[-8:] = bytes(8)
-    assert records_of(batch) == [Unreadable(0, "is in a batch that cannot be decompressed")]
+    assert decode_records(batch) == [Unreadable(0, "is in a batch that cannot be decompressed")]
 
 
-def test_a_small_batch_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kafka_batches, "MOST_BYTES", 20_000)
+def test_decompressed_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kafka_batches, "MAX_DECOMPRESSED_BYTES", 20_000)
     for size, is_readable in ((10_000, True), (20_000, False)):
-        found = records_of(batch_of((b"1", "a"), (bytes(size), "a"), codec=1))
+        found = decode_records(batch_of((b"1", "a"), (bytes(size), "a"), codec=1))
         assert [isinstance(each, DefaultRecord) for each in found] == (
             [True, True] if is_readable else [False]
         )

@@ -1,4 +1,4 @@
-"""Subjects of NATS JetStream are read."""
+"""The NATS JetStream topic source."""
 
 import socket
 from collections.abc import Sequence
@@ -15,7 +15,7 @@ from .reading import OPERATOR, STRUCTURED, Topics, event, let_claims_lapse, unti
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-# What the documentation says that it takes.
+# The permissions that the documentation lists as required.
 USERS = """
 authorization { users: [
   { user: admin, password: admin }
@@ -88,7 +88,7 @@ class TestJetStream(Topics):
             until(lambda: written() == [0])
         assert TopicSubscription.objects.get().events == 1
 
-    def test_all_subjects_below_one_from_now_on(self, server: Server) -> None:
+    def test_wildcard_subject_starting_at_latest(self, server: Server) -> None:
         url = self.make(server, "below")
         self.add(server, "below.a", [event(0)])
         subscription = self.subscribe(f"{url}.%3E", start="latest")

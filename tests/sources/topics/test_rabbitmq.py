@@ -1,4 +1,4 @@
-"""Queues and streams of RabbitMQ are read."""
+"""The RabbitMQ topic source, for queues and streams."""
 
 import time
 from collections.abc import Sequence
@@ -117,11 +117,11 @@ class TestQueues(Topics):
             until(lambda: written() == [0])
             assert TopicSubscription.objects.get().error == ""
 
-    def test_a_queue_has_no_latest(self, server: Server) -> None:
+    def test_queue_cannot_start_at_latest(self, server: Server) -> None:
         with pytest.raises(InvalidRequest, match="from: must be earliest"):
             self.subscribe(self.make(server, "latest"), start="latest")
 
-    def test_the_encoding_that_a_message_names_is_not_believed(self, server: Server) -> None:
+    def test_content_encoding_is_ignored(self, server: Server) -> None:
         url = self.make(server, "encoded")
         with _client(server) as client:
             body = event(0, subject="\ud800")
@@ -134,15 +134,15 @@ class TestQueues(Topics):
         assert bytes(RefusedRecord.objects.get().body) == body
 
     @pytest.mark.parametrize("start", ["earliest", "latest"])
-    def test_a_stream(self, server: Server, start: str) -> None:
-        """It is read on behind the last position."""
+    def test_stream_is_read_and_resumed(self, server: Server, start: str) -> None:
+        """Reading resumes after the stored offset."""
         name = f"log-{start}"
         with _client(server) as client:
             client.channel().queue_declare(
                 name, durable=True, auto_delete=False, arguments={"x-queue-type": "stream"}
             )
         self.add(server, name, [event(0), event(1)])
-        later = time.time() + 1  # streams know their times by the second
+        later = time.time() + 1  # Stream timestamps have a resolution of one second.
         until(lambda: time.time() > later)
         subscription = self.subscribe(f"amqp://localhost:{server.port}/?stream={name}", start=start)
         for number in (2, 3):

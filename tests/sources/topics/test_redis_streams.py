@@ -1,4 +1,4 @@
-"""Redis Streams are read."""
+"""The Redis Streams topic source."""
 
 import json
 import threading
@@ -21,7 +21,7 @@ from .reading import STRUCTURED, Topics, event, until, worker, written
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-# What the documentation says that it takes.
+# The permissions that the documentation lists as required.
 USER = ("shop", "on", ">hunter2", "~*", "+xgroup", "+xreadgroup", "+xack", "+xpending", "+xinfo")
 
 
@@ -46,7 +46,7 @@ class TestRedisStreams(Topics):
             pipeline.execute()
 
     def test_fields_of_an_entry_are_data(self, server: Server) -> None:
-        """Unless it is a message, with its data and headers."""
+        """The exception is an entry that has a `data` field and headers."""
         url = self.make(server, "fields")
         with redis.Redis(port=server.port) as client:
             client.xadd("fields", {"order_id": 7, "data": "x"})
@@ -60,7 +60,7 @@ class TestRedisStreams(Topics):
             {"order_id": "7", "data": "x"},
             {"n": 1},
         ]
-        assert RefusedRecord.objects.get().reason == "has fields that are no text"
+        assert RefusedRecord.objects.get().reason == "has fields that are not valid UTF-8"
 
     def test_entry_with_a_repeated_field_is_rejected(self, server: Server) -> None:
         self.subscribe(self.make(server, "repeated"), event_type="order.changed")
@@ -113,14 +113,14 @@ class TestRedisStreams(Topics):
         self.subscribe(self.make(server, error.__name__))
         self.add(server, error.__name__, [event(0), event(1)])
         monkeypatch.setattr(store, "emit_many", fail)
-        monkeypatch.setattr(reading, "EVERY", 0)
+        monkeypatch.setattr(reading, "CHECK_INTERVAL_SECONDS", 0)
         with worker():
             until(lambda: TopicSubscription.objects.get().error == status)
             monkeypatch.undo()
             until(lambda: written() == [0, 1])
         assert not RefusedRecord.objects.exists()
 
-    def test_a_process_without_celery_reads_them(self, server: Server, settings: Any) -> None:
+    def test_standalone_worker_reads_topics(self, server: Server, settings: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, "QUEUE": "poll"}
         self.subscribe(self.make(server, "standalone"))
         self.add(server, "standalone", [event(0)])
@@ -133,7 +133,7 @@ class TestRedisStreams(Topics):
         publisher.reset()
         assert ended == [True]
 
-    def test_the_latest_begin_when_it_is_subscribed(self, server: Server) -> None:
+    def test_latest_skips_existing_entries(self, server: Server) -> None:
         url = self.make(server, "latest")
         self.add(server, "latest", [event(0)])
         subscription = self.subscribe(url, start="latest")
@@ -145,8 +145,8 @@ class TestRedisStreams(Topics):
             groups = {each["name"]: each for each in client.xinfo_groups("latest")}
         assert groups[subscription.public_id.encode()]["pending"] == 0
 
-    def test_the_latest_are_those_since_it_was_subscribed(self, server: Server) -> None:
-        """Not since a worker first read it."""
+    def test_latest_starts_at_the_subscription_creation_time(self, server: Server) -> None:
+        """The time at which a worker first reads the stream is irrelevant."""
         url = self.make(server, "since")
         self.add(server, "since", [event(0)])
         self.subscribe(url, start="latest")
@@ -154,7 +154,7 @@ class TestRedisStreams(Topics):
         with worker():
             until(lambda: written() == [1])
 
-    def test_a_stream_may_begin_later_than_its_subscription(self, server: Server) -> None:
+    def test_stream_can_be_created_after_the_subscription(self, server: Server) -> None:
         self.subscribe(f"redis://localhost:{server.port}/unborn", start="latest")
         with worker():
             until(lambda: TopicSubscription.objects.get().lag == 0)
@@ -162,9 +162,7 @@ class TestRedisStreams(Topics):
                 client.xadd("unborn", {"data": event(0), "content-type": STRUCTURED}, id="7-1")
             until(lambda: written() == [0])
 
-    def test_topics_take_turns_when_there_are_many(
-        self, server: Server, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_topics_share_threads_round_robin(self, server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(topics, "PLACES", 1)
         monkeypatch.setattr(topics, "TURN", 0.1)
         names = ["turn-0", "turn-1", "turn-2"]

@@ -1,4 +1,4 @@
-"""Subscriptions: who may have them, what they may say, and that no event goes round."""
+"""Permissions, validation and loop prevention for topic subscriptions."""
 
 import base64
 from typing import Any
@@ -21,9 +21,9 @@ from webhooks_app.events import EventRef, emit_many
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics.base import Record
-from webhooks_app.topics.claims import ClaimLostError, claim, keep, release
-from webhooks_app.topics.kinds import place_of, source_of
-from webhooks_app.topics.store import MOST_REFUSED, store
+from webhooks_app.topics.claims import ClaimLostError, claim, extend_claim, release_claim
+from webhooks_app.topics.kinds import build_place, get_source
+from webhooks_app.topics.store import MAX_REJECTED_RECORDS, store
 from webhooks_app.topics.subscriptions import (
     create_subscription,
     delete_subscription,
@@ -67,7 +67,7 @@ def plain(number: int, body: bytes = b'{"n": 1}', **values: Any) -> Record:
     return Record(str(number), body, offset=str(number), **values)
 
 
-def test_what_operators_do_is_audited_and_secrets_are_sealed() -> None:
+def test_changes_are_audited_and_secrets_are_encrypted() -> None:
     made = subscribe(authentication=LOGIN)
     update_subscription(OPERATOR, made, {"tenant_id": "acme", "authentication": {"login": {"username": "x"}}})
     pause(OPERATOR, made)
@@ -83,7 +83,7 @@ def test_what_operators_do_is_audited_and_secrets_are_sealed() -> None:
     assert "hunter2" not in str(AuditEntry.objects.values_list("details", flat=True))
 
 
-def test_they_are_the_platforms() -> None:
+def test_subscriptions_require_the_platform_scope() -> None:
     made = subscribe()
     with pytest.raises(PermissionDenied, match="only the platform"):
         create_subscription(tenant(), url=URL)
@@ -113,7 +113,7 @@ def test_they_are_the_platforms() -> None:
         ({"authentication": {"oauth": None, "wat": 1}}, "authentication"),
     ],
 )
-def test_each_fault_is_named(values: dict[str, Any], path: str) -> None:
+def test_each_invalid_field_is_reported(values: dict[str, Any], path: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         subscribe(**values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -122,12 +122,12 @@ def test_each_fault_is_named(values: dict[str, Any], path: str) -> None:
 
 def test_a_topic_is_not_both_read_and_written() -> None:
     subscribe()
-    with pytest.raises(InvalidRequest, match="sent in a loop"):
+    with pytest.raises(InvalidRequest, match="would create a loop"):
         register_endpoint(tenant(), url=URL, events=["*"])
     endpoint = register_endpoint(tenant(), url="redis://localhost/others", events=["*"]).endpoint
-    with pytest.raises(InvalidRequest, match="sent in a loop"):
+    with pytest.raises(InvalidRequest, match="would create a loop"):
         update_endpoint(tenant(), endpoint, {"url": URL})
-    with pytest.raises(InvalidRequest, match="sent in a loop"):
+    with pytest.raises(InvalidRequest, match="would create a loop"):
         subscribe(url="redis://localhost/others")
 
 
@@ -148,8 +148,8 @@ def test_which_urls_are_the_same_topic(webhook: str, topic: str, is_same: bool) 
     assert is_same_topic(webhook, topic) is is_same
 
 
-def test_an_event_of_ours_that_comes_back_ends_there() -> None:
-    """Such as by an exchange, which no URL tells."""
+def test_own_event_is_not_emitted_again() -> None:
+    """An exchange can create a loop that is not visible in the URLs."""
     subscription = claimed(event_type="order.paid")
     with transaction.atomic():
         ours = emit("order.paid", {}).id
@@ -165,17 +165,20 @@ def test_only_the_holder_of_the_claim_writes() -> None:
     TopicSubscription.objects.update(next_at=db_now("default"))
     successor = claim("default")
     assert successor is not None
-    for write in (lambda: store("default", frozen, [plain(1)]), lambda: keep("default", frozen, lag=7)):
+    for write in (
+        lambda: store("default", frozen, [plain(1)]),
+        lambda: extend_claim("default", frozen, lag=7),
+    ):
         with pytest.raises(ClaimLostError):
             write()
-    release("default", frozen)
+    release_claim("default", frozen)
     assert not OutboxEntry.objects.exists()
     store("default", successor, [plain(1)])
     successor.refresh_from_db()
     assert (successor.events, successor.lag, successor.positions) == (1, None, {"": "1"})
 
 
-def test_whose_an_event_is_may_be_its_own_word() -> None:
+def test_tenant_can_come_from_an_event_attribute() -> None:
     subscription = claimed(tenant_attribute="tenantid")
     attributes = {"specversion": "1.0", "id": "1", "source": "/shop", "type": "order.paid"}
     others = {"ownerkind": "order", "ownerid": "7", "subject": "s", "time": db_now("default").isoformat()}
@@ -191,8 +194,8 @@ def test_whose_an_event_is_may_be_its_own_word() -> None:
     assert [each.split(":")[0] for each in reasons] == ["tenantid", "type"]
 
 
-def test_what_the_database_refuses_is_found_in_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A broker waits for the acknowledgement of all that was read with it."""
+def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The broker is waiting for the whole batch to be acknowledged."""
     tried, subscription = [], claimed(event_type="order.paid")
 
     def emit_unless_bad(events: list[dict[str, Any]], using: str) -> list[EventRef]:
@@ -210,23 +213,23 @@ def test_what_the_database_refuses_is_found_in_few_steps(monkeypatch: pytest.Mon
 
 def test_refused_records_are_bounded_erased_and_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
     subscription = claimed(tenant_id="acme")
-    for start in (0, 0, 600):  # the first ones come again after a crash
+    for start in (0, 0, 600):  # The first records are redelivered after a crash.
         store("default", subscription, [plain(start + number) for number in range(600)])
     kept = RefusedRecord.objects.order_by("pk").values_list("record_id", flat=True)
-    assert (len(kept), kept[0]) == (MOST_REFUSED, "200")
+    assert (len(kept), kept[0]) == (MAX_REJECTED_RECORDS, "200")
     for tenant_id, size in (("birch", 8), ("acme", 0)):
         erase(OPERATOR, tenant_id=tenant_id)
         run_jobs()
         assert len(RefusedRecord.objects.latest("pk").body) == size
     RefusedRecord.objects.update(refused_at="2020-01-01T00:00:00Z")
-    assert prune().refused_records == MOST_REFUSED
+    assert prune().refused_records == MAX_REJECTED_RECORDS
 
 
-def test_a_login_moves_to_a_new_master_key(settings: Any) -> None:
+def test_login_is_reencrypted_with_a_new_master_key(settings: Any) -> None:
     made, (old, *_) = subscribe(authentication=LOGIN), settings.WEBHOOKS["MASTER_KEYS"]
     new = base64.b64encode(bytes(range(32))).decode()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new, old]}
     assert reseal().done == 1
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new]}
     made.refresh_from_db()
-    assert place_of(made, source_of(URL)).login == Login("shop", "hunter2")
+    assert build_place(made, get_source(URL)).login == Login("shop", "hunter2")

@@ -1,10 +1,10 @@
-"""Providers, one file each. Add another by writing one and naming it here."""
+"""The supported providers. To add one, create a module for it and add it to PROVIDERS."""
 
 from collections.abc import Mapping
 from typing import Final
 
 from .adyen import ADYEN
-from .base import CertificateUnavailable, Incoming, Provider, ProviderEvent, digest_of
+from .base import CertificateUnavailable, InboundRequest, Provider, ProviderEvent, compute_digest_id
 from .github import GITHUB
 from .mailgun import MAILGUN
 from .paypal import PAYPAL
@@ -34,4 +34,11 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "twilio": TWILIO,
 }
 
-__all__ = ["PROVIDERS", "CertificateUnavailable", "Incoming", "Provider", "ProviderEvent", "digest_of"]
+__all__ = [
+    "PROVIDERS",
+    "CertificateUnavailable",
+    "InboundRequest",
+    "Provider",
+    "ProviderEvent",
+    "compute_digest_id",
+]

@@ -1,4 +1,4 @@
-"""Adyen's payment webhooks: each item has an HMAC-SHA256 of eight of its fields. The secret is hex."""
+"""Adyen payment webhooks. Each item has an HMAC-SHA256 of eight fields, and the secret is hexadecimal."""
 
 import json
 from collections.abc import Mapping
@@ -7,17 +7,17 @@ from typing import Any
 
 from ...core.json_slices import array_items, object_field
 from .base import (
-    Incoming,
+    InboundRequest,
     Provider,
     ProviderEvent,
-    fingerprint_of,
+    compute_fingerprint,
+    constant_time_equal,
     hmac_base64,
-    is_same,
     make_event,
     parse_leniently,
 )
 
-SIGNED = (
+SIGNED_FIELDS = (
     "pspReference",
     "originalReference",
     "merchantAccountCode",
@@ -29,64 +29,66 @@ SIGNED = (
 )
 
 
-def _items(request: Incoming) -> list[dict[str, Any]]:
-    return [each["NotificationRequestItem"] for each in request.data["notificationItems"]]
+def _get_items(request: InboundRequest) -> list[dict[str, Any]]:
+    return [item["NotificationRequestItem"] for item in request.data["notificationItems"]]
 
 
-def _key(secret: str) -> bytes:
-    """Return the bytes that a secret spells. Raises ValueError."""
+def _decode_secret(secret: str) -> bytes:
+    """Decode a hexadecimal secret. Raises ValueError."""
     key = bytes.fromhex(secret)
     if not key:
-        raise ValueError("it is empty")
+        raise ValueError("the secret is empty")
     return key
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
-    key, items = _key(secret), _items(request)
+def _verify_request(secret: str, request: InboundRequest) -> bool:
+    key, items = _decode_secret(secret), _get_items(request)
     return bool(items) and all(_is_signed(key, item) for item in items)
 
 
-def _signed_fields(item: dict[str, Any]) -> dict[str, str]:
+def _get_signed_fields(item: dict[str, Any]) -> dict[str, str]:
     """Return the signed values. A missing or null field is signed as an empty string."""
     amount = item.get("amount") or {}
     values = item | {name: amount.get(name) for name in ("value", "currency")}
-    return {name: "" if values.get(name) is None else str(values[name]) for name in SIGNED}
+    return {name: "" if values.get(name) is None else str(values[name]) for name in SIGNED_FIELDS}
 
 
 def _is_signed(key: bytes, item: dict[str, Any]) -> bool:
-    signed = _signed_fields(item)
-    # With a colon in any other field the same text could be cut differently.
+    signed = _get_signed_fields(item)
+    # A colon in any other field would make the field boundaries in the signed string ambiguous.
     if any(":" in value for name, value in signed.items() if name != "merchantReference"):
         return False
     content = ":".join(signed.values())
-    return is_same(hmac_base64(key, content.encode()), item["additionalData"]["hmacSignature"])
+    return constant_time_equal(hmac_base64(key, content.encode()), item["additionalData"]["hmacSignature"])
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     # The items must be split in the encoding in which they were verified.
     body = request.body.decode(json.detect_encoding(request.body), "surrogatepass")
     items = array_items(object_field(body.encode(errors="surrogatepass"), "notificationItems"))
-    return [_event(object_field(item, "NotificationRequestItem")) for item in items]
+    return [_parse_item(object_field(item, "NotificationRequestItem")) for item in items]
 
 
-def _event(body: bytes) -> ProviderEvent:
-    signed = _signed_fields(json.loads(body))
-    kind = signed["eventCode"] and f"{signed['eventCode']}.{signed['success']}"
+def _parse_item(body: bytes) -> ProviderEvent:
+    signed = _get_signed_fields(json.loads(body))
+    event_type = signed["eventCode"] and f"{signed['eventCode']}.{signed['success']}"
     # The reference is not unique: it is a file name for reports, and a dispute can be updated.
     # Unsigned fields are left out, so that changing one cannot turn a replayed request into a new event.
-    event = make_event(signed["pspReference"], kind, body, fingerprint_of(signed))
-    return replace(event, id=f"{event.id}.{kind}")
+    event = make_event(signed["pspReference"], event_type, body, compute_fingerprint(signed))
+    return replace(event, id=f"{event.id}.{event_type}")
 
 
-def _matches_stored(request: Incoming, event: ProviderEvent, body: bytes, headers: Mapping[str, str]) -> bool:
+def _matches_stored(
+    request: InboundRequest, event: ProviderEvent, body: bytes, headers: Mapping[str, str]
+) -> bool:
     item = parse_leniently(body)
-    return isinstance(item, dict) and fingerprint_of(_signed_fields(item)) == event.fingerprint
+    return isinstance(item, dict) and compute_fingerprint(_get_signed_fields(item)) == event.fingerprint
 
 
 ADYEN = Provider(
-    is_genuine=_is_genuine,
-    events=_events,
-    check_secret=_key,
+    verify=_verify_request,
+    events=_parse_events,
+    check_secret=_decode_secret,
     matches_stored=_matches_stored,
-    answer=lambda request: "[accepted]",
+    respond=lambda request: "[accepted]",
 )

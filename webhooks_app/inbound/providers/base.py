@@ -1,4 +1,4 @@
-"""What a plug-in for a provider consists of, and what most of them need."""
+"""The provider interface and shared helpers."""
 
 import base64
 import hmac
@@ -10,18 +10,18 @@ from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final
 
-# Seconds that a signature is good for, where a provider signs each attempt anew.
-TOLERANCE: Final = 300
-# Seconds that a signature is good for elsewhere: longer than any provider tries, shorter than events are
-# kept. What is older may have been forgotten, and would be handled again.
-OLDEST: Final = 7 * 86_400
+# The maximum age of a signature from a provider that signs each attempt separately.
+TOLERANCE_SECONDS: Final = 300
+# The maximum age for other providers. It is longer than their retry periods and shorter than the retention
+# period, because an event whose row has been pruned could be replayed.
+MAX_SIGNATURE_AGE_SECONDS: Final = 7 * 86_400
 
 
 class CertificateUnavailable(Exception):
     """The provider's certificate cannot be downloaded now, so the request cannot be verified."""
 
 
-class Incoming:
+class InboundRequest:
     """A request with its raw body and lowercase header names.
 
     `url` is the public URL. `urls` also contains the other ways in which the provider may have encoded it.
@@ -39,13 +39,13 @@ class Incoming:
         return json.loads(self.body)
 
     def is_fresh(self, timestamp: str) -> bool:
-        """Whether a moment, in seconds since 1970, was within the last minutes."""
-        return abs(self.now - int(timestamp)) <= TOLERANCE
+        """Return whether a Unix timestamp is within five minutes of the current time."""
+        return abs(self.now - int(timestamp)) <= TOLERANCE_SECONDS
 
-    def is_remembered(self, moment: str) -> bool:
-        """Whether what was signed at this moment, as ISO 8601 or in seconds, is known if it came before."""
-        signed = int(moment) if moment.isdecimal() else datetime.fromisoformat(moment).timestamp()
-        return abs(self.now - signed) <= OLDEST
+    def is_within_retention(self, timestamp: str) -> bool:
+        """Return whether an ISO 8601 or Unix timestamp is recent enough for duplicates to be detected."""
+        signed = int(timestamp) if timestamp.isdecimal() else datetime.fromisoformat(timestamp).timestamp()
+        return abs(self.now - signed) <= MAX_SIGNATURE_AGE_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +67,9 @@ class Provider:
     """How a provider signs its requests and where it puts the ID and type of each event."""
 
     # Returns whether the secret has signed the request. An exception means that it has not.
-    is_genuine: Callable[[str, Incoming], bool]
+    verify: Callable[[str, InboundRequest], bool]
     # Returns the events of a verified request. After an exception, the request is stored as one event.
-    events: Callable[[Incoming], list[ProviderEvent]]
+    events: Callable[[InboundRequest], list[ProviderEvent]]
     # Raises ValueError for a string that is not a valid secret.
     check_secret: Callable[[str], object] = str
     # The headers that are stored in addition to the content type. None of them may contain a secret.
@@ -79,9 +79,11 @@ class Provider:
     # Whether the signature covers the query string, which is then passed to handlers.
     signs_query: bool = False
     # Compares an event with the body and headers of a row that has the same ID but no fingerprint.
-    matches_stored: Callable[[Incoming, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: True
+    matches_stored: Callable[[InboundRequest, ProviderEvent, bytes, Mapping[str, str]], bool] = lambda *_: (
+        True
+    )
     # Returns the response body, which is sent with `response_type` unless it is empty.
-    answer: Callable[[Incoming], str] = lambda request: ""
+    respond: Callable[[InboundRequest], str] = lambda request: ""
     response_type: str = "text/plain"
 
 
@@ -93,7 +95,7 @@ def parse_leniently(body: bytes) -> Any:
         return None
 
 
-def text_at(data: Any, *path: str) -> str:
+def get_string(data: Any, *path: str) -> str:
     """Return the value at a path of field names as a string, or "" if it is missing."""
     for name in path:
         data = data.get(name) if isinstance(data, dict) else None
@@ -106,14 +108,14 @@ def make_event(event_id: str, event_type: str, body: bytes, fingerprint: str = "
     return ProviderEvent(event_id, event_type, body, fingerprint, missing and f"The event has no {missing}.")
 
 
-def fingerprint_of(values: object) -> str:
+def compute_fingerprint(values: object) -> str:
     """Return the fingerprint of values that can be serialized as JSON."""
     return sha256(json.dumps(values).encode()).hexdigest()[:32]
 
 
-def is_same(expected: str, given: str) -> bool:
+def constant_time_equal(expected: str, received: str) -> bool:
     """Compare two signatures in constant time."""
-    return hmac.compare_digest(expected.encode(), given.encode())
+    return hmac.compare_digest(expected.encode(), received.encode())
 
 
 def hmac_hex(key: bytes, content: bytes) -> str:
@@ -126,6 +128,6 @@ def hmac_base64(key: bytes, content: bytes, algorithm: str = "sha256") -> str:
     return base64.b64encode(hmac.digest(key, content, algorithm)).decode()
 
 
-def digest_of(body: bytes) -> str:
-    """Return an id for an event that has none: the same bytes are the same event."""
+def compute_digest_id(body: bytes) -> str:
+    """Return a content-based ID for an event that has no ID of its own."""
     return f"sha256:{sha256(body).hexdigest()}"

@@ -1,4 +1,4 @@
-"""Certificates whose URL stands in the request: fetched like any receiver's answer, and remembered."""
+"""Download and cache the signing certificates that requests refer to, with SSRF protection."""
 
 import base64
 import logging
@@ -21,101 +21,102 @@ from .base import CertificateUnavailable
 
 logger = logging.getLogger("webhooks_app.inbound")
 
-# Seconds. The provider waits for its answer meanwhile.
-PATIENCE: Final = 5.0
-KEPT: Final = 86_400.0
-MOST: Final = 32
+# The provider is waiting for a response during the download.
+DOWNLOAD_TIMEOUT_SECONDS: Final = 5.0
+CACHE_SECONDS: Final = 86_400.0
+MAX_CACHED_KEYS: Final = 32
 MAX_BYTES: Final = 32_768
 
 
-# By URL: the key, and when to fetch it again; until that succeeds it stays good. Nothing but what a provider
-# has answered gets in, here and in Django's cache, which knows it after a restart.
+# The public key and refresh time for each URL. A key stays usable until a refresh succeeds. Only successful
+# downloads are stored, both here and in Django's cache, which can survive a restart.
 _keys: dict[str, tuple[rsa.RSAPublicKey, float]] = {}
-_fetching = threading.Lock()
+_download_lock = threading.Lock()
 
 
 def _after_fork() -> None:
-    """Another thread may have held the lock."""
-    global _fetching
-    _fetching = threading.Lock()
+    """Replace the lock, which another thread may have held during the fork."""
+    global _download_lock
+    _download_lock = threading.Lock()
 
 
 os.register_at_fork(after_in_child=_after_fork)
 
 
 def verify_rsa(url: str, signature: str, content: bytes, algorithm: HashAlgorithm) -> bool:
-    """Return True if the certificate's key has signed the content.
+    """Verify a signature with the certificate at `url`, and return True.
 
-    The caller has checked that the URL is the provider's.
+    The caller must check that the URL belongs to the provider.
 
     Raises:
-        InvalidSignature: another has.
-        CertificateUnavailable: the certificate cannot be fetched.
+        InvalidSignature: The signature does not match.
+        CertificateUnavailable: The certificate cannot be downloaded.
     """
-    given = base64.b64decode(signature, validate=True)
-    _key(url).verify(given, content, padding.PKCS1v15(), algorithm)
+    decoded = base64.b64decode(signature, validate=True)
+    _get_key(url).verify(decoded, content, padding.PKCS1v15(), algorithm)
     return True
 
 
-def _key(url: str) -> rsa.RSAPublicKey:
-    known, until = _keys.get(url, (None, 0.0))
-    if known is not None and time.monotonic() < until:
-        return known
-    if found := _cached_key(url):
-        return _remember(url, found)
+def _get_key(url: str) -> rsa.RSAPublicKey:
+    cached, refresh_at = _keys.get(url, (None, 0.0))
+    if cached is not None and time.monotonic() < refresh_at:
+        return cached
+    if key := _load_cached_key(url):
+        return _cache_in_process(url, key)
     try:
-        return _fetched_key(url)
+        return _download_key(url)
     except CertificateUnavailable:
-        if known is None:
+        if cached is None:
             raise
-        return known
+        return cached
 
 
-def _cached_key(url: str) -> rsa.RSAPublicKey | None:
-    with suppress(Exception):  # without the cache it is fetched
-        if pem := cache.get(_name(url)):
-            return _public_key(pem)
+def _load_cached_key(url: str) -> rsa.RSAPublicKey | None:
+    with suppress(Exception):  # If the cache fails, the certificate is downloaded.
+        if pem := cache.get(_build_cache_key(url)):
+            return _parse_public_key(pem)
     return None
 
 
-def _fetched_key(url: str) -> rsa.RSAPublicKey:
-    # Anybody can name URLs that lead nowhere: one thread at most waits for an answer, and others go on.
-    if not _fetching.acquire(blocking=False):
+def _download_key(url: str) -> rsa.RSAPublicKey:
+    # An attacker can submit URLs that hang, so only one thread downloads and the others do not wait.
+    if not _download_lock.acquire(blocking=False):
         raise CertificateUnavailable
     try:
-        pem = fetch(url)
-        found = _public_key(pem)
-    except Exception as error:  # if it is let through as a refusal, the provider may not try again
-        told = error if isinstance(error, CertificateUnavailable) else type(error).__name__
-        logger.warning("the certificate of a provider cannot be fetched: %s", told)
+        pem = fetch_certificate(url)
+        key = _parse_public_key(pem)
+    # Any other exception would cause a 401 response, which the provider might not retry.
+    except Exception as error:
+        reason = error if isinstance(error, CertificateUnavailable) else type(error).__name__
+        logger.warning("Could not download a provider's certificate: %s", reason)
         raise CertificateUnavailable from error
     finally:
-        _fetching.release()
+        _download_lock.release()
     with suppress(Exception):
-        cache.set(_name(url), pem, KEPT)
-    return _remember(url, found)
+        cache.set(_build_cache_key(url), pem, CACHE_SECONDS)
+    return _cache_in_process(url, key)
 
 
-def _remember(url: str, key: rsa.RSAPublicKey) -> rsa.RSAPublicKey:
-    _keys[url] = key, time.monotonic() + KEPT
-    for oldest in list(_keys)[:-MOST]:  # a copy, for other threads add theirs
+def _cache_in_process(url: str, key: rsa.RSAPublicKey) -> rsa.RSAPublicKey:
+    _keys[url] = key, time.monotonic() + CACHE_SECONDS
+    for oldest in list(_keys)[:-MAX_CACHED_KEYS]:  # Iterate over a copy, because other threads can add keys.
         _keys.pop(oldest, None)
     return key
 
 
-def _name(url: str) -> str:
+def _build_cache_key(url: str) -> str:
     return f"webhooks_app:certificate:{sha256(url.encode()).hexdigest()}"
 
 
-def _public_key(pem: bytes) -> rsa.RSAPublicKey:
+def _parse_public_key(pem: bytes) -> rsa.RSAPublicKey:
     key = x509.load_pem_x509_certificate(pem).public_key()
     if not isinstance(key, rsa.RSAPublicKey):
         raise ValueError("the certificate has no RSA key")
     return key
 
 
-def fetch(url: str) -> bytes:
-    """Return a certificate as PEM. Raises CertificateUnavailable."""
+def fetch_certificate(url: str) -> bytes:
+    """Download a PEM certificate. Raises CertificateUnavailable."""
     transport = build_transport(net_options())
     try:
         result = transport.post(
@@ -123,8 +124,8 @@ def fetch(url: str) -> bytes:
                 url=url,
                 headers=(),
                 body=b"",
-                connect_timeout=PATIENCE,
-                total_timeout=PATIENCE,
+                connect_timeout=DOWNLOAD_TIMEOUT_SECONDS,
+                total_timeout=DOWNLOAD_TIMEOUT_SECONDS,
                 reply_bytes=MAX_BYTES,
                 method="GET",
             )
@@ -132,5 +133,5 @@ def fetch(url: str) -> bytes:
     finally:
         transport.close()
     if not result.ok or not result.body_complete:
-        raise CertificateUnavailable(result.error or "its answer is too long")
+        raise CertificateUnavailable(result.error or "the response is too large")
     return result.body

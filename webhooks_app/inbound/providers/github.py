@@ -1,28 +1,39 @@
-"""GitHub: HMAC-SHA256 of the body. An action is part of the type: `pull_request.opened`."""
+"""GitHub signs the body with HMAC-SHA256. The event type includes the action: `pull_request.opened`."""
 
 from dataclasses import replace
 from urllib.parse import parse_qsl
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
+from .base import (
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    constant_time_equal,
+    get_string,
+    hmac_hex,
+    make_event,
+    parse_leniently,
+)
 
 SIGNATURE, DELIVERY, EVENT = "x-hub-signature-256", "x-github-delivery", "x-github-event"
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
-    return is_same(f"sha256={hmac_hex(secret.encode(), request.body)}", request.headers[SIGNATURE])
+def _verify_request(secret: str, request: InboundRequest) -> bool:
+    return constant_time_equal(
+        f"sha256={hmac_hex(secret.encode(), request.body)}", request.headers[SIGNATURE]
+    )
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     payload = request.body
     if request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded"):
         payload = dict(parse_qsl(payload.decode(errors="replace"))).get("payload", "").encode()
     data = parse_leniently(payload)
-    name, action = request.headers.get(EVENT, ""), text_at(data, "action")
-    kind = f"{name}.{action}" if name and action else name
-    event = make_event(request.headers.get(DELIVERY, ""), kind, request.body)
+    name, action = request.headers.get(EVENT, ""), get_string(data, "action")
+    event_type = f"{name}.{action}" if name and action else name
+    event = make_event(request.headers.get(DELIVERY, ""), event_type, request.body)
     return [event if isinstance(data, dict) else replace(event, problem="The payload is not a JSON object.")]
 
 
 GITHUB = Provider(
-    is_genuine=_is_genuine, events=_events, headers=(SIGNATURE, DELIVERY, EVENT), id_headers=(DELIVERY,)
+    verify=_verify_request, events=_parse_events, headers=(SIGNATURE, DELIVERY, EVENT), id_headers=(DELIVERY,)
 )

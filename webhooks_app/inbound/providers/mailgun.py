@@ -1,22 +1,32 @@
-"""Mailgun: HMAC-SHA256 of a time and a token. The event itself is not signed.
+"""Mailgun signs a timestamp and a token with HMAC-SHA256, but does not sign the event.
 
-So the token is the event's id: whoever has seen a signature cannot use it again around other data, as long as
-the token is remembered. Older signatures are refused.
+The token is therefore used as the event ID, so a captured signature cannot be reused with other data while
+the event is stored. Older signatures are rejected.
 """
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, text_at
+from .base import (
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    constant_time_equal,
+    get_string,
+    hmac_hex,
+    make_event,
+)
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
-    given = request.data["signature"]
-    expected = hmac_hex(secret.encode(), (given["timestamp"] + given["token"]).encode())
-    return is_same(expected, given["signature"]) and request.is_remembered(given["timestamp"])
+def _verify_request(secret: str, request: InboundRequest) -> bool:
+    fields = request.data["signature"]
+    expected = hmac_hex(secret.encode(), (fields["timestamp"] + fields["token"]).encode())
+    return constant_time_equal(expected, fields["signature"]) and request.is_within_retention(
+        fields["timestamp"]
+    )
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
-    name, severity = (text_at(request.data, "event-data", field) for field in ("event", "severity"))
-    kind = f"{name}.{severity}" if name and severity else name
-    return [make_event(request.data["signature"]["token"], kind, request.body)]
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
+    name, severity = (get_string(request.data, "event-data", field) for field in ("event", "severity"))
+    event_type = f"{name}.{severity}" if name and severity else name
+    return [make_event(request.data["signature"]["token"], event_type, request.body)]
 
 
-MAILGUN = Provider(is_genuine=_is_genuine, events=_events)
+MAILGUN = Provider(verify=_verify_request, events=_parse_events)

@@ -1,14 +1,14 @@
-"""PayPal: RSA, with a certificate that a header names. The secret is the id of the webhook in its dashboard.
+"""PayPal signs with RSA and sends the certificate's URL in a header. The secret is PayPal's webhook ID.
 
-Of the body the signature covers a checksum alone, which is no digest: ask PayPal's API before money depends
-on it.
+The signature covers only a CRC32 of the body, which is not a cryptographic hash. Confirm an event with
+PayPal's API before you act on a payment.
 """
 
 import re
 import zlib
 from typing import Final
 
-from .base import Incoming, Provider, ProviderEvent, make_event, parse_leniently, text_at
+from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
 CERTIFICATE: Final = re.compile(
     r"https://api(\.sandbox)?\.paypal\.com/v1/notifications/certs/[A-Za-z0-9-]{1,100}"
@@ -17,22 +17,22 @@ ID, TIME = "paypal-transmission-id", "paypal-transmission-time"
 SIGNATURE, URL = "paypal-transmission-sig", "paypal-cert-url"
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     from cryptography.hazmat.primitives.hashes import SHA256
 
     from .certificates import verify_rsa
 
     url = request.headers[URL]
-    if not CERTIFICATE.fullmatch(url) or not request.is_remembered(request.headers[TIME]):
+    if not CERTIFICATE.fullmatch(url) or not request.is_within_retention(request.headers[TIME]):
         return False
     checksum = str(zlib.crc32(request.body))
     content = "|".join((request.headers[ID], request.headers[TIME], secret, checksum))
     return verify_rsa(url, request.headers[SIGNATURE], content.encode(), SHA256())
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
-    return [make_event(text_at(data, "id"), text_at(data, "event_type"), request.body)]
+    return [make_event(get_string(data, "id"), get_string(data, "event_type"), request.body)]
 
 
-PAYPAL = Provider(is_genuine=_is_genuine, events=_events, headers=(ID, TIME, SIGNATURE, URL))
+PAYPAL = Provider(verify=_verify_request, events=_parse_events, headers=(ID, TIME, SIGNATURE, URL))

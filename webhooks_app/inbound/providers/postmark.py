@@ -1,28 +1,30 @@
-"""Postmark signs nothing: it sends the name and password that stand in the URL which it was given."""
+"""Postmark does not sign requests. It uses HTTP Basic authentication with credentials from the URL."""
 
 import base64
 
-from .base import Incoming, Provider, ProviderEvent, is_same, parse_leniently, text_at
+from .base import InboundRequest, Provider, ProviderEvent, constant_time_equal, get_string, parse_leniently
 
 
 def _check_secret(secret: str) -> None:
     name, _, password = secret.partition(":")
     if not name or not password:
-        raise ValueError("write name:password")
+        raise ValueError("the secret must have the form name:password")
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     _check_secret(secret)
     expected = f"Basic {base64.b64encode(secret.encode()).decode()}"
-    return is_same(expected, request.headers["authorization"])
+    return constant_time_equal(expected, request.headers["authorization"])
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
-    kind = text_at(data, "RecordType")
-    if kind == "Bounce" and text_at(data, "Type"):
-        kind = f"Bounce.{data['Type']}"
-    return [ProviderEvent("", kind, request.body, problem="" if kind else "The event has no type.")]
+    event_type = get_string(data, "RecordType")
+    if event_type == "Bounce" and get_string(data, "Type"):
+        event_type = f"Bounce.{data['Type']}"
+    return [
+        ProviderEvent("", event_type, request.body, problem="" if event_type else "The event has no type.")
+    ]
 
 
-POSTMARK = Provider(is_genuine=_is_genuine, events=_events, check_secret=_check_secret)
+POSTMARK = Provider(verify=_verify_request, events=_parse_events, check_secret=_check_secret)

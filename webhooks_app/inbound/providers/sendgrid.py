@@ -1,4 +1,4 @@
-"""SendGrid: ECDSA of time and body, with the public key as the secret. A request has many events."""
+"""SendGrid signs the timestamp and a batch of events with ECDSA. The secret is its public key."""
 
 import base64
 import json
@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from ...core.json_slices import array_items
 from .base import (
-    Incoming,
+    InboundRequest,
     Provider,
     ProviderEvent,
-    digest_of,
-    fingerprint_of,
+    compute_digest_id,
+    compute_fingerprint,
+    get_string,
     make_event,
     parse_leniently,
-    text_at,
 )
 
 if TYPE_CHECKING:
@@ -24,42 +24,49 @@ SIGNATURE = "x-twilio-email-event-webhook-signature"
 TIMESTAMP = "x-twilio-email-event-webhook-timestamp"
 
 
-def _key(secret: str) -> "EllipticCurvePublicKey":
-    """Return the public key that a text spells. Raises ValueError."""
+def _decode_public_key(secret: str) -> "EllipticCurvePublicKey":
+    """Decode a base64 public key. Raises ValueError."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import load_der_public_key
 
     key = load_der_public_key(base64.b64decode(secret, validate=True))
     if not isinstance(key, ec.EllipticCurvePublicKey):
-        raise ValueError("it is no key for ECDSA")
+        raise ValueError("the key is not an ECDSA public key")
     return key
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.hashes import SHA256
 
     signature = base64.b64decode(request.headers[SIGNATURE], validate=True)
     content = request.headers[TIMESTAMP].encode() + request.body
-    _key(secret).verify(signature, content, ec.ECDSA(SHA256()))  # raises
-    return request.is_remembered(request.headers[TIMESTAMP])
+    _decode_public_key(secret).verify(signature, content, ec.ECDSA(SHA256()))  # Raises InvalidSignature.
+    return request.is_within_retention(request.headers[TIMESTAMP])
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     if request.body.lstrip().startswith(b"{"):
-        return [replace(_event(request.body), problem="The body is not a JSON array.")]
-    return [_event(item) for item in array_items(request.body)]
+        return [replace(_parse_item(request.body), problem="The body is not a JSON array.")]
+    return [_parse_item(item) for item in array_items(request.body)]
 
 
-def _event(item: bytes) -> ProviderEvent:
+def _parse_item(item: bytes) -> ProviderEvent:
     data = parse_leniently(item)
     if not isinstance(data, dict):
         return ProviderEvent("", "", item, problem="The item is not a JSON object.")
-    event = make_event(text_at(data, "sg_event_id"), text_at(data, "event"), item)
+    event = make_event(get_string(data, "sg_event_id"), get_string(data, "event"), item)
     if event.id:
         return event
     # Version 0.2.0 used the digest of the serialized item, in which numbers can be rounded.
-    return replace(event, id=digest_of(json.dumps(data).encode()), fingerprint=fingerprint_of(item.hex()))
+    return replace(
+        event, id=compute_digest_id(json.dumps(data).encode()), fingerprint=compute_fingerprint(item.hex())
+    )
 
 
-SENDGRID = Provider(is_genuine=_is_genuine, events=_events, check_secret=_key, headers=(SIGNATURE, TIMESTAMP))
+SENDGRID = Provider(
+    verify=_verify_request,
+    events=_parse_events,
+    check_secret=_decode_public_key,
+    headers=(SIGNATURE, TIMESTAMP),
+)

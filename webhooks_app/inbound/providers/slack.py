@@ -1,27 +1,38 @@
-"""Slack: HMAC-SHA256 of version, time and body. Once it asks whether the URL is ours."""
+"""Slack signs the version, timestamp and body with HMAC-SHA256, and verifies new URLs with a challenge."""
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
+from .base import (
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    constant_time_equal,
+    get_string,
+    hmac_hex,
+    make_event,
+    parse_leniently,
+)
 
 SIGNATURE, TIMESTAMP = "x-slack-signature", "x-slack-request-timestamp"
-QUESTION = "url_verification"
+CHALLENGE_TYPE = "url_verification"
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     timestamp = request.headers[TIMESTAMP]
     expected = f"v0={hmac_hex(secret.encode(), f'v0:{timestamp}:'.encode() + request.body)}"
-    return is_same(expected, request.headers[SIGNATURE]) and request.is_fresh(timestamp)
+    return constant_time_equal(expected, request.headers[SIGNATURE]) and request.is_fresh(timestamp)
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
-    if text_at(data, "type") == QUESTION:
+    if get_string(data, "type") == CHALLENGE_TYPE:
         return []
-    return [make_event(text_at(data, "event_id"), text_at(data, "event", "type"), request.body)]
+    return [make_event(get_string(data, "event_id"), get_string(data, "event", "type"), request.body)]
 
 
-def _answer(request: Incoming) -> str:
+def _build_response(request: InboundRequest) -> str:
     data = request.data
-    return str(data["challenge"]) if data["type"] == QUESTION else ""
+    return str(data["challenge"]) if data["type"] == CHALLENGE_TYPE else ""
 
 
-SLACK = Provider(is_genuine=_is_genuine, events=_events, answer=_answer, headers=(SIGNATURE, TIMESTAMP))
+SLACK = Provider(
+    verify=_verify_request, events=_parse_events, respond=_build_response, headers=(SIGNATURE, TIMESTAMP)
+)

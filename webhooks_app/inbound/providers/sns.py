@@ -1,16 +1,16 @@
-"""Amazon SNS, and what comes by it, such as SES. The secret is the ARN of the topic.
+"""Amazon SNS, including notifications from services such as SES. The secret is the topic's ARN.
 
-Any AWS account can send genuine messages, so those of other topics are refused. The signature is RSA, with a
-certificate that the message names.
+Messages are signed with RSA and contain the certificate's URL. Any AWS account can send validly signed
+messages, so messages from other topics are rejected.
 """
 
 import json
 import re
 from typing import Any, Final
 
-from .base import Incoming, Provider, ProviderEvent, is_same
+from .base import InboundRequest, Provider, ProviderEvent, constant_time_equal
 
-# After `sns.` a region, such as us-gov-west-1: what is at sns.s3.amazonaws.com belongs to a customer.
+# `sns.` must be followed by a region, because a host such as sns.s3.amazonaws.com is a customer's bucket.
 CERTIFICATE: Final = re.compile(
     r"https://sns\.[a-z]{2}(-[a-z]{1,16}){1,3}-[0-9]{1,2}\.amazonaws\.com(\.cn)?"
     r"/SimpleNotificationService-[0-9a-f]{1,64}\.pem"
@@ -18,9 +18,10 @@ CERTIFICATE: Final = re.compile(
 TOPIC: Final = re.compile(r"arn:aws[a-z-]*:sns:[^:\s]+:[0-9]+:\S+")
 NOTIFICATION: Final = ("Message", "MessageId", "Subject", "Timestamp", "TopicArn", "Type")
 SUBSCRIPTION: Final = ("Message", "MessageId", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type")
-# By type, which is the last of them. Names and values are signed as one text, and a message may hold the
-# like: with any other type, strangers could cut the text of their own messages so that it has our topic.
-SIGNED: Final = {
+# The signed fields for each message type. Names and values are joined into one string that ends with the
+# type. If other types were accepted, an attacker could embed field names in a message and split the signed
+# string differently, so that it appears to come from the configured topic.
+SIGNED_FIELDS: Final = {
     "Notification": NOTIFICATION,
     "SubscriptionConfirmation": SUBSCRIPTION,
     "UnsubscribeConfirmation": SUBSCRIPTION,
@@ -29,41 +30,43 @@ SIGNED: Final = {
 
 def _check_secret(secret: str) -> None:
     if not TOPIC.fullmatch(secret):
-        raise ValueError("write the ARN of the topic")
+        raise ValueError("the secret must be the topic's ARN")
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     from cryptography.hazmat.primitives.hashes import SHA1, SHA256
 
     from .certificates import verify_rsa
 
     message: dict[str, Any] = request.data
     url = message["SigningCertURL"]
-    if not is_same(secret, message["TopicArn"]) or not CERTIFICATE.fullmatch(url):
+    if not constant_time_equal(secret, message["TopicArn"]) or not CERTIFICATE.fullmatch(url):
         return False
-    if not request.is_remembered(message["Timestamp"]):
+    if not request.is_within_retention(message["Timestamp"]):
         return False
-    names = [name for name in SIGNED[message["Type"]] if name != "Subject" or message.get(name) is not None]
+    names = [
+        name for name in SIGNED_FIELDS[message["Type"]] if name != "Subject" or message.get(name) is not None
+    ]
     content = "".join(f"{name}\n{message[name]}\n" for name in names)
-    # Version 1 is what topics have unless somebody chose the newer one.
+    # Version 1, which uses SHA-1, is the default for SNS topics.
     algorithm = SHA256() if message["SignatureVersion"] == "2" else SHA1()  # noqa: S303
     return verify_rsa(url, message["Signature"], content.encode(), algorithm)
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     message = request.data
-    kind = _kind_of_mail(message["Message"]) if message["Type"] == "Notification" else ""
-    return [ProviderEvent(message["MessageId"], kind or message["Type"], request.body)]
+    event_type = _get_ses_event_type(message["Message"]) if message["Type"] == "Notification" else ""
+    return [ProviderEvent(message["MessageId"], event_type or message["Type"], request.body)]
 
 
-def _kind_of_mail(text: str) -> str:
-    """Return what SES says has happened, such as `Delivery` or `Bounce.Permanent`; "" for other messages."""
+def _get_ses_event_type(text: str) -> str:
+    """Return the SES event type, such as `Delivery` or `Bounce.Permanent`, or "" for other messages."""
     try:
-        told = json.loads(text)
-        kind = told.get("eventType") or told["notificationType"]
-        return f"{kind}.{told['bounce']['bounceType']}" if kind == "Bounce" else str(kind)
+        data = json.loads(text)
+        event_type = data.get("eventType") or data["notificationType"]
+        return f"{event_type}.{data['bounce']['bounceType']}" if event_type == "Bounce" else str(event_type)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return ""
 
 
-SNS = Provider(is_genuine=_is_genuine, events=_events, check_secret=_check_secret)
+SNS = Provider(verify=_verify_request, events=_parse_events, check_secret=_check_secret)

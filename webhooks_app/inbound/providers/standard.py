@@ -1,6 +1,6 @@
-"""Standard Webhooks, the way of Svix, Resend, Clerk, OpenAI and many others.
+"""Standard Webhooks, which Svix, Resend, Clerk, OpenAI and many others use.
 
-`svix-*` are the older names of the headers.
+The older `svix-*` header names are also accepted.
 """
 
 import base64
@@ -8,39 +8,43 @@ import hmac
 from functools import partial
 
 from ...core.standard_webhooks import find_valid_scheme
-from .base import Incoming, Provider, ProviderEvent, make_event, parse_leniently, text_at
+from .base import InboundRequest, Provider, ProviderEvent, get_string, make_event, parse_leniently
 
 
-def _header(request: Incoming, name: str) -> str:
-    found = request.headers.get(f"webhook-{name}")
-    return request.headers[f"svix-{name}"] if found is None else found
+def _get_header(request: InboundRequest, name: str) -> str:
+    value = request.headers.get(f"webhook-{name}")
+    return request.headers[f"svix-{name}"] if value is None else value
 
 
-def _key(secret: str) -> bytes:
-    """Return the bytes that a secret spells. Raises ValueError."""
+def _decode_secret(secret: str) -> bytes:
+    """Decode a base64 secret with an optional `whsec_` prefix. Raises ValueError."""
     key = base64.b64decode(secret.removeprefix("whsec_"), validate=True)
     if not key:
-        raise ValueError("it is empty")
+        raise ValueError("the secret is empty")
     return key
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
-    timestamp = _header(request, "timestamp")
-    content = f"{_header(request, 'id')}.{timestamp}.".encode() + request.body
-    sign = partial(hmac.digest, _key(secret), digest="sha256")
-    scheme = find_valid_scheme(content, _header(request, "signature"), hmac_signers=[sign], strict=True)
+def _verify_request(secret: str, request: InboundRequest) -> bool:
+    timestamp = _get_header(request, "timestamp")
+    content = f"{_get_header(request, 'id')}.{timestamp}.".encode() + request.body
+    sign = partial(hmac.digest, _decode_secret(secret), digest="sha256")
+    scheme = find_valid_scheme(content, _get_header(request, "signature"), hmac_signers=[sign], strict=True)
     return scheme is not None and request.is_fresh(timestamp)
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     # The specification recommends a `type` field but does not require it.
-    return [make_event(_header(request, "id"), text_at(parse_leniently(request.body), "type"), request.body)]
+    return [
+        make_event(
+            _get_header(request, "id"), get_string(parse_leniently(request.body), "type"), request.body
+        )
+    ]
 
 
 STANDARD = Provider(
-    is_genuine=_is_genuine,
-    events=_events,
-    check_secret=_key,
+    verify=_verify_request,
+    events=_parse_events,
+    check_secret=_decode_secret,
     id_headers=("webhook-id", "svix-id"),
     headers=tuple(
         f"{prefix}-{name}" for prefix in ("webhook", "svix") for name in ("id", "timestamp", "signature")

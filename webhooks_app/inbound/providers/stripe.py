@@ -1,27 +1,36 @@
-"""Stripe: HMAC-SHA256 of the time and the body. The key is the whole text, `whsec_` included."""
+"""Stripe signs the timestamp and body with HMAC-SHA256. The key is the whole secret, including `whsec_`."""
 
-from .base import Incoming, Provider, ProviderEvent, hmac_hex, is_same, make_event, parse_leniently, text_at
+from .base import (
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    constant_time_equal,
+    get_string,
+    hmac_hex,
+    make_event,
+    parse_leniently,
+)
 
 HEADER = "stripe-signature"
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     parts = [part.strip().split("=", 1) for part in request.headers[HEADER].split(",")]
     (timestamp,) = (value for name, value in parts if name == "t")
     expected = hmac_hex(secret.encode(), f"{timestamp}.".encode() + request.body)
-    # While a secret is rolled, Stripe signs with both.
-    is_signed = any(is_same(expected, value) for name, value in parts if name == "v1")
+    # During a rotation, Stripe signs with both the old and the new secret.
+    is_signed = any(constant_time_equal(expected, value) for name, value in parts if name == "v1")
     return is_signed and request.is_fresh(timestamp)
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
-    return [make_event(text_at(data, "id"), text_at(data, "type"), request.body)]
+    return [make_event(get_string(data, "id"), get_string(data, "type"), request.body)]
 
 
 def _check_secret(secret: str) -> None:
     if not secret.startswith("whsec_"):
-        raise ValueError("it is none of an endpoint")
+        raise ValueError("the secret must start with whsec_")
 
 
-STRIPE = Provider(is_genuine=_is_genuine, events=_events, check_secret=_check_secret, headers=(HEADER,))
+STRIPE = Provider(verify=_verify_request, events=_parse_events, check_secret=_check_secret, headers=(HEADER,))

@@ -1,75 +1,86 @@
-"""Twilio: HMAC of the public URL and the sorted form fields; of a JSON body the URL has the digest.
+"""Twilio signs the public URL and the sorted form fields. For JSON, the URL contains the body's digest.
 
-The type is what became of a message or call: `delivered`, `undelivered`, `completed`.
+The event type is the status of the message or call, such as `delivered`, `undelivered` or `completed`.
 """
 
 from collections.abc import Mapping
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
-from .base import Incoming, Provider, ProviderEvent, fingerprint_of, hmac_base64, is_same
+from .base import (
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    compute_fingerprint,
+    constant_time_equal,
+    hmac_base64,
+)
 
 SIGNATURE, SETTINGS = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
-REPEATED = "i-twilio-idempotency-token"
+IDEMPOTENCY_HEADER = "i-twilio-idempotency-token"
 STATUSES = ("MessageStatus", "SmsStatus", "CallStatus")
-# Anybody can send very many, which take long to read.
+# The form is parsed before it is verified, so its size must be limited.
 MAX_FIELDS = 1_000
 EMPTY_TWIML = '<?xml version="1.0" encoding="UTF-8"?><Response/>'
 PORTS = {"https": 443, "http": 80}
 
 
-def _is_genuine(secret: str, request: Incoming) -> bool:
+def _verify_request(secret: str, request: InboundRequest) -> bool:
     is_sha256 = "algorithm=HMAC_SHA256" in request.headers.get(SETTINGS, "")
     digest = dict(parse_qsl(urlsplit(request.url).query)).get("bodySHA256")
     if digest is None:
-        fields = "".join(name + value for name, value in sorted(set(_form(request))))
-    elif is_same(sha256(request.body).hexdigest(), digest):
+        fields = "".join(name + value for name, value in sorted(set(_parse_form(request))))
+    elif constant_time_equal(sha256(request.body).hexdigest(), digest):
         fields = ""
     else:
         return False
-    given, algorithm = request.headers[SIGNATURE], "sha256" if is_sha256 else "sha1"
-    key, urls = secret.encode(), [variant for url in request.urls for variant in _urls(url)]
-    return any(is_same(hmac_base64(key, (url + fields).encode(), algorithm), given) for url in urls)
+    signature, algorithm = request.headers[SIGNATURE], "sha256" if is_sha256 else "sha1"
+    key, urls = secret.encode(), [variant for url in request.urls for variant in _get_port_variants(url)]
+    return any(
+        constant_time_equal(hmac_base64(key, (url + fields).encode(), algorithm), signature) for url in urls
+    )
 
 
-def _urls(url: str) -> tuple[str, ...]:
-    """Return the URL as it may have been signed: some products add the port, others leave it out."""
+def _get_port_variants(url: str) -> tuple[str, ...]:
+    """Return the URL with and without its port, because Twilio products differ in which one they sign."""
     parts = urlsplit(url)
     if parts.port is not None:
         return (url, urlunsplit(parts._replace(netloc=parts.hostname or "")))
     return (url, urlunsplit(parts._replace(netloc=f"{parts.netloc}:{PORTS[parts.scheme]}")))
 
 
-def _form(request: Incoming) -> list[tuple[str, str]]:
+def _parse_form(request: InboundRequest) -> list[tuple[str, str]]:
     return parse_qsl(request.body.decode(), keep_blank_values=True, max_num_fields=MAX_FIELDS)
 
 
-def _events(request: Incoming) -> list[ProviderEvent]:
+def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     query = parse_qsl(urlsplit(request.url).query, keep_blank_values=True, errors="surrogateescape")
-    form = {} if dict(query).get("bodySHA256") else dict(_form(request))
+    form = {} if dict(query).get("bodySHA256") else dict(_parse_form(request))
     status = next((form[name] for name in STATUSES if name in form), "")
-    token = request.headers.get(REPEATED, "")
-    return [ProviderEvent(token, status, request.body, "" if token else fingerprint_of(query))]
+    token = request.headers.get(IDEMPOTENCY_HEADER, "")
+    return [ProviderEvent(token, status, request.body, "" if token else compute_fingerprint(query))]
 
 
-def _matches_stored(request: Incoming, event: ProviderEvent, body: bytes, headers: Mapping[str, str]) -> bool:
+def _matches_stored(
+    request: InboundRequest, event: ProviderEvent, body: bytes, headers: Mapping[str, str]
+) -> bool:
     """Compare the signatures, which cover the query string that version 0.2.0 did not store."""
     return headers.get(SIGNATURE) == request.headers[SIGNATURE]
 
 
-def _answer(request: Incoming) -> str:
+def _build_response(request: InboundRequest) -> str:
     """Return empty TwiML, except to products such as Conversations that send an `EventType` and use JSON."""
-    form = dict(_form(request))
+    form = dict(_parse_form(request))
     return "" if "EventType" in form and form.keys().isdisjoint(STATUSES) else EMPTY_TWIML
 
 
 TWILIO = Provider(
-    is_genuine=_is_genuine,
-    events=_events,
-    headers=(SIGNATURE, SETTINGS, REPEATED),
-    id_headers=(REPEATED,),
+    verify=_verify_request,
+    events=_parse_events,
+    headers=(SIGNATURE, SETTINGS, IDEMPOTENCY_HEADER),
+    id_headers=(IDEMPOTENCY_HEADER,),
     signs_query=True,
     matches_stored=_matches_stored,
-    answer=_answer,
+    respond=_build_response,
     response_type="text/xml",
 )

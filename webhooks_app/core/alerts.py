@@ -1,4 +1,4 @@
-"""What operators are told of webhooks, and when: a cause once, not every webhook and event."""
+"""Rules and wording for operator alerts. Alerts are sent per cause, not per endpoint or event."""
 
 import re
 from collections.abc import Collection, Sequence
@@ -12,11 +12,12 @@ from .causes import Cause, FixedBy
 from .states import EXPIRED, WINDOW_EXCEEDED
 from .untrusted import printable
 
-# By then a delivery under `standard` has failed four times: what retries cure within minutes wakes nobody.
+# The alert delay. By then, a delivery under the `standard` policy has failed four times, so a brief outage
+# that retries resolve causes no alert.
 AFTER: Final = timedelta(minutes=15)
-# Events that go on being lost for a reason that was told.
+# How often an alert is repeated while events keep failing permanently for the same cause.
 AGAIN: Final = timedelta(days=1)
-# A message has room for so many causes; the others are told by the next one.
+# The maximum number of causes per message. The remaining ones are reported in the next message.
 MOST_TOLD: Final = 10
 MAX_SUBJECT: Final = 150
 # The causes in a message share this many lines that name an endpoint. Each cause gets at least one.
@@ -24,24 +25,27 @@ MAX_NAMED: Final = 10
 # Discord rejects messages of more than 2,000 characters.
 MAX_CHAT_LENGTH: Final = 2_000
 
-# A server in trouble fails now in one of these ways, now in another.
-_DOWN: Final = frozenset({"status_5xx", "timeout", "connect", "reset", "invalid_response", "dns"})
+# An unhealthy server alternates between these errors, so they are grouped as one cause.
+_OUTAGE_ERRORS: Final = frozenset({"status_5xx", "timeout", "connect", "reset", "invalid_response", "dns"})
 
 
 def kind_of(error: str, state: str = "") -> str:
-    """Return what failures are grouped by; a delivery that ended without a request has only its state."""
+    """Return the key by which failures are grouped.
+
+    A delivery that finished without a request is grouped by its state.
+    """
     if state in (EXPIRED, WINDOW_EXCEEDED) and error in ("", "event_unavailable"):
         return state
-    return "down" if error in _DOWN else error or state
+    return "down" if error in _OUTAGE_ERRORS else error or state
 
 
 def errors_of(kind: str) -> frozenset[str]:
-    """Return the error codes of a kind."""
-    return _DOWN if kind == "down" else frozenset({kind})
+    """Return the error codes that are grouped under `kind`."""
+    return _OUTAGE_ERRORS if kind == "down" else frozenset({kind})
 
 
 class News(Enum):
-    """What is to be done about a cause now."""
+    """The action to take for a cause: none, report the failure, report the recovery, or delete the record."""
 
     NONE = auto()
     TROUBLE = auto()
@@ -50,9 +54,13 @@ class News(Enum):
 
 
 class Facts(Protocol):
-    """What is known of a cause: since when, when it was last seen, and when people were told.
+    """The recorded state of a cause.
 
-    `failing_at` is None for one that only loses events; of `lost` ones nobody was told.
+    Attributes:
+        since: When the failures started.
+        failing_at: When an endpoint was last seen failing. None if the cause only loses events.
+        told_at: When the last alert was sent.
+        lost: The number of permanently failed events that have not been reported yet.
     """
 
     since: datetime
@@ -62,16 +70,18 @@ class Facts(Protocol):
 
 
 def news(facts: Facts, now: datetime) -> News:
-    """Decide what is to be told now."""
-    seen_at, told_at = facts.failing_at, facts.told_at
-    is_over = seen_at is not None and seen_at <= now - AFTER
-    if is_over and told_at is not None:
+    """Return the action to take for a cause at `now`."""
+    seen_at, alerted_at = facts.failing_at, facts.told_at
+    is_resolved = seen_at is not None and seen_at <= now - AFTER
+    if is_resolved and alerted_at is not None:
         return News.OVER
-    fails_anew = seen_at is not None and seen_at >= now and (told_at is None or told_at < facts.since)
-    is_due = told_at is None or told_at <= now - AGAIN
-    if fails_anew or (facts.lost and is_due):
+    is_new_failure = (
+        seen_at is not None and seen_at >= now and (alerted_at is None or alerted_at < facts.since)
+    )
+    is_due = alerted_at is None or alerted_at <= now - AGAIN
+    if is_new_failure or (facts.lost and is_due):
         return News.TROUBLE if facts.since <= now - AFTER else News.NONE
-    return News.FORGET if is_due and (seen_at is None or is_over) else News.NONE
+    return News.FORGET if is_due and (seen_at is None or is_resolved) else News.NONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,10 +102,10 @@ class Story:
 
 
 def fails(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> Story:
-    """Tell of webhooks that fail; `name` says whose, `counts` how many events wait and are lost."""
+    """Describe failing endpoints. `name` is their owner, and `counts` summarizes the affected events."""
     headline = cause.message if name in cause.message else f"{name}: {cause.message}"
     number = "1 webhook has" if webhooks == 1 else f"{webhooks:,} webhooks have"
-    return Story(headline, f"{number} failed since {since}: {counts}. {_remedy(cause)}")
+    return Story(headline, f"{number} failed since {since}: {counts}. {_describe_fix(cause)}")
 
 
 def gives_up(name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False) -> Story:
@@ -106,7 +116,7 @@ def gives_up(name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool =
         advice = "Deliveries are succeeding again. Recover the missing events."
         return Story(headline, f"{advice} The cause at the time: {cause.message}")
     recover = " Then recover the missing events." if can_recover else ""
-    return Story(headline, f"{cause.message} {_remedy(cause)}{recover}")
+    return Story(headline, f"{cause.message} {_describe_fix(cause)}{recover}")
 
 
 def disabled(name: str, count: int) -> Story:
@@ -118,18 +128,18 @@ def disabled(name: str, count: int) -> Story:
 
 
 def works_again(name: str, since: str, lost: str) -> Story:
-    """Tell that webhooks work again, and what they lack; `lost` is "" for nothing."""
+    """Describe endpoints that have recovered. `lost` is empty if no events are missing."""
     more = f"{lost} missing. Recover them." if lost else "No events are missing."
     return Story(f"{name}: webhooks have been working again since {since}.", more)
 
 
-def _remedy(cause: Cause) -> str:
-    whose = {FixedBy.RECEIVER: "The receiver must fix this: ", FixedBy.SENDER: "You can fix this: "}
-    return f"{whose.get(cause.fixed_by, '')}{cause.fix}"
+def _describe_fix(cause: Cause) -> str:
+    prefixes = {FixedBy.RECEIVER: "The receiver must fix this: ", FixedBy.SENDER: "You can fix this: "}
+    return f"{prefixes.get(cause.fixed_by, '')}{cause.fix}"
 
 
 def subject_of(stories: Sequence[Story]) -> str:
-    """Return the subject of a message that tells all of these."""
+    """Return the subject line of an alert message."""
     first = stories[0].headline
     subject = printable(first if len(stories) == 1 else f"{first} And {len(stories) - 1:,} more")
     return subject if len(subject) <= MAX_SUBJECT else f"{subject[: MAX_SUBJECT - 1]}…"
@@ -149,14 +159,15 @@ def text_of(stories: Sequence[Story]) -> str:
     return printable("\n\n".join(paragraphs), keep="\n")
 
 
-# Chats make mentions and links of these signs, even of bare host names, unless a blank without width follows.
-_LIVELY: Final = re.compile(r"[.:@#\]](?=\S)")
+# Chat services turn these characters into mentions and links, even in bare host names, unless a zero-width
+# space follows.
+_CHAT_MARKUP: Final = re.compile(r"[.:@#\]](?=\S)")
 
 
 def for_chat(text: str, links: Collection[str] = ()) -> str:
     """Neutralize mentions, links and other chat markup, except in lines that are one of `links`."""
     return "\n".join(
-        line if line in links else escape(_LIVELY.sub("\\g<0>\u200b", line), quote=False)
+        line if line in links else escape(_CHAT_MARKUP.sub("\\g<0>\u200b", line), quote=False)
         for line in text.split("\n")
     )
 

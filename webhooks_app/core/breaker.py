@@ -1,10 +1,12 @@
-"""The circuit breaker of an endpoint: what it lets through, and what moves it.
+"""The state machine of an endpoint's circuit breaker.
 
-``closed`` lets everything through until too many attempts in a row have failed. ``open`` holds deliveries
-back; now and then it lets a round of probes through. ``half_open`` tries again: one failure opens it, enough
-successes close it. Under a policy whose breaker becomes half-open by time alone (``probes_to_half_open`` is
-0), what goes out while it is half-open are the probes, and enough successes of a round close it whatever its
-others met; under the others, probes make it half-open, and then live deliveries decide.
+- ``closed``: All requests are sent. Too many consecutive failures open the breaker.
+- ``open``: Deliveries are held, except for a periodic round of probes.
+- ``half_open``: One failure reopens the breaker, and enough successes close it.
+
+If the policy's ``probes_to_half_open`` is 0, the breaker becomes half-open after a delay and sends only
+probes. Enough successes in a round then close it, even if other probes in that round failed. Otherwise,
+successful probes make the breaker half-open, and regular deliveries determine whether it closes.
 """
 
 from dataclasses import dataclass, replace
@@ -18,17 +20,20 @@ CLOSED, OPEN, HALF_OPEN = "closed", "open", "half_open"
 
 Admission = Literal["all", "probe", "none"]
 
-# Failures that every event would meet alike, until a person has done something.
-_AT_ONCE = frozenset({"unauthorized", "target_missing"})
+# These errors open the breaker immediately, because every event would fail until the configuration is fixed.
+_CONFIGURATION_ERRORS = frozenset({"unauthorized", "target_missing"})
 
 
 @dataclass(frozen=True, slots=True)
 class BreakerFacts:
-    """Where a breaker stands.
+    """The stored state of a circuit breaker.
 
-    ``at`` is its last change of state and ``error`` the code of the failure that opened it. Where time alone
-    half-opens it, every round of probes does so: that is part of being open, and ``at`` stays that of the
-    opening. ``successes`` are in a row, in the present state. No probe before ``probe_at``.
+    Attributes:
+        at: When the state last changed. A breaker that becomes half-open after a delay does so for every
+            round of probes, so it keeps the time at which it opened.
+        error: The error code that opened the breaker.
+        successes: The number of consecutive successes in the current state.
+        probe_at: The earliest time for the next probe.
     """
 
     state: str = CLOSED
@@ -39,9 +44,9 @@ class BreakerFacts:
 
 
 def admits(breaker: Breaker | None, facts: BreakerFacts, now: datetime, *, probing: bool) -> Admission:
-    """Return what may go to the endpoint now: everything, one round of probes, or nothing.
+    """Return whether the endpoint can be sent all requests, one round of probes, or nothing.
 
-    ``probing``: a round of probes is out, and has not lapsed.
+    ``probing`` is true while a round of probes is in flight and its lease has not expired.
     """
     if breaker is None or facts.state == CLOSED:
         return "all"
@@ -52,27 +57,27 @@ def admits(breaker: Breaker | None, facts: BreakerFacts, now: datetime, *, probi
 
 
 def begin_probe(breaker: Breaker, facts: BreakerFacts, now: datetime) -> BreakerFacts:
-    """Return the facts once a round of probes is taken; the caller writes them together with its lease.
+    """Return the state after a round of probes starts. The caller stores it together with the lease.
 
-    The next round waits for ``probe_seconds`` even when this one never reports, or meets faults of ours.
+    The next round waits for ``probe_seconds``, even if this one never finishes or has an internal error.
     """
-    by_time = breaker.probes_to_half_open == 0
-    if facts.state == CLOSED or (facts.state == HALF_OPEN and not by_time):
+    is_timed = breaker.probes_to_half_open == 0
+    if facts.state == CLOSED or (facts.state == HALF_OPEN and not is_timed):
         return facts
-    next_at = _later(now, breaker.probe_seconds)
-    if facts.state == OPEN and by_time:
+    next_at = _add_seconds(now, breaker.probe_seconds)
+    if facts.state == OPEN and is_timed:
         return BreakerFacts(HALF_OPEN, facts.at, facts.error, probe_at=next_at)
     return replace(facts, probe_at=next_at)
 
 
 def due_again(breaker: Breaker, at: datetime) -> datetime:
-    """Return when a delivery is due again that failed as a probe at ``at``.
+    """Return the next due time of a delivery that failed as a probe at ``at``.
 
-    It stands back until others, or pings, could close the breaker: what its receiver cannot take must not be
-    all that it is asked with, for no probe moves the schedule that would end it.
+    The delay lets other deliveries or pings close the breaker. Probes do not advance the retry schedule, so
+    an event that the receiver always rejects could otherwise remain the only probe forever.
     """
     rounds = breaker.probes_to_half_open + 2
-    return _later(at, rounds * max(breaker.open_seconds, breaker.probe_seconds))
+    return _add_seconds(at, rounds * max(breaker.open_seconds, breaker.probe_seconds))
 
 
 def after(
@@ -85,49 +90,49 @@ def after(
     error: str,
     at: datetime,
 ) -> BreakerFacts:
-    """Return the facts after one outcome.
+    """Return the breaker's state after an attempt.
 
     Args:
-        health: of the outcome; ``"none"`` moves nothing.
-        probe: whether it was a probe of the present round.
-        consecutive: failures in a row, this outcome included.
-        error: its code, kept as the reason when it opens the breaker.
-        at: when it came in.
+        health: The attempt's effect on endpoint health. ``"none"`` leaves the state unchanged.
+        probe: Whether the attempt was a probe of the current round.
+        consecutive: The number of consecutive failures, including this attempt.
+        error: The attempt's error code, which is stored if it opens the breaker.
+        at: When the attempt finished.
     """
     if health == "none":
         return facts
     if breaker is None:
-        # It was taken out of the policy while it was open.
+        # The breaker may have been removed from the policy while it was open.
         return facts if facts.state == CLOSED else BreakerFacts(CLOSED, at)
     if facts.state == CLOSED:
-        tripped = health == "failure" and (consecutive >= breaker.failures or error in _AT_ONCE)
-        return _opened(breaker, error, at) if tripped else facts
-    by_time = breaker.probes_to_half_open == 0
-    if not probe and (facts.state == OPEN or by_time):
+        tripped = health == "failure" and (consecutive >= breaker.failures or error in _CONFIGURATION_ERRORS)
+        return _open_breaker(breaker, error, at) if tripped else facts
+    is_timed = breaker.probes_to_half_open == 0
+    if not probe and (facts.state == OPEN or is_timed):
         return facts
-    if facts.state == OPEN and not by_time:
-        return _probed(breaker, facts, health, at)
+    if facts.state == OPEN and not is_timed:
+        return _apply_probe(breaker, facts, health, at)
     if health == "failure":
-        again = _opened(breaker, error, at)
-        return replace(again, at=facts.at) if by_time else again
-    return _tried(breaker, facts, at)
+        reopened = _open_breaker(breaker, error, at)
+        return replace(reopened, at=facts.at) if is_timed else reopened
+    return _apply_success(breaker, facts, at)
 
 
-def _opened(breaker: Breaker, error: str, at: datetime) -> BreakerFacts:
-    return BreakerFacts(OPEN, at, error, probe_at=_later(at, breaker.open_seconds))
+def _open_breaker(breaker: Breaker, error: str, at: datetime) -> BreakerFacts:
+    return BreakerFacts(OPEN, at, error, probe_at=_add_seconds(at, breaker.open_seconds))
 
 
-def _probed(breaker: Breaker, facts: BreakerFacts, health: Health, at: datetime) -> BreakerFacts:
-    """Return an open breaker's facts after a probe that may make it half-open."""
+def _apply_probe(breaker: Breaker, facts: BreakerFacts, health: Health, at: datetime) -> BreakerFacts:
+    """Return the state of an open breaker after a probe that can make it half-open."""
     if health == "failure":
-        return replace(facts, successes=0, probe_at=_later(at, breaker.probe_seconds))
+        return replace(facts, successes=0, probe_at=_add_seconds(at, breaker.probe_seconds))
     successes = facts.successes + 1
     if successes >= breaker.probes_to_half_open:
         return BreakerFacts(HALF_OPEN, at, facts.error)
-    return replace(facts, successes=successes, probe_at=_later(at, breaker.probe_seconds))
+    return replace(facts, successes=successes, probe_at=_add_seconds(at, breaker.probe_seconds))
 
 
-def _tried(breaker: Breaker, facts: BreakerFacts, at: datetime) -> BreakerFacts:
+def _apply_success(breaker: Breaker, facts: BreakerFacts, at: datetime) -> BreakerFacts:
     successes = facts.successes + 1
     if successes >= breaker.successes_to_close:
         return BreakerFacts(CLOSED, at)
@@ -135,5 +140,5 @@ def _tried(breaker: Breaker, facts: BreakerFacts, at: datetime) -> BreakerFacts:
     return BreakerFacts(HALF_OPEN, facts.at, facts.error, successes, probe_at)
 
 
-def _later(at: datetime, seconds: float) -> datetime:
+def _add_seconds(at: datetime, seconds: float) -> datetime:
     return at + timedelta(seconds=seconds)

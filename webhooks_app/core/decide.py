@@ -1,6 +1,6 @@
-"""Decides what follows from one attempt.
+"""Decide how an attempt affects its delivery and its endpoint.
 
-``decide`` composes the rules of the other modules and adds what is about their order:
+``decide`` combines the retry and health rules as follows:
 
 - A failed scheduled attempt advances ``step``. The delivery becomes ``failed_permanent`` after a final
   response, and ``exhausted`` when no wait is left.
@@ -11,14 +11,14 @@
   Retry-After prevents another attempt. At the other deadlines it becomes ``expired``.
 - A delivery that cannot be attempted is ``dead_lettered``, or ``expired`` if its body was removed at the end
   of the replay window. ``end_before_attempt`` finishes deliveries that were held past their deadline.
-- A ``manual`` attempt or a ``probe`` that fails moves no schedule: it was asked for beside it. One that
-  succeeds delivers. A final answer to a probe ends its delivery as it does after a scheduled attempt; after a
-  manual one only the consumer's ``abort-message`` does.
-- ``webhook-delivery: abort-message`` is about one message, and says nothing of the endpoint's health.
-- A ``test`` stands outside of all accounting: no health, no hold, no disable. Its schedule is one attempt.
-- ``webhook-delivery: disable`` on a failure disables the endpoint and leaves the delivery to its schedule.
-  If the endpoint is still disabled then, the delivery is dead-lettered; enabled before, it lives on.
-- Internal errors (``retry.OURS``) do not affect health. They use a step like any failure, except for an
+- A ``manual`` attempt or a ``probe`` does not advance the retry schedule, but completes the delivery if it
+  succeeds. A non-retryable response to a probe fails the delivery permanently. After a manual attempt, only
+  the receiver's ``abort-message`` does so.
+- ``webhook-delivery: abort-message`` applies to one message and does not affect the endpoint's health.
+- A ``test`` is attempted once. It does not affect health, and never holds or disables the endpoint.
+- ``webhook-delivery: disable`` on a failure disables the endpoint and schedules the retry as usual.
+  The delivery is dead-lettered only if the endpoint is still disabled when the retry is due.
+- Internal errors do not affect health. They use a step like any failure, except for an
   outage of the key service, which is retried with backoff until the deadline.
 """
 
@@ -56,9 +56,9 @@ from .states import (
 Trigger = Literal["schedule", "manual", "probe", "test"]
 AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 
-# 429: RFC 6585 §4, 503: RFC 9110 §15.6.4. Both speak of the whole receiver, not of one message.
+# These statuses apply to the whole receiver (429: RFC 6585 §4, 503: RFC 9110 §15.6.4).
 HOLDING = frozenset({TOO_MANY, 503})
-# These speak of one message: its form, its size, its type, its content.
+# These statuses reject the syntax, size, media type or content of a single message.
 ABOUT_ONE = frozenset({400, 413, 415, 422})
 # The shortest hold in seconds; also used after a 429 without Retry-After.
 BREATH = 1.0
@@ -67,7 +67,7 @@ LAST_TRY = 60.0
 MAX_KEY_SERVICE_WAIT = 3_600.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
-_END_OF_ERROR: dict[str, State] = {
+_FINAL_STATE_BY_ERROR: dict[str, State] = {
     "event_unavailable": DEAD_LETTERED,
     "endpoint_disabled": DEAD_LETTERED,
     "endpoint_deleted": DEAD_LETTERED,
@@ -77,15 +77,18 @@ _END_OF_ERROR: dict[str, State] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What is known of a delivery before its attempt is judged. Times are aware.
+    """The state of a delivery before an attempt's result is applied. Datetimes are timezone-aware.
 
-    ``step`` is the position in ``policy.waits``; ``deferrals`` counts the waits that cost no step.
-    ``recorded_at`` is when the schedule began: when the event was recorded, or replayed; ``held`` are the
-    seconds since then that do not count towards the window. ``expires_at`` is the event's own. ``state`` is
-    the delivery's, returned untouched where nothing follows from the attempt; "" for a ping, which is no
-    delivery. ``takes_others``: several tenants share the receiver, and it has taken something lately.
-    ``receipt_within``: a success counts only once the receiver has signed for it, so many seconds later at
-    most; None: it counts at once.
+    Attributes:
+        step: The index into ``policy.waits``.
+        deferrals: The number of Retry-After delays that did not use a step.
+        recorded_at: When the retry schedule started, which is when the event was recorded or replayed.
+        expires_at: The event's expiry time.
+        held: The seconds since ``recorded_at`` that do not count toward the retry window.
+        state: The delivery's state. Empty for a ping, which has no delivery.
+        takes_others: Whether several tenants share the receiver and it recently accepted a request.
+        receipt_within: The seconds that the receiver has to confirm a success with a signed receipt. None if
+            no receipt is required.
     """
 
     trigger: Trigger
@@ -102,12 +105,16 @@ class Facts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """What follows for the delivery, its attempt and its endpoint.
+    """The changes to make to a delivery, its attempt and its endpoint.
 
-    ``state``, ``step`` and ``deferrals`` are the delivery's new values. ``due_at`` is when its schedule goes
-    on: ``None`` for an ended one, and after an attempt beside the schedule. ``attempt_status`` is ``dead``
-    when this failure ended the delivery. ``hold_until``: nothing else goes to the endpoint before then.
-    ``disable``: why it is to be disabled, ``gone`` (a 410) or ``consumer`` (asked for), else ``None``.
+    ``state``, ``step`` and ``deferrals`` are the delivery's new values.
+
+    Attributes:
+        attempt_status: ``dead`` if this failure finished the delivery.
+        due_at: When the next attempt is due. None if the delivery is finished or its schedule is unchanged.
+        hold_until: No requests are sent to the endpoint before this time.
+        disable: The reason to disable the endpoint: ``gone`` (HTTP 410), ``consumer`` (requested by the
+            receiver), or None.
     """
 
     state: str
@@ -122,28 +129,30 @@ class Outcome:
 
 
 def decide(policy: Policy, facts: Facts, result: AttemptResult, *, now: datetime, jitter: float) -> Outcome:
-    """Return what follows from ``result``, received at ``now`` (aware), under ``policy``.
+    """Return the outcome of ``result``, which was received at ``now`` (timezone-aware).
 
-    ``jitter`` in [0, 1) spreads the next wait. Pure, and total: every result has an outcome.
+    ``jitter``, in [0, 1), varies the next retry delay. This function is pure and handles every result.
     """
-    asked = _asked_wait(policy, result, now)
+    retry_after = _get_retry_after(policy, result, now)
     control = control_of(result, policy)
-    course = _course(policy, facts, result, now=now, jitter=jitter, asked=asked, control=control)
-    error = "receipt_missing" if course.attempt_status == "awaiting_receipt" else result.error
-    course = replace(course, error="aborted_by_consumer" if control == ABORT else error)
+    outcome = _decide_delivery(
+        policy, facts, result, now=now, jitter=jitter, retry_after=retry_after, control=control
+    )
+    error = "receipt_missing" if outcome.attempt_status == "awaiting_receipt" else result.error
+    outcome = replace(outcome, error="aborted_by_consumer" if control == ABORT else error)
     if facts.trigger == "test":
-        return course
+        return outcome
     return replace(
-        course,
-        hold_until=_hold_until(policy, result, course.due_at, now=now, asked=asked),
-        disable=_disable(policy, result, control),
-        health=_health(facts, result, control),
+        outcome,
+        hold_until=_get_hold_end(policy, result, outcome.due_at, now=now, retry_after=retry_after),
+        disable=_get_disable_reason(policy, result, control),
+        health=_classify_health(facts, result, control),
     )
 
 
 @lru_cache(maxsize=256)
 def taken(step: int, deferrals: int) -> Outcome:
-    """Return what follows from a success that asks for nothing, as nearly all attempts end."""
+    """Return the outcome of a success without a control header or receipt, which is the common case."""
     return Outcome(
         state=DELIVERED, attempt_status="succeeded", step=step, deferrals=deferrals, health="success"
     )
@@ -158,66 +167,68 @@ def end_before_attempt(
     now: float,
     held: float = 0.0,
 ) -> State | None:
-    """Return how a delivery ends whose attempt would start at ``now``, ``None`` when it may start.
+    """Return the final state of a delivery that is past its deadline, or None if it can be attempted.
 
-    ``expired`` when the event is worth nothing any more or may not be replayed any more,
-    ``window_exceeded`` when waiting has used up the policy's time. All times are seconds since 1970;
-    ``started`` is when the schedule began, ``held`` how long since then it was paused or suspended.
+    The state is ``expired`` if the event or its replay window has expired, and ``window_exceeded`` if the
+    policy's retry window has passed. Times are Unix timestamps. ``started`` is the start of the retry
+    schedule, and ``held`` is the number of seconds spent paused or suspended since then.
     """
-    life = policy.time_to_live
     if now >= replay_until or (expires is not None and now >= expires):
         return EXPIRED
-    if life is not None and now >= started + life:
+    if policy.time_to_live is not None and now >= started + policy.time_to_live:
         return EXPIRED
     if policy.window is not None and now >= started + policy.window + held:
         return WINDOW_EXCEEDED
     return None
 
 
-def _course(
+def _decide_delivery(
     policy: Policy,
     facts: Facts,
     result: AttemptResult,
     *,
     now: datetime,
     jitter: float,
-    asked: float | None,
+    retry_after: float | None,
     control: str | None,
 ) -> Outcome:
-    """Return how the delivery goes on."""
-    judged = verdict(result, policy)
-    if judged is Verdict.SUCCESS and facts.receipt_within is not None and facts.trigger != "test":
-        return _awaits(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_within)
-    if judged is Verdict.SUCCESS:
-        return _stays(facts, DELIVERED, "succeeded")
+    """Return the part of the outcome that concerns the delivery."""
+    classification = verdict(result, policy)
+    if classification is Verdict.SUCCESS and facts.receipt_within is not None and facts.trigger != "test":
+        return _await_receipt(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_within)
+    if classification is Verdict.SUCCESS:
+        return _keep_schedule(facts, DELIVERED, "succeeded")
     if facts.trigger == "test":
-        return _stays(facts, EXHAUSTED, "failed")
-    is_final = judged is Verdict.PERMANENT and (facts.trigger != "manual" or control == ABORT)
+        return _keep_schedule(facts, EXHAUSTED, "failed")
+    is_final = classification is Verdict.PERMANENT and (facts.trigger != "manual" or control == ABORT)
     if is_final and facts.state == PENDING:
-        return _stays(facts, _final(facts, result, now), "dead")
+        return _keep_schedule(facts, _get_final_state(facts, result, now), "dead")
     if facts.trigger != "schedule":
-        return _stays(facts, facts.state, "failed")
+        return _keep_schedule(facts, facts.state, "failed")
     if (result.error, result.detail) == ("secret_unavailable", "no_answer"):
         # No request was sent, so the receiver keeps all of its attempts.
         age = (now - facts.recorded_at).total_seconds() - facts.held
         wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT), maximum=MAX_KEY_SERVICE_WAIT)
-        return replace(_retry(policy, facts, now=now, wait=wait, asked=None), step=facts.step)
-    return _retry(policy, facts, now=now, wait=next_wait(policy, facts.step, jitter), asked=asked)
+        return replace(_schedule_retry(policy, facts, now=now, wait=wait, retry_after=None), step=facts.step)
+    return _schedule_retry(
+        policy, facts, now=now, wait=next_wait(policy, facts.step, jitter), retry_after=retry_after
+    )
 
 
-def _awaits(policy: Policy, facts: Facts, *, now: datetime, jitter: float, seconds: float) -> Outcome:
-    """Return the wait for a receipt, after which the delivery goes on as after a failure.
+def _await_receipt(policy: Policy, facts: Facts, *, now: datetime, jitter: float, seconds: float) -> Outcome:
+    """Return an outcome that waits for a receipt. The delivery is retried if no receipt arrives.
 
-    Past its last wait ``step`` says so: the lease ends the delivery then, for nobody knows it now.
+    The last attempt also leaves the delivery pending, because its receipt can still arrive. ``step`` is then
+    past the end of the schedule, so the next lease finishes the delivery.
     """
     if facts.trigger != "schedule":
         due_at = now + timedelta(seconds=seconds) if facts.trigger == "probe" else None
-        return replace(_stays(facts, facts.state, "awaiting_receipt"), due_at=due_at)
+        return replace(_keep_schedule(facts, facts.state, "awaiting_receipt"), due_at=due_at)
     wait = next_wait(policy, facts.step, jitter) or 0.0
     due_at = now + timedelta(seconds=wait)
-    deadline = min(_end_of_life(policy, facts), _after_start(facts, policy.window, held=facts.held))
-    if due_at >= deadline and now < (last_try := _last_try(policy, deadline)):
-        due_at = last_try
+    deadline = min(_get_expiry(policy, facts), _add_to_start(facts, policy.window, held=facts.held))
+    if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
+        due_at = last_attempt_at
     due_at = max(due_at, now + timedelta(seconds=seconds))
     return Outcome(
         state=PENDING,
@@ -228,84 +239,92 @@ def _awaits(policy: Policy, facts: Facts, *, now: datetime, jitter: float, secon
     )
 
 
-def _final(facts: Facts, result: AttemptResult, now: datetime) -> State:
-    is_over = facts.replay_until is not None and now >= facts.replay_until
-    if result.error == "event_unavailable" and is_over:
+def _get_final_state(facts: Facts, result: AttemptResult, now: datetime) -> State:
+    is_expired = facts.replay_until is not None and now >= facts.replay_until
+    if result.error == "event_unavailable" and is_expired:
         return EXPIRED
-    return _END_OF_ERROR.get(result.error, FAILED_PERMANENT)
+    return _FINAL_STATE_BY_ERROR.get(result.error, FAILED_PERMANENT)
 
 
-def _retry(
-    policy: Policy, facts: Facts, *, now: datetime, wait: float | None, asked: float | None
+def _schedule_retry(
+    policy: Policy, facts: Facts, *, now: datetime, wait: float | None, retry_after: float | None
 ) -> Outcome:
     step, deferrals = facts.step + 1, facts.deferrals
-    if asked is not None and deferrals < policy.free_deferrals:
+    if retry_after is not None and deferrals < policy.free_deferrals:
         step, deferrals = facts.step, deferrals + 1
     elif wait is None:
-        return _stays(facts, EXHAUSTED, "dead")
+        return _keep_schedule(facts, EXHAUSTED, "dead")
     soonest = now + timedelta(seconds=wait or 0.0)
-    due_at = max(soonest, now + timedelta(seconds=asked or 0.0))
-    life, window = _end_of_life(policy, facts), _after_start(facts, policy.window, held=facts.held)
-    deadline = min(life, window)
-    if due_at >= deadline and now < (last_try := _last_try(policy, deadline)):
-        due_at = max(soonest, last_try) if soonest < deadline else last_try
-    if due_at >= life:
-        return _stays(facts, EXPIRED, "dead")
+    due_at = max(soonest, now + timedelta(seconds=retry_after or 0.0))
+    expiry, window = _get_expiry(policy, facts), _add_to_start(facts, policy.window, held=facts.held)
+    deadline = min(expiry, window)
+    if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
+        due_at = max(soonest, last_attempt_at) if soonest < deadline else last_attempt_at
+    if due_at >= expiry:
+        return _keep_schedule(facts, EXPIRED, "dead")
     if due_at >= window:
         is_last = wait is not None and soonest >= window
-        return _stays(facts, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
+        return _keep_schedule(facts, EXHAUSTED if is_last else WINDOW_EXCEEDED, "dead")
     return Outcome(state=PENDING, attempt_status="failed", step=step, deferrals=deferrals, due_at=due_at)
 
 
-def _last_try(policy: Policy, deadline: datetime) -> datetime:
+def _get_last_attempt_time(policy: Policy, deadline: datetime) -> datetime:
     tenths = [period / 10 for period in (policy.window, policy.time_to_live) if period is not None]
     return deadline - timedelta(seconds=min([LAST_TRY, *tenths]))
 
 
-def _end_of_life(policy: Policy, facts: Facts) -> datetime:
-    own = _after_start(facts, policy.time_to_live)
-    return min(facts.expires_at or NEVER, facts.replay_until or NEVER, own)
+def _get_expiry(policy: Policy, facts: Facts) -> datetime:
+    policy_expiry = _add_to_start(facts, policy.time_to_live)
+    return min(facts.expires_at or NEVER, facts.replay_until or NEVER, policy_expiry)
 
 
-def _after_start(facts: Facts, seconds: float | None, *, held: float = 0.0) -> datetime:
+def _add_to_start(facts: Facts, seconds: float | None, *, held: float = 0.0) -> datetime:
     return NEVER if seconds is None else facts.recorded_at + timedelta(seconds=seconds + held)
 
 
-def _stays(facts: Facts, state: str, status: AttemptStatus) -> Outcome:
-    """Return an outcome after which the schedule does not go on."""
+def _keep_schedule(facts: Facts, state: str, status: AttemptStatus) -> Outcome:
+    """Return an outcome that does not advance the retry schedule."""
     return Outcome(state=state, attempt_status=status, step=facts.step, deferrals=facts.deferrals)
 
 
-def _asked_wait(policy: Policy, result: AttemptResult, now: datetime) -> float | None:
-    """Return the capped Retry-After in seconds, a second at least; ``None`` when it asks for nothing."""
+def _get_retry_after(policy: Policy, result: AttemptResult, now: datetime) -> float | None:
+    """Return Retry-After in seconds, limited to the allowed range, or None if it does not apply."""
     if result.ok or result.http_status not in policy.retry_after_on:
         return None
     seconds = parse_retry_after(result.header("retry-after"), now)
     return None if seconds is None else min(max(seconds, MIN_WAIT), policy.max_wait)
 
 
-def _hold_until(
-    policy: Policy, result: AttemptResult, due_at: datetime | None, *, now: datetime, asked: float | None
+def _get_hold_end(
+    policy: Policy,
+    result: AttemptResult,
+    due_at: datetime | None,
+    *,
+    now: datetime,
+    retry_after: float | None,
 ) -> datetime | None:
-    """Return the end of the endpoint's silence: one answer to one delivery never makes it a very long one."""
-    if result.http_status not in HOLDING or (asked is None and result.http_status != TOO_MANY):
+    """Return when requests to the endpoint can resume.
+
+    The cap keeps one response from blocking it for long.
+    """
+    if result.http_status not in HOLDING or (retry_after is None and result.http_status != TOO_MANY):
         return None
-    seconds = min(asked or 0.0, policy.longest_wait)
+    seconds = min(retry_after or 0.0, policy.longest_wait)
     if due_at is not None:
-        # Its silence must not hold the last try of the delivery itself.
+        # The hold must not delay this delivery's own last attempt.
         seconds = min(seconds, (due_at - now).total_seconds())
     return now + timedelta(seconds=max(BREATH, seconds))
 
 
-def _disable(policy: Policy, result: AttemptResult, control: str | None) -> str | None:
+def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | None) -> str | None:
     if policy.gone_disables and result.error == "status_410":
         return "gone"
     return "consumer" if control == DISABLE else None
 
 
-def _health(facts: Facts, result: AttemptResult, control: str | None) -> Health:
+def _classify_health(facts: Facts, result: AttemptResult, control: str | None) -> Health:
     if result.ok:
         return "success"
-    # Counted as the receiver's failure, one tenant's refused messages could close it to all.
-    is_about_one = facts.takes_others and result.http_status in ABOUT_ONE
-    return "none" if result.error in OURS or control == ABORT or is_about_one else "failure"
+    # If these counted as failures, one tenant's rejected messages could block a shared receiver for all.
+    is_message_error = facts.takes_others and result.http_status in ABOUT_ONE
+    return "none" if result.error in OURS or control == ABORT or is_message_error else "failure"

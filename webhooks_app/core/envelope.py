@@ -1,4 +1,4 @@
-"""The bytes of an event, made once: `{id, type, api_version, occurred_at, …, sequence, data}`."""
+"""Serialize the event envelope: `{id, type, api_version, occurred_at, …, sequence, data}`."""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -17,20 +17,20 @@ __all__ = [
     "with_id",
 ]
 
-# Every body is measured as if its sequence had the digits of the largest bigint and a sign.
+# The size check reserves this many bytes for the sequence number, which fits any bigint with its sign.
 SEQUENCE_DIGITS: Final = 20
-_HOLE: Final = b'"sequence":null'
+_SEQUENCE_PLACEHOLDER: Final = b'"sequence":null'
 
 
-def timestamp(moment: datetime) -> str:
-    """Return `moment` as RFC 3339 in UTC with milliseconds (cut, not rounded) and `Z`.
+def timestamp(value: datetime) -> str:
+    """Format a datetime as RFC 3339 in UTC, truncated to milliseconds and ending in `Z`.
 
-    Raises ValueError when it is naive or its UTC form lies outside the years 1 to 9999.
+    Raises ValueError if the datetime is naive or falls outside the years 1 to 9999 in UTC.
     """
-    if moment.utcoffset() is None:
+    if value.utcoffset() is None:
         raise ValueError("must have a time zone, but is a naive datetime")
     try:
-        utc = moment.astimezone(UTC)
+        utc = value.astimezone(UTC)
     except OverflowError:
         raise ValueError("must be within the years 1 to 9999") from None
     return utc.isoformat(timespec="milliseconds").removesuffix("+00:00") + "Z"
@@ -48,25 +48,29 @@ def build_parts(
     max_bytes: int,
     default: Default | None = None,
 ) -> tuple[bytes, bytes]:
-    """Return the envelope's bytes before and after its sequence number, so that SQL may put it in.
+    """Return the envelope's bytes before and after the sequence number, so that SQL can insert the number.
 
-    `default` turns values `encode` does not know into text, numbers, booleans or None. `max_bytes` limits
-    the whole body, its sequence taken as SEQUENCE_DIGITS long. Raises PayloadError with a path such as
-    `/data/lines/3/price`; its code is `payload_too_large` for a body above the limit.
+    Args:
+        max_bytes: The size limit for the whole body, counting `SEQUENCE_DIGITS` for the sequence number.
+        default: Converts a value of an unsupported type to a string, number, boolean or None.
+
+    Raises:
+        PayloadError: A value is invalid. The error has a path such as `/data/lines/3/price`. Its code is
+            `payload_too_large` if the body exceeds the limit.
     """
     envelope = {
         "id": id,
         "type": type,
         "api_version": api_version,
-        "occurred_at": _occurred_at(occurred_at),
+        "occurred_at": _format_occurred_at(occurred_at),
         "tenant_id": tenant_id,
         "identity_id": identity_id,
         "sequence": None,
         "data": data,
     }
     body = encode(envelope, default=default, outer=1)
-    # The first match is ours: text inside the values before it has its quotes escaped.
-    head, _, after = body.partition(_HOLE)
+    # The first match is the envelope's own field, because quotes in the preceding values are escaped.
+    head, _, after = body.partition(_SEQUENCE_PLACEHOLDER)
     before = head + b'"sequence":'
     size = len(before) + SEQUENCE_DIGITS + len(after)
     if size > max_bytes:
@@ -89,9 +93,9 @@ def with_id(body: bytes, old_id: str, new_id: str) -> bytes:
 
 
 def replayed(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes | None:
-    """Return an envelope with another id and a last member `replay`; all other bytes stay as they are.
+    """Return the envelope with a new ID and a final `replay` field. All other bytes are unchanged.
 
-    `replay` is JSON. None for a body that is no envelope of the original event.
+    `replay` is encoded JSON. Return None if `body` is not the original event's envelope.
     """
     start = b'{"id":"%b"' % original_id.encode()
     if not body.startswith(start) or not body.endswith(b"}"):
@@ -99,8 +103,8 @@ def replayed(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes 
     return b'{"id":"%b"%b,"replay":%b}' % (id.encode(), body[len(start) : -1], replay)
 
 
-def _occurred_at(moment: datetime) -> str:
+def _format_occurred_at(value: datetime) -> str:
     try:
-        return timestamp(moment)
+        return timestamp(value)
     except ValueError as error:
         raise PayloadError("/occurred_at", str(error)) from None

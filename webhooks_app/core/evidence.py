@@ -1,7 +1,7 @@
-"""Evidence that can be checked later, by anybody: a chain of hashes over what became of each delivery.
+"""A hash chain over each delivery's history that third parties can verify.
 
-Of what was sent an entry holds a keyed digest. Its key, the salt, goes with the payload, so that nobody can
-guess from the chain what an erased event said; the chain itself can be checked all the same.
+An entry holds a keyed digest of the request body. The key, called the salt, is deleted with the payload. The
+chain therefore remains verifiable after an event is erased, but cannot be used to guess its content.
 """
 
 import hashlib
@@ -12,50 +12,50 @@ from typing import Any, Final
 
 SCHEME: Final = "whe.v1"
 SALT_BYTES: Final = 16
-# What the first entry of a delivery follows.
+# The previous hash for the first entry of a delivery.
 START: Final = bytes(32)
 
 
 def commitment(salt: bytes, body_sha256: bytes) -> str:
-    """Return what an entry says of a body, in hex."""
+    """Return the keyed digest of a body, in hex."""
     return hmac.digest(salt, body_sha256, "sha256").hex()
 
 
 def canonical(entry: Mapping[str, Any]) -> str:
-    """Return the one spelling of an entry that is hashed."""
+    """Return the canonical JSON of an entry, which is the input to its hash."""
     return json.dumps(entry, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
 
 
 def link(previous: bytes, entry: str) -> bytes:
-    """Return the hash of an entry that follows another."""
+    """Return the hash of an entry, chained to the hash of the previous entry."""
     return hashlib.sha256(previous + entry.encode()).digest()
 
 
 def faults_in(document: Mapping[str, Any]) -> Iterator[str]:
-    """Yield what is wrong with exported evidence, a sentence each; nothing for what nobody has changed."""
+    """Yield a message for each problem in exported evidence. An unmodified export yields nothing."""
     if document.get("scheme") != SCHEME:
         yield f"the scheme is not {SCHEME}"
         return
     chains: dict[str, list[Mapping[str, Any]]] = {}
     for hop in document["hops"]:
         chains.setdefault(hop["entry"]["delivery_id"], []).append(hop)
-    for name, hops in chains.items():
-        yield from _faults(name, hops, document["event_id"])
+    for delivery_id, hops in chains.items():
+        yield from _check_chain(delivery_id, hops, document["event_id"])
 
 
-def _faults(name: str, hops: Sequence[Mapping[str, Any]], event_id: str) -> Iterator[str]:
+def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: str) -> Iterator[str]:
     previous = START
-    for place, hop in enumerate(hops, 1):
-        entry, where = hop["entry"], f"entry {place} of {name}"
-        if entry["number"] != place:
-            yield f"{where} is missing"
+    for number, hop in enumerate(hops, 1):
+        entry, label = hop["entry"], f"entry {number} of {delivery_id}"
+        if entry["number"] != number:
+            yield f"{label} is missing"
             return
         if entry["event_id"] != event_id:
-            yield f"{where} refers to a different event"
+            yield f"{label} refers to a different event"
         previous = link(previous, canonical(entry))
         if previous.hex() != hop["hash"]:
-            yield f"{where} was changed, or an earlier entry was"
+            yield f"{label} was changed, or an earlier entry was"
             return
         salt, digest = hop.get("salt"), hop.get("body_sha256")
         if salt and digest and commitment(bytes.fromhex(salt), bytes.fromhex(digest)) != entry["payload"]:
-            yield f"{where} refers to a different body"
+            yield f"{label} refers to a different body"

@@ -1,10 +1,13 @@
-"""A value that is refused, and the checks that many rules share."""
+"""The validation error that core modules raise, and shared validators."""
 
 
 class Fault(ValueError):
-    """One value is refused: `path` says which, "" the whole; `message` says why and never holds a secret.
+    """An invalid value.
 
-    `nearest` is the closest value that is allowed there, None where there is none.
+    Attributes:
+        path: The location of the value, or an empty string for the whole input.
+        message: The reason, which never contains a secret.
+        nearest: The closest valid value, if there is one.
     """
 
     def __init__(self, path: str, message: str, *, nearest: object = None) -> None:
@@ -18,7 +21,7 @@ class Fault(ValueError):
 
 
 def number(path: str, value: object, low: float, high: float) -> float:
-    """Check a JSON number. Compared before it is converted: NaN fails, a huge integer cannot overflow."""
+    """Validate a JSON number. The range is checked first, so NaN fails and a huge integer cannot overflow."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise Fault(path, "must be a number")
     if not low <= value <= high:
@@ -27,8 +30,8 @@ def number(path: str, value: object, low: float, high: float) -> float:
     return float(value)
 
 
-def choice(path: str, value: object, known: tuple[str, ...]) -> str:
-    """Check a text that is one of a few."""
-    if not isinstance(value, str) or value not in known:
-        raise Fault(path, f"must be one of {', '.join(known)}")
+def choice(path: str, value: object, choices: tuple[str, ...]) -> str:
+    """Validate that `value` is one of the allowed strings."""
+    if not isinstance(value, str) or value not in choices:
+        raise Fault(path, f"must be one of {', '.join(choices)}")
     return value

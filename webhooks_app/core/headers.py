@@ -21,7 +21,7 @@ MAX_HEADERS: Final = 20
 MAX_NAME: Final = 64
 MAX_VALUE: Final = 4096
 
-# Whoever sets one of these takes over the framing, the connection or the identity of the request.
+# These headers control the framing, the connection or the identity of the request.
 OF_TRANSPORT: Final = frozenset(
     {
         "accept-encoding",
@@ -45,10 +45,10 @@ _NEVER_ALLOWED: Final = OF_TRANSPORT | {"user-agent"}
 _RESERVED: Final = _NEVER_ALLOWED | {TRACEPARENT, "tracestate", "baggage"}
 _RESERVED_PREFIXES: Final = ("ce-", "content-", "proxy-", "webhook-")
 _FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
-# CGI and WSGI make variables of names, in which whatever is neither letter nor digit is the same.
-_FOLDED: Final = str.maketrans(dict.fromkeys("!#$%&'*+.^_`|~", "-"))
-# Names with one of these in them usually carry what lets somebody in.
-_CREDENTIAL: Final = (
+# CGI and WSGI servers convert header names to variable names and can treat all punctuation as equal.
+_PUNCTUATION_TO_HYPHEN: Final = str.maketrans(dict.fromkeys("!#$%&'*+.^_`|~", "-"))
+# A header whose name contains one of these words usually holds a credential.
+_CREDENTIAL_WORDS: Final = (
     "auth",
     "bearer",
     "credential",
@@ -67,30 +67,30 @@ _FIELDS: Final = frozenset({"name", "value", "secret"})
 
 @dataclass(frozen=True, slots=True)
 class CustomHeader:
-    """One checked custom header; `secret` ones are sealed at rest and never shown again."""
+    """A validated custom header. Secret values are encrypted at rest and never displayed."""
 
     name: str
     value: str = field(repr=False)
     secret: bool = False
 
 
-def is_secret(name: str, said: object = None) -> bool:
-    """Whether the value of a header is sealed and never shown: as its owner `said`, else by its name.
+def is_secret(name: str, explicit: object = None) -> bool:
+    """Return whether a header's value is secret, based on the `explicit` flag or otherwise on its name.
 
-    The value of `Authorization` always is.
+    `Authorization` is always secret.
     """
-    folded = _folded(name)
-    if folded == "authorization" or said is None:
-        return any(word in folded for word in _CREDENTIAL)
-    return bool(said)
+    normalized = _normalize_name(name)
+    if normalized == "authorization" or explicit is None:
+        return any(word in normalized for word in _CREDENTIAL_WORDS)
+    return bool(explicit)
 
 
 def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple[CustomHeader, ...]:
-    """Return the headers of a list of `{"name", "value", "secret"?}`, as a request gives it.
+    """Validate a list of `{"name", "value", "secret"}` objects, in which `secret` is optional.
 
-    Names are RFC 9110 tokens of at most 64 characters, neither reserved nor given twice, even for receivers
-    that take `_` for `-`; values are 1 to 4096 characters of visible ASCII with single or repeated spaces
-    inside; at most 20 headers. Raises Fault with a path such as `headers/2/name`.
+    There can be at most 20 headers. A name is an RFC 9110 token of up to 64 characters. It must not be
+    reserved or duplicated, even if `_` is read as `-`. A value has 1 to 4096 visible ASCII characters and can
+    contain inner spaces. An invalid header raises `Fault` with a path such as `headers/2/name`.
 
     `stored` holds the names that the endpoint already has. They stay valid if version 0.1.0 accepted them.
     """
@@ -98,7 +98,7 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
         raise Fault("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
     if len(headers) > MAX_HEADERS:
         raise Fault("headers", f"must not have more than {MAX_HEADERS} headers")
-    checked = tuple(_header(item, f"headers/{index}", stored) for index, item in enumerate(headers))
+    checked = tuple(_parse_header(item, f"headers/{index}", stored) for index, item in enumerate(headers))
     _check_unique([header.name for header in checked], stored)
     return checked
 
@@ -109,29 +109,29 @@ def sendable(headers: Sequence[tuple[str, str]], taken: Collection[str]) -> tupl
     Names that were reserved after version 0.1.0 are still sent, except for spellings such as
     `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
 
-    Raises Fault for a header that no release accepted, which means that the row was edited manually.
+    Raises `Fault` for a header that no release accepted, which means that the row was edited manually.
     """
     for index, (name, value) in enumerate(headers):
         check_header(name, value, path=f"headers/{index}", is_stored=True)
     return tuple(
         (name, value)
         for name, value in headers
-        if name.lower() not in taken and _folded(name) not in _FRAMING
+        if name.lower() not in taken and _normalize_name(name) not in _FRAMING
     )
 
 
 def check_header(name: object, value: object, *, path: str, is_stored: bool = False) -> None:
-    """Raise Fault unless a custom header of this name and value may be sent."""
-    fault = _name_fault(name, is_stored)
-    if fault:
-        raise Fault(f"{path}/name", fault)
+    """Raise `Fault` unless a custom header of this name and value may be sent."""
+    error = _find_name_error(name, is_stored)
+    if error:
+        raise Fault(f"{path}/name", error)
     if not isinstance(value, str):
         raise Fault(f"{path}/value", "must be a string")
     if not VALUE.fullmatch(value):
         raise Fault(f"{path}/value", f"must be 1 to {MAX_VALUE} visible ASCII characters")
 
 
-def _header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
+def _parse_header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
     if not isinstance(item, Mapping) or not {"name"} <= item.keys() <= _FIELDS:
         raise Fault(path, 'must be an object {"name", "value", "secret"}')
     if "value" not in item:
@@ -143,19 +143,19 @@ def _header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
     return CustomHeader(item["name"], item["value"], is_secret(item["name"], item.get("secret")))
 
 
-def _name_fault(name: object, is_stored: bool) -> str | None:
+def _find_name_error(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if not NAME.fullmatch(name):
         return f"must be 1 to {MAX_NAME} characters of letters, digits and !#$%&'*+-.^_`|~"
-    compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_folded(name), _RESERVED)
+    compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_normalize_name(name), _RESERVED)
     reserved = compared in names or compared.startswith(_RESERVED_PREFIXES)
     return f"{name} is set by the sender" if reserved else None
 
 
-def _folded(name: str) -> str:
-    """Return the name as receivers compare it that are not exact about it."""
-    return name.lower().translate(_FOLDED)
+def _normalize_name(name: str) -> str:
+    """Normalize case and punctuation, as lenient receivers do when they compare names."""
+    return name.lower().translate(_PUNCTUATION_TO_HYPHEN)
 
 
 def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
@@ -163,7 +163,7 @@ def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
         for other in names[:index]:
             if other.lower() == name.lower():
                 raise Fault(f"headers/{index}/name", "is a duplicate")
-            if _folded(other) == _folded(name) and not (name in stored and other in stored):
+            if _normalize_name(other) == _normalize_name(name) and not (name in stored and other in stored):
                 raise Fault(
                     f"headers/{index}/name", f"is treated as a duplicate of {other} by many receivers"
                 )

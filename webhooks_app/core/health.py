@@ -1,4 +1,4 @@
-"""Health of an endpoint: how many requests at once, and when lasting failure warns and disables."""
+"""Endpoint health rules: adaptive concurrency, warnings and automatic disabling."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -15,23 +15,23 @@ Pace = Literal["quick", "slow", "busy", "silent"]
 TOO_MANY = 429
 FIRST_WINDOW = 4
 SLOW_MS = 1000
-# Just below the window from which an endpoint may use all senders of a process.
+# Slow endpoints settle just below the concurrency at which an endpoint can use all of a process's slots.
 SLOW_WINDOW = 7
 
-# An endpoint without a redirect for so long has begun anew when the next one comes.
+# A redirect triggers a new warning after this long without one.
 REDIRECT_QUIET = timedelta(hours=24)
 
 _PACES: tuple[Pace, ...] = ("quick", "slow", "busy", "silent")
 
-_NEVER_OPENED = frozenset({"dns", "tls", "connect"})
+_CONNECTION_ERRORS = frozenset({"dns", "tls", "connect"})
 
 
 @dataclass(frozen=True, slots=True)
 class HealthFacts:
-    """Failures in a row since the endpoint was last enabled, and when they happened.
+    """The count and times of consecutive failures since the endpoint was last enabled.
 
-    ``failing_from`` is where the clock towards disabling starts: the first failure, or the first of the
-    present burst under a rule that looks at bursts.
+    ``failing_from`` is the start of the period that counts toward automatic disabling. It is the time of the
+    first failure or, if the rule sets ``start_within``, of the first failure in the current burst.
     """
 
     consecutive: int = 0
@@ -40,7 +40,7 @@ class HealthFacts:
     failing_from: datetime | None = None
 
     def after(self, health: Health, at: datetime, rule: AutoDisable | None) -> "HealthFacts":
-        """Return the facts after one more outcome at ``at``. ``"none"`` changes nothing."""
+        """Return the state after an attempt that finished at ``at``. ``"none"`` leaves it unchanged."""
         if health == "none":
             return self
         if health == "success":
@@ -63,20 +63,20 @@ class HealthFacts:
 
 
 def progress(rule: AutoDisable, facts: HealthFacts, now: datetime) -> float:
-    """Return how far an endpoint is on its way to being disabled: from 0, and at 1 or more it is.
+    """Return the progress toward automatic disabling. The endpoint is disabled at 1 or more.
 
-    The lesser of two shares: of the failures and of the time that the rule asks for. Both must be reached,
-    so that neither a burst within minutes nor a rarely used endpoint is disabled.
+    The result is the smaller of two fractions: of the required failures and of the required duration.
+    Requiring both protects endpoints that have a brief outage and endpoints that are rarely used.
     """
-    start = _clock_start(rule, facts)
+    start = _get_failure_period_start(rule, facts)
     if start is None:
         return 0.0
-    failing = max(0.0, (now - start).total_seconds())
-    return min(facts.consecutive / rule.failures, failing / rule.span if rule.span else 1.0)
+    failing_seconds = max(0.0, (now - start).total_seconds())
+    return min(facts.consecutive / rule.failures, failing_seconds / rule.span if rule.span else 1.0)
 
 
-def _clock_start(rule: AutoDisable, facts: HealthFacts) -> datetime | None:
-    """Return since when the clock towards disabling runs, ``None`` while it does not."""
+def _get_failure_period_start(rule: AutoDisable, facts: HealthFacts) -> datetime | None:
+    """Return the start of the failure period that counts toward disabling, or None if it has not begun."""
     start, last = facts.failing_from or facts.first_failure_at, facts.last_failure_at
     if start is None or not rule.start_span:
         return start
@@ -84,39 +84,38 @@ def _clock_start(rule: AutoDisable, facts: HealthFacts) -> datetime | None:
 
 
 def should_disable(policy: Policy, facts: HealthFacts, now: datetime) -> bool:
-    """Whether an endpoint has failed so often and for so long that the policy disables it."""
+    """Return whether the endpoint has reached the policy's thresholds for automatic disabling."""
     rule = policy.auto_disable
     return rule is not None and progress(rule, facts, now) >= 1.0
 
 
 def warnings_due(policy: Policy, facts: HealthFacts, now: datetime) -> int:
-    """Return how many of the policy's warnings are reached by now."""
+    """Return how many of the policy's warning thresholds have been reached."""
     rule = policy.auto_disable
     if rule is None or not rule.warnings:
         return 0
     reached = progress(rule, facts, now)
-    return sum(reached >= share for share in rule.warnings)
+    return sum(reached >= fraction for fraction in rule.warnings)
 
 
-def next_warning(policy: Policy, facts: HealthFacts, given: int) -> datetime | None:
-    """Return when the warning after the ``given`` ones is due, ``None`` when it takes more failures, too."""
+def next_warning(policy: Policy, facts: HealthFacts, sent_count: int) -> datetime | None:
+    """Return when the next warning is due, or None if none is left or it requires more failures."""
     rule = policy.auto_disable
-    if rule is None or given >= len(rule.warnings):
+    if rule is None or sent_count >= len(rule.warnings):
         return None
-    start, share = _clock_start(rule, facts), rule.warnings[given]
-    if start is None or facts.consecutive / rule.failures < share:
+    start, fraction = _get_failure_period_start(rule, facts), rule.warnings[sent_count]
+    if start is None or facts.consecutive / rule.failures < fraction:
         return None
-    return start + timedelta(seconds=share * rule.span)
+    return start + timedelta(seconds=fraction * rule.span)
 
 
 def begins_redirecting(
     warning: str, *, last_error: str, last_failure_at: datetime | None, at: datetime
 ) -> bool:
-    """Return whether a redirect at ``at`` is the first of an episode, which is what people are warned of.
+    """Return whether a redirect at ``at`` should trigger a new warning.
 
-    It is not when the endpoint's ``warning`` says so already, nor when the failure before it
-    (``last_error`` at ``last_failure_at``) was a redirect of the last REDIRECT_QUIET: a receiver that
-    answers now with a redirect, now well, is one episode, however often it changes.
+    It does not if the endpoint already has the warning, or if the previous failure was a redirect within
+    `REDIRECT_QUIET`. A receiver that alternates between redirects and successes gets only one warning.
     """
     if warning == "redirect":
         return False
@@ -124,35 +123,38 @@ def begins_redirecting(
 
 
 def next_latency(old_ms: int | None, sample_ms: int) -> int:
-    """Return the smoothed time of the answers in milliseconds: one fifth of it is the newest."""
+    """Return the moving average of response times in milliseconds. The new sample has a weight of 20%."""
     return sample_ms if old_ms is None else round(old_ms + (sample_ms - old_ms) / 5)
 
 
 def pace_of(result: AttemptResult) -> Pace:
-    """Return how the receiver kept us waiting: `silent` is a timeout of any phase, `slow` over a second.
+    """Classify an attempt for adaptive concurrency.
 
-    A 429 is `busy` however quickly it came: it says that there are too many requests.
+    The result is `busy` for any 429 response, `silent` for a timeout in any phase, `slow` for an attempt that
+    took more than a second, and `quick` otherwise.
     """
     if result.http_status == TOO_MANY:
         return "busy"
-    if result.error == "timeout" or (result.error in _NEVER_OPENED and result.detail.endswith("timeout")):
+    if result.error == "timeout" or (
+        result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout")
+    ):
         return "silent"
     return "slow" if result.duration_ms > SLOW_MS else "quick"
 
 
 def worst(paces: Iterable[Pace]) -> Pace:
-    """Return the pace that decides for a record; `quick` when there is none."""
+    """Return the worst classification in a batch of attempts, or `quick` for an empty batch."""
     return max(paces, key=_PACES.index, default="quick")
 
 
 def next_window(window: int, pace: Pace, cap: int) -> int:
-    """Return how many requests may be open after a record.
+    """Return the endpoint's concurrency limit after a batch of attempts.
 
-    Twice as many after quick answers, half as many after silence or a 429. A receiver that answers, only
-    slowly, does its work: it settles at SLOW_WINDOW, from above and from below. Stays from 1 to ``cap``
-    (the endpoint's ``max_in_flight``), also when ``cap`` was lowered meanwhile.
+    The limit doubles after fast responses and halves after a timeout or a 429. After slow responses, it
+    converges on `SLOW_WINDOW` from either direction. It is always between 1 and ``cap``, the endpoint's
+    current ``max_in_flight``.
     """
-    wanted = window // 2 if pace in ("busy", "silent") else window * 2
+    limit = window // 2 if pace in ("busy", "silent") else window * 2
     if pace == "slow":
-        wanted = max(SLOW_WINDOW, window // 2) if window > SLOW_WINDOW else min(SLOW_WINDOW, window * 2)
-    return max(1, min(wanted, cap))
+        limit = max(SLOW_WINDOW, window // 2) if window > SLOW_WINDOW else min(SLOW_WINDOW, window * 2)
+    return max(1, min(limit, cap))

@@ -1,6 +1,6 @@
-"""Response times as counts on a logarithmic scale: percentiles of any span are sums of counts.
+"""A logarithmic histogram of response times. Counts can be summed to get percentiles for any period.
 
-Two steps double the time, so a percentile is off by a sixth at most, whatever the scale of the times.
+There are two buckets per doubling, so a percentile is accurate to about a sixth at any scale.
 """
 
 from collections.abc import Mapping
@@ -10,20 +10,20 @@ STEPS_PER_DOUBLING = 2
 
 
 def step_of(milliseconds: int) -> int:
-    """Return the step of the scale that a time is counted on."""
+    """Return the bucket index for a duration."""
     return round(STEPS_PER_DOUBLING * log2(max(1, milliseconds)))
 
 
-def longest(step: int) -> int:
-    """Return the longest time, in whole milliseconds, that is counted on a step."""
-    return int(2 ** ((step + 0.5) / STEPS_PER_DOUBLING))
+def longest(bucket: int) -> int:
+    """Return the upper bound of a bucket in whole milliseconds."""
+    return int(2 ** ((bucket + 0.5) / STEPS_PER_DOUBLING))
 
 
-def percentile(counts: Mapping[int, int], share: float) -> int | None:
-    """Return the time in milliseconds within which so great a share (0 to 1) was; None without counts."""
-    wanted, passed = share * sum(counts.values()), 0
-    for step in sorted(counts):
-        passed += counts[step]
-        if passed and passed >= wanted:
-            return round(2 ** (step / STEPS_PER_DOUBLING))
+def percentile(counts: Mapping[int, int], fraction: float) -> int | None:
+    """Return the percentile in milliseconds for a fraction from 0 to 1, or None if there are no samples."""
+    rank, cumulative = fraction * sum(counts.values()), 0
+    for bucket in sorted(counts):
+        cumulative += counts[bucket]
+        if cumulative and cumulative >= rank:
+            return round(2 ** (bucket / STEPS_PER_DOUBLING))
     return None

@@ -1,6 +1,6 @@
-"""Public ids: a prefix, an underscore and 26 characters of Crockford base32 for 128 bits (ULID text form).
+"""Public IDs: a prefix, an underscore and 128 bits as 26 Crockford base32 characters, as in a ULID.
 
-Pure: values are given. `webhooks_app.ids` makes new ones from the clock and randomness.
+These functions are deterministic. `webhooks_app.ids` generates new IDs from the clock and random bytes.
 """
 
 import hashlib
@@ -12,8 +12,8 @@ from typing import Final
 from .matching import GIVEN_UP
 
 CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
-# Events, endpoints, deliveries, attempts, API keys, audit entries, links to the portal, jobs, requests,
-# subscriptions to topics.
+# Events, endpoints, deliveries, attempts, API keys, audit entries, portal links, jobs, requests and topic
+# subscriptions.
 PREFIXES: Final = frozenset({"evt", "whk", "dlv", "att", "key", "aud", "ptl", "job", "req", "sub"})
 EVENT_ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -47,12 +47,12 @@ def format_id(prefix: str, value: int) -> str:
 
 
 def parse_id(prefix: str, text: str) -> int | None:
-    """Return the value of an id made by `format_id`, None for anything else.
+    """Return the numeric value of an ID from `format_id()`, or None if `text` is not such an ID.
 
-    One id has one spelling: lower case and Crockford's look-alikes (I, L, O) are not read.
+    Only the canonical form is accepted, without lowercase letters or Crockford's aliases I, L and O.
     """
-    given, _, body = text.partition("_")
-    if given != prefix or not _BODY.fullmatch(body):
+    actual_prefix, _, body = text.partition("_")
+    if actual_prefix != prefix or not _BODY.fullmatch(body):
         return None
     return int(body.translate(_TO_INT32), 32)
 
@@ -64,67 +64,69 @@ def check_event_id(text: str) -> None:
 
 
 def tenant_event_id(
-    tenant: str | None, given: str, *, partner: str | None = None, environment: str = "live"
+    tenant: str | None, external_id: str, *, partner: str | None = None, environment: str = "live"
 ) -> str:
-    """Return the event id for an id `given` through the API: tenants and environments cannot collide.
+    """Return the public ID for an ID supplied through the API, scoped to its tenant and environment.
 
-    `evt_` and the first 128 bits of SHA-256 over both, joined as netstrings; no tenant (None) differs
-    from an empty one. With the `partner` that gave the id, it is another than the tenant's own, or a partner
-    could use up the ids of its tenants' later events. Raises IdError when `given` is not an event id.
+    The result is `evt_` and the first 128 bits of a SHA-256 over the inputs, joined as netstrings. A tenant
+    of None differs from an empty string. IDs from a `partner` have their own scope, so a partner cannot
+    suppress its tenants' later events. Raises IdError if `external_id` is invalid.
     """
-    check_event_id(given)
-    owner = b"-" if tenant is None else _netstring(tenant)
+    check_event_id(external_id)
+    owner = b"-" if tenant is None else _encode_netstring(tenant)
     if partner is not None:
-        owner += b"+" + _netstring(partner)
+        owner += b"+" + _encode_netstring(partner)
     if environment != "live":
-        owner += b"/" + _netstring(environment)
-    digest = hashlib.sha256(owner + _netstring(given)).digest()
+        owner += b"/" + _encode_netstring(environment)
+    digest = hashlib.sha256(owner + _encode_netstring(external_id)).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
 
-def alternate_event_id(given: str, tenant: str | None, environment: str) -> str:
-    """Return the public ID of an event whose `given` ID is in use by another tenant or environment.
+def alternate_event_id(external_id: str, tenant: str | None, environment: str) -> str:
+    """Return the public ID of an event whose `external_id` is in use by another tenant or environment.
 
     The result never equals a `tenant_event_id()`, so API callers cannot suppress the project's own events.
     """
-    owner = b"-" if tenant is None else _netstring(tenant)
-    digest = hashlib.sha256(b"alternate" + owner + _netstring(environment) + _netstring(given)).digest()
+    owner = b"-" if tenant is None else _encode_netstring(tenant)
+    digest = hashlib.sha256(
+        b"alternate" + owner + _encode_netstring(environment) + _encode_netstring(external_id)
+    ).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
 
-def topic_event_id(subscription: str, source: str, given: str) -> str:
-    """Return the event id for a record of a topic: the same whenever a subscription reads it.
+def topic_event_id(subscription: str, source: str, external_id: str) -> str:
+    """Return the event ID for a topic record, which is the same each time the subscription reads it.
 
-    `source` and `given` are what tells a CloudEvent from all others; of another record, topic and place.
+    `source` and `external_id` are a CloudEvent's source and ID, or another record's topic and position.
     """
-    digest = hashlib.sha256(b"".join(map(_netstring, (subscription, source, given)))).digest()
+    digest = hashlib.sha256(b"".join(map(_encode_netstring, (subscription, source, external_id)))).digest()
     return format_id("evt", int.from_bytes(digest[:16], "big"))
 
 
 def system_event_id(*, at: datetime, seed: str) -> str:
-    """Return the deterministic id of an event of ours.
+    """Return the deterministic ID of an operational event.
 
-    `evt_` and a ULID: the milliseconds of `at`, then the first 10 bytes of SHA-256(`seed`).
+    The ID is `evt_` and a ULID: the milliseconds of `at`, then the first 10 bytes of SHA-256(`seed`).
     Raises ValueError when `at` is naive or outside the 48 bits of a ULID's time.
     """
     tail = hashlib.sha256(seed.encode()).digest()[:10]
-    return format_id("evt", _millis(at) << 80 | int.from_bytes(tail, "big"))
+    return format_id("evt", _to_milliseconds(at) << 80 | int.from_bytes(tail, "big"))
 
 
 def delivery_id(pk: int, created_at: datetime) -> str:
-    """Return the public id of a delivery: 48 bits of milliseconds, 80 bits of key.
+    """Return the public ID of a delivery: 48 bits of milliseconds and 80 bits for the primary key.
 
-    Raises ValueError for a naive `created_at` and for a `pk` that is no bigint key.
+    Raises ValueError if `created_at` is naive or `pk` is not a non-negative bigint.
     """
     if not 0 <= pk <= _MAX_PK:
         raise ValueError("a delivery's primary key must be a non-negative bigint")
-    return format_id("dlv", _millis(created_at) << 80 | pk)
+    return format_id("dlv", _to_milliseconds(created_at) << 80 | pk)
 
 
 def parse_delivery_id(text: str) -> int | None:
-    """Return the key inside a delivery id, None when `text` is none or the key would not fit a bigint.
+    """Return the primary key in a delivery ID, or None if the ID is invalid or the key exceeds a bigint.
 
-    Whoever looks the row up compares `delivery_id(row.pk, row.created_at)` with `text`: the time counts too.
+    The ID also contains a timestamp, so compare `text` with `delivery_id(row.pk, row.created_at)`.
     """
     value = parse_id("dlv", text)
     pk = _MAX_PK + 1 if value is None else value & _LOW_80
@@ -132,27 +134,27 @@ def parse_delivery_id(text: str) -> int | None:
 
 
 def attempt_id(token: uuid.UUID, pk: int) -> int:
-    """Return the id of the attempt that the lease `token` makes for the delivery `pk`, as a number.
+    """Return the numeric attempt ID for the delivery `pk` under the lease `token`.
 
-    The token's 48 bits of time stay; its low 80 bits (random) plus `pk`, modulo 2**80, follow. So one
-    token names every attempt of a batch, and a lease needs no randomness per row.
+    The ID is the token's 48-bit timestamp followed by its 80 random bits plus `pk`, modulo 2**80. One token
+    thus identifies every attempt in a batch without a random value for each row.
     """
     value = token.int
     return value & ~_LOW_80 | (value + pk) & _LOW_80
 
 
 def message_id(endpoint: str, pk: int, event_type: str) -> str:
-    """Return an id for a delivery's messages that says nothing of its event, as MCP wants it."""
+    """Return a message ID for a delivery that does not reveal the event ID, as MCP requires."""
     prefix = "msg_gap_" if event_type == GIVEN_UP else "msg_"
     return prefix + hashlib.sha256(f"{endpoint} {pk}".encode()).hexdigest()[:32]
 
 
-def _netstring(text: str) -> bytes:
+def _encode_netstring(text: str) -> bytes:
     raw = text.encode("utf-8", "surrogatepass")
     return b"%d:%s," % (len(raw), raw)
 
 
-def _millis(at: datetime) -> int:
+def _to_milliseconds(at: datetime) -> int:
     if at.utcoffset() is None:
         raise ValueError("the timestamp of an ID must not be a naive datetime")
     millis = (at - _EPOCH) // _MILLISECOND
@@ -162,6 +164,6 @@ def _millis(at: datetime) -> int:
 
 
 def id_text(value: object) -> object:
-    """Return a whole number or a UUID as the text that stands for it, and anything else unchanged."""
+    """Convert an integer or a UUID to a string. Return other values unchanged."""
     is_key = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
     return str(value) if is_key else value

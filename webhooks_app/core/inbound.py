@@ -1,4 +1,4 @@
-"""Whose webhooks we take, and what they are signed with: the setting INBOUND_SECRETS."""
+"""Parse the `INBOUND_SECRETS` setting, which holds the signing secrets of inbound providers."""
 
 import re
 from collections.abc import Mapping
@@ -7,15 +7,15 @@ from typing import Any, Final
 
 from .trimming import trim
 
-# As in the URL: a provider, or one at a tenant.
+# The name in the URL: `provider` or `provider/tenant`.
 NAME: Final = re.compile(r"[a-z0-9-]{1,64}(/[^/\x00]{1,128})?")
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """What a provider signs with; during a rotation several secrets.
+    """A provider account's signing secrets. There are several during a rotation.
 
-    `scheme`: the provider in whose way it signs.
+    `scheme` names the provider whose signature scheme the account uses.
     """
 
     scheme: str
@@ -23,9 +23,9 @@ class Account:
 
 
 def account_of(name: str, value: Any) -> Account:
-    """Return what is written of one provider: a secret, several, or a dict with `scheme` and `secrets`.
+    """Parse one entry: a secret, a list of secrets, or a dict with `scheme` and `secrets`.
 
-    Raises TypeError or ValueError.
+    Raises TypeError or ValueError if the entry is invalid.
     """
     scheme = name.partition("/")[0]
     if isinstance(value, Mapping):
@@ -33,14 +33,14 @@ def account_of(name: str, value: Any) -> Account:
             raise ValueError(f'must have "scheme" and "secrets" for {name}')
         scheme, value = value["scheme"], value["secrets"]
     secrets = value if isinstance(value, list | tuple) else [value]
-    # None: the variable of the environment that it is read from is not set. An empty secret verifies nothing.
+    # None usually comes from an unset environment variable. Missing and empty secrets are ignored.
     if not all(isinstance(each, str | None) for each in secrets):
         raise TypeError(f"must have a secret or a list of secrets for {name}")
     return Account(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
 
 
 def accounts_of(value: Any) -> Mapping[str, Account] | str:
-    """Read the setting; the path of a function stays one. Raises TypeError or ValueError."""
+    """Parse the setting, returning a dotted path unchanged. Raises TypeError or ValueError."""
     if isinstance(value, str) and value:
         return value
     if not isinstance(value, Mapping):
@@ -48,6 +48,6 @@ def accounts_of(value: Any) -> Mapping[str, Account] | str:
     for name in value:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise ValueError(
-                "must use the provider names from the URL as keys, such as stripe, or stripe/acme for a tenant"
+                "must use the provider names from the URL as keys: stripe, or stripe/acme for a tenant"
             )
     return {name: account_of(name, secrets) for name, secrets in value.items()}

@@ -1,6 +1,6 @@
-"""Event patterns, which endpoints get an event, and in which lane it waits there.
+"""Match events to endpoints and assign them to ordering groups.
 
-Isolation fails closed: whatever is missing, unknown or contradictory on either side matches nothing.
+Tenant isolation fails closed: a missing, unknown or contradictory value on either side never matches.
 """
 
 import hashlib
@@ -32,25 +32,27 @@ def check_patterns(events: Sequence[str]) -> None:
     The list is empty, ``["*"]``, or up to 100 distinct event types and prefix patterns such as
     ``order.*``. ``*`` cannot be combined with other entries, because it would hide them.
 
-    Raises ``Fault`` with the place of the first mistake.
+    Raises ``Fault`` with the path of the first invalid entry.
     """
     if not isinstance(events, list | tuple):
         raise Fault("events", 'must be a list such as ["order.*"]')
     if len(events) > MAX_PATTERNS:
         raise Fault("events", say("must have at most {most} entries", most=MAX_PATTERNS))
     seen: set[str] = set()
-    for place, name in enumerate(events):
-        problem = _problem(name, alone=len(events) == 1, seen=seen)
+    for index, name in enumerate(events):
+        problem = _find_pattern_error(name, is_only_entry=len(events) == 1, seen=seen)
         if problem:
-            raise Fault(f"events/{place}", problem)
+            raise Fault(f"events/{index}", problem)
         seen.add(name)
 
 
-def _problem(name: object, *, alone: bool, seen: set[str]) -> str | None:
+def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if name == EVERYTHING:
-        return None if alone else say('"*" matches all events and cannot be combined with other entries')
+        return (
+            None if is_only_entry else say('"*" matches all events and cannot be combined with other entries')
+        )
     if len(name) > MAX_PATTERN_LENGTH:
         return say("must have at most {most} characters", most=MAX_PATTERN_LENGTH)
     if not EVENT_PATTERN.fullmatch(name):
@@ -59,35 +61,37 @@ def _problem(name: object, *, alone: bool, seen: set[str]) -> str | None:
 
 
 def matches(pattern: str, event_type: str) -> bool:
-    """Whether a pattern names an event type."""
+    """Return whether a pattern matches an event type."""
     return not wider([pattern], [event_type])
 
 
 def wider(before: Sequence[str], after: Sequence[str]) -> list[str]:
-    """Return those of an endpoint's new event patterns that admit events which the ones before did not."""
+    """Return the patterns in `after` that match event types not covered by `before`."""
     prefixes = (
         ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))
     )
     return [name for name in after if name not in before and not name.startswith(prefixes)]
 
 
-# Sent to one endpoint on request; never an event that others should have had.
+# These types are sent to a single endpoint on request and never to other subscribers.
 NEVER_FANNED_OUT = frozenset({"webhook.test", "webhook.ping", "webhook.verify"})
-# The sender's own events tell of a webhook alone; hosts cannot emit such types.
+# This prefix is reserved for the app's own events about endpoints. Projects cannot emit such types.
 OWN = "webhook."
 GIVEN_UP: Final = "webhook.attempt_exhausted"
-# About an endpoint; for those who run it, and for its tenant only where the policy says so.
+# These go to platform and partner endpoints, and to tenant endpoints only if the policy sets `notify_tenant`.
 OPERATIONAL = frozenset({GIVEN_UP, "webhook.disabled", "webhook.recovered", "webhook.warning"})
 Scope = Literal["tenant", "partner", "platform"]
 
 
 @dataclass(frozen=True, slots=True)
 class EventFacts:
-    """What matching needs to know of an event.
+    """The attributes of an event that are used for matching.
 
-    ``partner_id`` is the partner of the event's tenant. ``about`` is the endpoint an operational event is
-    about (the same kind of id as ``Subscription.endpoint_id``), which never hears of itself;
-    ``notify_tenant`` lets the tenant's other endpoints have it.
+    Attributes:
+        partner_id: The partner of the event's tenant.
+        about: The ``Subscription.endpoint_id`` that an operational event concerns. That endpoint never
+            receives the event.
+        notify_tenant: Whether the tenant's other endpoints receive the operational event.
     """
 
     type: str
@@ -101,11 +105,13 @@ class EventFacts:
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What an endpoint wants, taken apart once so that ``wants`` is cheap.
+    """An endpoint's event filters, precompiled for fast matching.
 
-    ``events`` is ``("*",)``, or event types and prefix patterns such as ``order.*``; ``()`` is nothing.
-    ``identity_ids`` ``None`` is every event, ``()`` none. ``chosen_by_partner`` is the partner that chose
-    where a tenant's endpoint is: it reads what goes there, so it gets only what is its tenant's.
+    Attributes:
+        events: ``("*",)``, or event types and patterns such as ``order.*``. An empty tuple matches nothing.
+        identity_ids: The identities to match. None matches all events, and an empty tuple matches none.
+        chosen_by_partner: The partner that set the URL of a tenant's endpoint. That partner can read the
+            requests, so only events that belong to the partner match.
     """
 
     scope: Scope
@@ -121,7 +127,7 @@ class Subscription:
     _identities: frozenset[str] | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        """Compile the filters. An empty prefix is the prefix of everything."""
+        """Compile the filters. An empty prefix matches every type."""
         patterns = [name for name in self.events if name.endswith(WILDCARDS)]
         prefixes = ("",) if EVERYTHING in self.events else tuple(name[:-1] for name in patterns)
         identities = None if self.identity_ids is None else frozenset(self.identity_ids)
@@ -131,28 +137,28 @@ class Subscription:
 
 
 def wants(sub: Subscription, event: EventFacts) -> bool:
-    """Whether the endpoint behind ``sub`` is to receive ``event``.
+    """Return whether the endpoint subscribes to ``event``.
 
-    Says nothing about the endpoint being enabled or deleted: that is the query's part.
+    The caller is responsible for excluding disabled and deleted endpoints.
     """
     return (
         sub.environment == event.environment
         and (event.type in sub._names or event.type.startswith(sub._prefixes))
-        and _wants_identity(sub, event)
-        and _sees(sub, event)
+        and _matches_identity(sub, event)
+        and _is_in_scope(sub, event)
         and event.type not in NEVER_FANNED_OUT
-        and (event.type not in OPERATIONAL or _may_hear(sub, event))
+        and (event.type not in OPERATIONAL or _receives_operational_event(sub, event))
     )
 
 
-def _wants_identity(sub: Subscription, event: EventFacts) -> bool:
+def _matches_identity(sub: Subscription, event: EventFacts) -> bool:
     if sub._identities is None:
         return True
     return bool(event.identity_id) and event.identity_id in sub._identities
 
 
-def _sees(sub: Subscription, event: EventFacts) -> bool:
-    """The tenant's own events, those of the partner's tenants, or all: exactly what the scope says."""
+def _is_in_scope(sub: Subscription, event: EventFacts) -> bool:
+    """Return whether the event is within the endpoint's tenant, partner or platform scope."""
     match sub.scope:
         case "tenant":
             is_own = bool(sub.tenant_id) and not sub.partner_id and sub.tenant_id == event.tenant_id
@@ -165,7 +171,7 @@ def _sees(sub: Subscription, event: EventFacts) -> bool:
             return False
 
 
-def _may_hear(sub: Subscription, event: EventFacts) -> bool:
+def _receives_operational_event(sub: Subscription, event: EventFacts) -> bool:
     if event.about and event.about == sub.endpoint_id:
         return False
     return sub.scope != "tenant" or event.notify_tenant
@@ -181,19 +187,19 @@ MAX_LANE = 200
 def lane_of(
     ordering: str, *, tenant_id: str | None, owner_kind: str | None, owner_id: str | None
 ) -> str | None:
-    """Return the lane of an event at an endpoint with this ``ordering``; ``None`` is unordered.
+    """Return the key of an event's ordering group, or None if the event is unordered.
 
-    ``fifo`` has one lane, ``""``. ``subject`` has one per owner, a text of at most 200 characters that no
-    other owner has, whatever characters the ids are made of; an event without owner is unordered there.
+    ``fifo`` uses a single group with an empty key. ``subject`` gives each sequence owner a unique key of at
+    most 200 characters, and leaves events without an owner unordered.
     """
     if ordering == FIFO:
         return ""
     if ordering != SUBJECT or owner_id is None:
         return None
-    # Lengths before the texts: no two owners are joined to the same lane.
-    lane = "".join(
+    # Length prefixes keep the keys unique regardless of the characters in the IDs.
+    key = "".join(
         "-" if part is None else f"{len(part)}:{part}" for part in (tenant_id, owner_kind, owner_id)
     )
-    if len(lane) <= MAX_LANE:
-        return lane
-    return "#" + hashlib.sha256(lane.encode("utf-8", "surrogatepass")).hexdigest()
+    if len(key) <= MAX_LANE:
+        return key
+    return "#" + hashlib.sha256(key.encode("utf-8", "surrogatepass")).hexdigest()

@@ -1,4 +1,4 @@
-"""Values that replace those of a policy: an endpoint's own, and the operator's in policies of their own."""
+"""Validate and apply policy overrides, for individual endpoints and for custom policies."""
 
 import math
 import re
@@ -12,19 +12,19 @@ from .policies import DAY, AutoDisable, Breaker, Policy
 
 
 def whole(path: str, value: object, low: float, high: float) -> int:
-    """Check a JSON integer; ``10.0`` is none."""
+    """Validate a JSON integer. Floats such as ``10.0`` are rejected."""
     if isinstance(value, float):
         raise Fault(path, "must be a whole number")
     number(path, value, low, high)
     return int(value)  # type: ignore[call-overload, no-any-return]
 
 
-def several(path: str, value: object, at_most: int) -> list[object]:
-    """Check a JSON array of at most so many entries."""
+def several(path: str, value: object, max_length: int) -> list[object]:
+    """Validate a JSON array with a maximum length."""
     if not isinstance(value, list | tuple):
         raise Fault(path, "must be a list such as [30, 300]")
-    if len(value) > at_most:
-        raise Fault(path, f"must have at most {at_most} entries", nearest=list(value[:at_most]))
+    if len(value) > max_length:
+        raise Fault(path, f"must have at most {max_length} entries", nearest=list(value[:max_length]))
     return list(value)
 
 
@@ -59,7 +59,7 @@ class Bounds:
 DEFAULT_BOUNDS = Bounds()
 # Version 0.1.0 had these wider defaults. Values within them are clamped instead of rejected.
 _TOLERATED: Mapping[str, Any] = {"min_wait": 1.0, "min_probe_wait": 1.0, "max_reply_bytes": 65_536}
-# How far the operator may go: lowest and highest value of each bound. No choice leaves nothing allowed.
+# The allowed range of each bound. Every combination of bounds leaves some valid overrides.
 BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
     "max_attempts": (1, 1000),
     "max_window": (60, 365 * DAY),
@@ -71,21 +71,21 @@ BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
     "max_reply_bytes": (0, 1_048_576),
     "max_deferrals": (0, 1000),
 }
-_WHOLE = frozenset({"max_attempts", "max_reply_bytes", "max_deferrals"})
+_INTEGER_BOUNDS = frozenset({"max_attempts", "max_reply_bytes", "max_deferrals"})
 
 
 def bounds_of(values: Mapping[str, object]) -> Bounds:
-    """Return the default bounds with the operator's ``values`` in place of some.
+    """Return the default bounds, updated with the operator's ``values``.
 
-    Raises ``Fault`` naming the bound and its own limits.
+    Raises ``Fault`` with the name and allowed range of an invalid bound.
     """
-    given: dict[str, float] = {}
+    validated: dict[str, float] = {}
     for name, value in mapping("", values).items():
         if name not in BOUND_LIMITS:
             raise Fault(str(name), f"unknown bound, expected one of {', '.join(sorted(BOUND_LIMITS))}")
-        check = whole if name in _WHOLE else number
-        given[name] = check(name, value, *BOUND_LIMITS[name])
-    return Bounds(**given, configured=frozenset(given))  # type: ignore[arg-type]
+        check = whole if name in _INTEGER_BOUNDS else number
+        validated[name] = check(name, value, *BOUND_LIMITS[name])
+    return Bounds(**validated, configured=frozenset(validated))  # type: ignore[arg-type]
 
 
 STATUSES = (300, 599)
@@ -106,60 +106,60 @@ def _between(
     *,
     null: bool = False,
 ) -> Check:
-    """Return the check of a number, or None with `null`; a limit that is a text names one of the bounds."""
+    """Return a range validator. A string limit names a field of `Bounds`, and `null` allows None."""
 
-    def run(path: str, value: object, bounds: Bounds) -> object:
+    def validate(path: str, value: object, bounds: Bounds) -> object:
         if null and value is None:
             return None
         limits = [getattr(bounds, limit) if isinstance(limit, str) else limit for limit in (low, high)]
         return check(path, value, *limits)
 
-    return run
+    return validate
 
 
-def _one_of(*known: str) -> Check:
-    return lambda path, value, bounds: choice(path, value, known)
+def _one_of(*choices: str) -> Check:
+    return lambda path, value, bounds: choice(path, value, choices)
 
 
-def _flag(path: str, value: object, bounds: Bounds) -> bool:
+def _check_boolean(path: str, value: object, bounds: Bounds) -> bool:
     if not isinstance(value, bool):
         raise Fault(path, "must be true or false")
     return value
 
 
-def _waits(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
-    given = several(path, value, bounds.max_attempts - 1)
+def _check_waits(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
+    items = several(path, value, bounds.max_attempts - 1)
     low, high = bounds.min_wait, bounds.max_window
-    waits = tuple(number(f"{path}/{place}", wait, low, high) for place, wait in enumerate(given))
+    waits = tuple(number(f"{path}/{index}", wait, low, high) for index, wait in enumerate(items))
     if math.fsum(waits) > bounds.max_window:
-        told = f"must add up to at most {bounds.max_window:.12g} seconds"
-        raise Fault(path, told, nearest=list(waits[:-1]))
+        message = f"must add up to at most {bounds.max_window:.12g} seconds"
+        raise Fault(path, message, nearest=list(waits[:-1]))
     return waits
 
 
-def _statuses(path: str, value: object, bounds: Bounds) -> frozenset[int]:
-    given = several(path, value, 1 + STATUSES[1] - STATUSES[0])
-    return frozenset(whole(f"{path}/{place}", status, *STATUSES) for place, status in enumerate(given))
+def _check_statuses(path: str, value: object, bounds: Bounds) -> frozenset[int]:
+    items = several(path, value, 1 + STATUSES[1] - STATUSES[0])
+    return frozenset(whole(f"{path}/{index}", status, *STATUSES) for index, status in enumerate(items))
 
 
-def _signing(path: str, value: object, bounds: Bounds) -> tuple[str, ...]:
-    given = several(path, value, len(SIGNING))
-    schemes = tuple(choice(f"{path}/{place}", scheme, SIGNING) for place, scheme in enumerate(given))
+def _check_signing(path: str, value: object, bounds: Bounds) -> tuple[str, ...]:
+    items = several(path, value, len(SIGNING))
+    schemes = tuple(choice(f"{path}/{index}", scheme, SIGNING) for index, scheme in enumerate(items))
     if not schemes or len(set(schemes)) != len(schemes):
         raise Fault(path, "must name at least one scheme, without duplicates")
     return schemes
 
 
-def _warnings(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
-    given = several(path, value, MAX_WARNINGS)
-    shares = tuple(number(f"{path}/{place}", share, 0.01, 0.99) for place, share in enumerate(given))
-    if list(shares) != sorted(set(shares)):
+def _check_warnings(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
+    items = several(path, value, MAX_WARNINGS)
+    fractions = tuple(number(f"{path}/{index}", fraction, 0.01, 0.99) for index, fraction in enumerate(items))
+    if list(fractions) != sorted(set(fractions)):
         raise Fault(path, "must be in strictly ascending order")
-    return shares
+    return fractions
 
 
 OVERRIDES: dict[str, Check] = {
-    "waits": _waits,
+    "waits": _check_waits,
     "jitter": _between(0, "max_jitter"),
     "jitter_kind": _one_of("random", "delivery", "none"),
     "max_wait": _between("min_wait", "max_window"),
@@ -168,25 +168,25 @@ OVERRIDES: dict[str, Check] = {
     "connect_timeout": _between("min_timeout", "max_total_timeout"),
     "total_timeout": _between("min_timeout", "max_total_timeout"),
     "reply_bytes": _between(0, "max_reply_bytes", whole),
-    "retried": _statuses,
-    "retry_after_on": _statuses,
-    "retry_refused": _flag,
+    "retried": _check_statuses,
+    "retry_after_on": _check_statuses,
+    "retry_refused": _check_boolean,
     "free_deferrals": _between(0, "max_deferrals", whole),
-    "honours_control": _flag,
-    "gone_disables": _flag,
-    "warns_redirect": _flag,
-    "notify_tenant": _flag,
+    "honours_control": _check_boolean,
+    "gone_disables": _check_boolean,
+    "warns_redirect": _check_boolean,
+    "notify_tenant": _check_boolean,
     "replay_id": _one_of("same", "new"),
-    "replay_while_open": _flag,
+    "replay_while_open": _check_boolean,
 }
 DEFAULTS: dict[str, Check] = {
-    "default_signing": _signing,
+    "default_signing": _check_signing,
     "default_format": _one_of(*FORMATS),
     "default_ordering": _one_of(*ORDERINGS),
     "default_max_in_flight": _between(1, MAX_IN_FLIGHT, whole),
 }
-# Fields that are objects of their own: their class, and the checks of what is in them.
-_PARTS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[str, Check]]] = {
+# The class and the field validators of each nested object.
+_NESTED_FIELDS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[str, Check]]] = {
     "auto_disable": (
         AutoDisable,
         {
@@ -194,7 +194,7 @@ _PARTS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[str, Check
             "span": _between(0, MAX_SPAN),
             "start_within": _between(1, MAX_SPAN, null=True),
             "start_span": _between(0, MAX_SPAN),
-            "warnings": _warnings,
+            "warnings": _check_warnings,
         },
     ),
     "breaker": (
@@ -223,7 +223,7 @@ def with_overrides(
 
     Raises ``Fault`` naming the field and the bound.
     """
-    return _validated(policy, mapping("", overrides), bounds, OVERRIDES)
+    return _validate_and_apply(policy, mapping("", overrides), bounds, OVERRIDES)
 
 
 def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
@@ -238,9 +238,9 @@ def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]
         (breaker, policy.breaker, "probe_seconds", "min_probe_wait"),
     ):
         if name in values:
-            given, used = _format(values[name]), _format(getattr(result, name))
-            if given != used:
-                warnings.append(f"The bound {bound} changes {name} from {given} to {used}.")
+            original, used = _format(values[name]), _format(getattr(result, name))
+            if original != used:
+                warnings.append(f"The bound {bound} changes {name} from {original} to {used}.")
     return warnings
 
 
@@ -248,32 +248,34 @@ def _format(value: Any) -> str:
     return f"[{', '.join(map(_format, value))}]" if isinstance(value, list | tuple) else f"{value:.12g}"
 
 
-def _validated(
+def _validate_and_apply(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
 ) -> Policy:
     wider = {name: value for name, value in _TOLERATED.items() if bounds.is_default(name)}
     try:
-        return _changed(policy, overrides, _for_policy(bounds, policy), checks)
+        return _apply_strictly(policy, overrides, _adjust_bounds(bounds, policy), checks)
     except Fault as strict_error:
         try:
-            _changed(policy, overrides, replace(bounds, **wider), checks)
+            _apply_strictly(policy, overrides, replace(bounds, **wider), checks)
         except Fault as error:
             # The first message names the range in which the value would not be clamped.
             raise (strict_error if strict_error.path == error.path else error) from None
-    return _clamped(policy, overrides, bounds, checks)
+    return _apply_clamped(policy, overrides, bounds, checks)
 
 
-def _changed(
+def _apply_strictly(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
 ) -> Policy:
     values: dict[str, Any] = {}
     for key, value in overrides.items():
-        if key in _PARTS:
-            values[key] = _part(policy, key, value, bounds)
+        if key in _NESTED_FIELDS:
+            values[key] = _merge_nested(policy, key, value, bounds)
         elif key in checks:
             values[key] = checks[key](key, value, bounds)
         else:
-            raise Fault(str(key), f"unknown field, expected one of {', '.join(sorted({*checks, *_PARTS}))}")
+            raise Fault(
+                str(key), f"unknown field, expected one of {', '.join(sorted({*checks, *_NESTED_FIELDS}))}"
+            )
     if "total_timeout" in values:
         values.setdefault("connect_timeout", min(policy.connect_timeout, values["total_timeout"]))
     changed = replace(policy, **values)
@@ -286,22 +288,22 @@ def _changed(
     return changed
 
 
-def _part(policy: Policy, key: str, value: object, bounds: Bounds) -> AutoDisable | Breaker | None:
+def _merge_nested(policy: Policy, key: str, value: object, bounds: Bounds) -> AutoDisable | Breaker | None:
     if value is False:
         return None
     if not isinstance(value, Mapping):
         raise Fault(key, "must be false or an object")
-    form, checks = _PARTS[key]
-    given: dict[str, Any] = {}
+    cls, checks = _NESTED_FIELDS[key]
+    validated: dict[str, Any] = {}
     for name, item in value.items():
         if name not in checks:
             raise Fault(f"{key}/{name}", f"unknown field, expected one of {', '.join(checks)}")
-        given[name] = checks[name](f"{key}/{name}", item, bounds)
-    own: AutoDisable | Breaker | None = getattr(policy, key)
-    missing = [each.name for each in fields(form) if each.default is MISSING and each.name not in given]
-    if own is None and missing:
+        validated[name] = checks[name](f"{key}/{name}", item, bounds)
+    inherited: AutoDisable | Breaker | None = getattr(policy, key)
+    missing = [each.name for each in fields(cls) if each.default is MISSING and each.name not in validated]
+    if inherited is None and missing:
         raise Fault(f"{key}/{missing[0]}", f"is required: the policy {policy.name} does not define {key}")
-    return form(**given) if own is None else replace(own, **given)
+    return cls(**validated) if inherited is None else replace(inherited, **validated)
 
 
 def with_stored(policy: Policy, overrides: object, bounds: Bounds = DEFAULT_BOUNDS) -> Policy:
@@ -309,23 +311,23 @@ def with_stored(policy: Policy, overrides: object, bounds: Bounds = DEFAULT_BOUN
 
     The bounds may have changed since. A value outside them is clamped. Any other invalid field is ignored.
     """
-    return _clamped(policy, overrides if isinstance(overrides, Mapping) else {}, bounds, OVERRIDES)
+    return _apply_clamped(policy, overrides if isinstance(overrides, Mapping) else {}, bounds, OVERRIDES)
 
 
-def _clamped(
+def _apply_clamped(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds, checks: Mapping[str, Check]
 ) -> Policy:
-    bounds = _for_policy(bounds, policy)
+    bounds = _adjust_bounds(bounds, policy)
     values = _mutable_copy(overrides)
     while True:
         try:
-            return _changed(policy, values, bounds, checks)
+            return _apply_strictly(policy, values, bounds, checks)
         except Fault as error:
             if not _correct(values, error):
                 return policy
 
 
-def _for_policy(bounds: Bounds, policy: Policy) -> Bounds:
+def _adjust_bounds(bounds: Bounds, policy: Policy) -> Bounds:
     """Allow retries as early as the policy's own, unless the operator has set a minimum."""
     if not bounds.is_default("min_wait"):
         return bounds
@@ -346,10 +348,10 @@ def _correct(values: dict[str, Any], error: Fault) -> bool:
     if error.nearest is None:
         del values[steps[0]]
         return True
-    place: Any = values
+    parent: Any = values
     for step in steps[:-1]:
-        place = place[step]
-    place[int(steps[-1]) if isinstance(place, list) else steps[-1]] = error.nearest
+        parent = parent[step]
+    parent[int(steps[-1]) if isinstance(parent, list) else steps[-1]] = error.nearest
     return True
 
 
@@ -362,7 +364,7 @@ def custom_policy(
     presets: Mapping[str, Policy],
     bounds: Bounds = DEFAULT_BOUNDS,
 ) -> Policy:
-    """Return a policy of the operator's own: ``{"base": "strict", …}`` and overrides of that preset.
+    """Build a custom policy from a preset and overrides, such as ``{"base": "strict", "jitter": 0}``.
 
     ``definition`` may also hold the defaults for new endpoints: ``default_signing``, ``default_format``,
     ``default_ordering`` and ``default_max_in_flight``.
@@ -376,4 +378,4 @@ def custom_policy(
         raise Fault("", "the name is already used by a preset; choose a different name")
     values = dict(mapping("", definition))
     base = presets[choice("base", values.pop("base", None), tuple(presets))]
-    return replace(_validated(base, values, bounds, OVERRIDES | DEFAULTS), name=name)
+    return replace(_validate_and_apply(base, values, bounds, OVERRIDES | DEFAULTS), name=name)

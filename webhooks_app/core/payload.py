@@ -1,6 +1,6 @@
-"""Which members of an event's data are sent: paths are names joined by full stops, through lists too.
+"""Filter and redact the fields of an event's data. Paths are dot-separated and pass through lists.
 
-A name that has a full stop itself is covered by the path that it looks like: more is withheld, never less.
+A path also matches a key that contains the dots itself, so an ambiguous path withholds more data, not less.
 """
 
 from collections.abc import Callable, Mapping
@@ -11,17 +11,21 @@ from typing import Any, Final
 from .json_numbers import ExactEncoder, HashingEncoder, NumberParser
 from .strict_json import rewritten
 
-# In place of a value of which nothing is left.
-_NOTHING: Final = object()
+# Marks a value that is removed completely.
+_REMOVED: Final = object()
 
 DROP, HASH = "drop", "hash"
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What is done to data, in this order. `only`: nothing else is sent; None: everything is.
+    """Transformations of event data, which are applied in this order.
 
-    `redact` says for a path whether it is dropped or hashed. Texts of more bytes than `max_text` are cut.
+    Attributes:
+        without: The paths to remove.
+        only: The paths to keep, or None to keep everything.
+        redact: Pairs of a path and either `DROP` or `HASH`.
+        max_text: The number of bytes at which strings are truncated.
     """
 
     without: frozenset[str] = frozenset()
@@ -31,30 +35,30 @@ class Rules:
 
 
 def applied(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
-    """Return the JSON of data as the rules leave it; `hashed` makes a text of what is to be hashed."""
+    """Apply the rules to JSON data. `hashed` returns the replacement string for a value that is hashed."""
     if not _may_change(data, rules):
         return data
     parser = NumberParser()
     value = parser.parse(data)
 
-    def hash_of(found: Any) -> str:
-        return hashed(rewritten(found, HashingEncoder) if parser.found_exact else rewritten(found))
+    def hash_value(item: Any) -> str:
+        return hashed(rewritten(item, HashingEncoder) if parser.found_exact else rewritten(item))
 
     if rules.without:
-        value = _changed(value, rules.without, lambda _: _NOTHING)
+        value = _transform_paths(value, rules.without, lambda _: _REMOVED)
     if rules.only is not None:
-        found = _only(value, rules.only)
-        value = {} if found is _NOTHING else found
-    for path, how in rules.redact:
-        change = hash_of if how == HASH else (lambda _: _NOTHING)
-        value = _changed(value, frozenset([path]), change)
+        result = _select_paths(value, rules.only)
+        value = {} if result is _REMOVED else result
+    for path, action in rules.redact:
+        change = hash_value if action == HASH else (lambda _: _REMOVED)
+        value = _transform_paths(value, frozenset([path]), change)
     if rules.max_text is not None:
-        value = _cut(value, rules.max_text)
+        value = _truncate_strings(value, rules.max_text)
     return rewritten(value, ExactEncoder) if parser.found_exact else rewritten(value)
 
 
 def _may_change(data: bytes, rules: Rules) -> bool:
-    """Whether data has any of the names that the rules are about; most has none, and is not parsed."""
+    """Return whether the rules could affect the data. This avoids parsing most payloads."""
     if rules.only is not None or rules.max_text is not None:
         return True
     paths = (*rules.without, *(path for path, _ in rules.redact))
@@ -62,51 +66,53 @@ def _may_change(data: bytes, rules: Rules) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _leading(paths: frozenset[str]) -> frozenset[str]:
-    """Return the beginnings of paths, each with its full stop: only there one has to look further."""
-    return frozenset(path[: place + 1] for path in paths for place, each in enumerate(path) if each == ".")
+def _get_prefixes(paths: frozenset[str]) -> frozenset[str]:
+    """Return the parent prefixes of the paths, each with its trailing dot."""
+    return frozenset(path[: index + 1] for path in paths for index, item in enumerate(path) if item == ".")
 
 
-def _changed(value: Any, paths: frozenset[str], change: Callable[[Any], Any], at: str = "") -> Any:
-    """Return a value in which `change` was applied to what the paths name."""
+def _transform_paths(
+    value: Any, paths: frozenset[str], change: Callable[[Any], Any], prefix: str = ""
+) -> Any:
+    """Return a copy of `value` with `change` applied at each path."""
     if isinstance(value, list):
-        return [_changed(each, paths, change, at) for each in value]
+        return [_transform_paths(item, paths, change, prefix) for item in value]
     if not isinstance(value, dict):
         return value
-    found = {}
-    for name, each in value.items():
-        path = at + name
+    result = {}
+    for name, item in value.items():
+        path = prefix + name
         if path in paths:
-            each = change(each)
-        elif f"{path}." in _leading(paths):
-            each = _changed(each, paths, change, f"{path}.")
-        if each is not _NOTHING:
-            found[name] = each
-    return found
+            item = change(item)
+        elif f"{path}." in _get_prefixes(paths):
+            item = _transform_paths(item, paths, change, f"{path}.")
+        if item is not _REMOVED:
+            result[name] = item
+    return result
 
 
-def _only(value: Any, paths: frozenset[str], at: str = "") -> Any:
-    """Return what the paths name; of a value where they expect an object nothing is left."""
+def _select_paths(value: Any, paths: frozenset[str], prefix: str = "") -> Any:
+    """Keep only the listed paths. A scalar is removed where a path expects an object."""
     if isinstance(value, list):
-        return [found for each in value if (found := _only(each, paths, at)) is not _NOTHING]
+        return [result for item in value if (result := _select_paths(item, paths, prefix)) is not _REMOVED]
     if not isinstance(value, dict):
-        return _NOTHING
-    found = {}
-    for name, each in value.items():
-        path = at + name
+        return _REMOVED
+    result = {}
+    for name, item in value.items():
+        path = prefix + name
         if path not in paths:
-            each = _only(each, paths, f"{path}.") if f"{path}." in _leading(paths) else _NOTHING
-        if each is not _NOTHING:
-            found[name] = each
-    return found
+            item = _select_paths(item, paths, f"{path}.") if f"{path}." in _get_prefixes(paths) else _REMOVED
+        if item is not _REMOVED:
+            result[name] = item
+    return result
 
 
-def _cut(value: Any, most: int) -> Any:
-    """Cut texts, never within a character."""
+def _truncate_strings(value: Any, max_bytes: int) -> Any:
+    """Truncate all strings to `max_bytes` at a character boundary."""
     if isinstance(value, str):
-        return value if len(value) * 4 <= most else value.encode()[:most].decode(errors="ignore")
+        return value if len(value) * 4 <= max_bytes else value.encode()[:max_bytes].decode(errors="ignore")
     if isinstance(value, list):
-        return [_cut(each, most) for each in value]
+        return [_truncate_strings(item, max_bytes) for item in value]
     if isinstance(value, Mapping):
-        return {name: _cut(each, most) for name, each in value.items()}
+        return {name: _truncate_strings(item, max_bytes) for name, item in value.items()}
     return value

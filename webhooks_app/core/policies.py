@@ -1,4 +1,4 @@
-"""What a policy consists of: retry, classification, limits and health rules of an endpoint, as values."""
+"""Delivery policies and their presets: retries, timeouts, response handling and endpoint health."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -11,14 +11,15 @@ DAY = 86_400.0
 
 @dataclass(frozen=True, slots=True)
 class AutoDisable:
-    """Disable an endpoint that fails for long. Times are in seconds.
+    """The rule for disabling an endpoint after sustained failure. Times are in seconds.
 
-    ``failures``       so many in a row are needed at least
-    ``span``           how long the clock must have run
-    ``start_within``   a failure that comes later than this after the one before it starts the clock anew,
-                       as long as the clock does not run yet; None = the clock counts from the first failure
-    ``start_span``     the clock runs once so much time lies between its start and the last failure
-    ``warnings``       shares of the way to the disabling at which a warning is due, rising
+    Attributes:
+        failures: The minimum number of consecutive failures.
+        span: The minimum length of the failure period.
+        start_within: Until ``start_span`` is reached, a longer gap between two failures restarts the period.
+            If None, the period always starts at the first failure.
+        start_span: The period counts only once its first and last failures are this far apart.
+        warnings: The fractions of progress toward disabling at which to warn, in ascending order.
     """
 
     failures: int
@@ -30,15 +31,16 @@ class AutoDisable:
 
 @dataclass(frozen=True, slots=True)
 class Breaker:
-    """A circuit breaker of one endpoint: while it is open, deliveries wait. Times are in seconds.
+    """Circuit breaker settings. Deliveries wait while the breaker is open. Times are in seconds.
 
-    ``failures``              failed attempts in a row that open it
-    ``open_seconds``          how long nothing goes out after it opened
-    ``probe_seconds``         least time between two rounds of probes while it is open
-    ``probes``                requests of one round at most
-    ``probes_to_half_open``   good probes in a row that make it half-open; 0 = time alone does, and what goes
-                              out while it is half-open are probes
-    ``successes_to_close``    good requests in a row that close it; one that fails opens it again
+    Attributes:
+        failures: The number of consecutive failures that open the breaker.
+        open_seconds: The delay between opening and the first probe.
+        probe_seconds: The minimum interval between rounds of probes.
+        probes: The maximum number of requests per round.
+        probes_to_half_open: The number of consecutive successful probes that make the breaker half-open. If
+            0, it becomes half-open after the delay and sends only probes in that state.
+        successes_to_close: The number of consecutive successes that close it. One failure reopens it.
     """
 
     failures: int
@@ -51,30 +53,32 @@ class Breaker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """Everything that may differ between two endpoints' treatment. Times are in seconds.
+    """The delivery rules for an endpoint. Times are in seconds.
 
-    ``waits``             nominal wait after the 1st, 2nd, … failed attempt
-    ``jitter``            largest deviation from a wait, as a share of it (0.1 = ±10 %)
-    ``jitter_kind``       where it comes from: ``random``, or ``delivery``: fixed per delivery and step
-    ``max_wait``          longest wait that jitter or a Retry-After may make
-    ``window``            no attempt this long after the schedule began; None = the waits alone decide
-    ``time_to_live``      the event is worth nothing this long after the schedule began; None = no such limit
-    ``connect_timeout``, ``total_timeout``   of one request, the first within the second
-    ``reply_bytes``       how much of a reply is read and kept
-    ``retried``           HTTP statuses that are tried again; every other failing status is final
-    ``retry_refused``     whether a refused address or URL is tried again
-    ``retry_after_on``    statuses whose Retry-After raises the wait (RFC 9110 §10.2.3)
-    ``free_deferrals``    how many such waits cost no step of the schedule
-    ``honours_control``   whether the reply header ``webhook-delivery`` acts
-    ``gone_disables``     whether a 410 disables the endpoint (Standard Webhooks 1.0.0, "Delivery success…")
-    ``warns_redirect``    whether a redirect is shown as a warning of the endpoint's health
-    ``auto_disable``      when lasting failure disables it; None = never
-    ``breaker``           when deliveries are held back from it; None = never
-    ``notify_tenant``     whether the tenant's other endpoints hear of operational events
-    ``replay_id``         whether a replay keeps the ``webhook-id`` or gets a new one
-    ``replay_while_open``   whether a replay is taken while the breaker is open
-    ``default_signing``, ``default_format``, ``default_ordering``, ``default_max_in_flight``   for an endpoint
-                          whose creator names none
+    The ``default_*`` fields apply to endpoints that are created without those options.
+
+    Attributes:
+        waits: The nominal retry delay after each failed attempt.
+        jitter: The maximum deviation from a delay, as a fraction (0.1 means ±10%).
+        jitter_kind: ``random``, ``delivery`` (deterministic for each delivery and step) or ``none``.
+        max_wait: The longest delay that jitter or Retry-After can cause.
+        window: How long after the schedule starts attempts can be made. None means no limit.
+        time_to_live: How long after the schedule starts the event expires. None means no limit.
+        connect_timeout: The connection timeout, which is part of ``total_timeout``.
+        total_timeout: The timeout for a whole request.
+        reply_bytes: The maximum number of response bytes to read and store.
+        retried: The HTTP statuses that are retried. Other error statuses fail permanently.
+        retry_refused: Whether to retry after a blocked address or an invalid URL.
+        retry_after_on: The statuses for which Retry-After extends the delay (RFC 9110 §10.2.3).
+        free_deferrals: How many Retry-After delays do not use a step of the schedule.
+        honours_control: Whether to obey the ``webhook-delivery`` response header.
+        gone_disables: Whether a 410 response disables the endpoint, as Standard Webhooks 1.0.0 recommends.
+        warns_redirect: Whether a redirect sets a health warning on the endpoint.
+        auto_disable: When sustained failure disables the endpoint. None means never.
+        breaker: The circuit breaker settings, or None for no breaker.
+        notify_tenant: Whether the tenant's other endpoints receive operational events.
+        replay_id: Whether a replay keeps the ``webhook-id`` or gets a new one.
+        replay_while_open: Whether replays are accepted while the breaker is open.
     """
 
     name: str
@@ -106,17 +110,17 @@ class Policy:
 
     @property
     def max_attempts(self) -> int:
-        """Attempts in a whole schedule, the first included."""
+        """The number of scheduled attempts, including the first."""
         return len(self.waits) + 1
 
     @property
     def longest_wait(self) -> float:
-        """The longest wait that the schedule comes to within ``window``, before jitter; 0 without any."""
+        """The longest nominal retry delay within ``window``, or 0 if there are no retries."""
         pairs = zip(self.waits, accumulate(self.waits), strict=True)
         return max((wait for wait, end in pairs if self.window is None or end < self.window), default=0.0)
 
     def within(self, seconds: float) -> "Policy":
-        """Return the policy for a request that may take so long at most."""
+        """Return a copy of the policy with ``total_timeout`` capped at ``seconds``."""
         return replace(self, total_timeout=min(self.total_timeout, seconds))
 
 
@@ -144,8 +148,9 @@ STRICT = Policy(
     waits=(5, 300, 1800, 7200, 18_000, 36_000, 50_400, 72_000, 86_400),
     jitter=0.2,
     jitter_kind="delivery",
-    max_wait=103_680.0,  # the longest wait with all of its jitter: 28.8 h
-    window=4 * DAY,  # over 91 h, the waits' sum with all of their jitter; consumers keep ids as long
+    max_wait=103_680.0,  # The longest delay with maximum jitter, 28.8 hours.
+    # This covers all delays with maximum jitter (91 hours). Receivers keep IDs for the same period.
+    window=4 * DAY,
     connect_timeout=5.0,
     total_timeout=20.0,
     reply_bytes=8192,
@@ -177,11 +182,11 @@ STRICT = Policy(
 
 EXPONENTIAL = Policy(
     name="exponential",
-    # 14 waits: even with the smallest jitter it is the window that ends the schedule.
+    # With 14 delays, the retry window ends the schedule even with minimum jitter.
     waits=tuple(30.0 * 2**doubling for doubling in range(14)),
     jitter=0.3,
     jitter_kind="random",
-    max_wait=3 * DAY,  # a Retry-After may ask for all of the time that is left
+    max_wait=3 * DAY,  # Retry-After can use the rest of the window.
     window=3 * DAY,
     connect_timeout=5.0,
     total_timeout=20.0,

@@ -1,4 +1,4 @@
-"""Token buckets: how many requests may leave now under a rate, and when the next one may."""
+"""Token bucket calculations for rate limits."""
 
 import math
 from collections.abc import Mapping
@@ -19,18 +19,16 @@ _LIMITS: Mapping[str, tuple[float, float]] = {
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """A bucket of ``burst`` tokens that ``per_second`` flow into; a request takes one."""
+    """A bucket that holds ``burst`` tokens and refills at ``per_second``. Each request uses one token."""
 
     per_second: float
     burst: float
 
 
 def parse_rate(value: object) -> Rate | None:
-    """Return the rate that ``{"per_second": n, "burst": n}`` describes; ``None`` is no limit.
+    """Parse ``{"per_second": n, "burst": n}``. None means no limit.
 
-    A burst that is left out is what flows in within a second, at least one request.
-
-    Raises ``Fault`` naming the field and its limits.
+    ``burst`` defaults to ``per_second``, with a minimum of 1. An invalid field raises ``Fault``.
     """
     if value is None:
         return None
@@ -41,14 +39,15 @@ def parse_rate(value: object) -> Rate | None:
             raise Fault(str(name), "unknown field, expected one of per_second, burst")
     if "per_second" not in value:
         raise Fault("per_second", "is required")
-    checked = {name: number(name, given, *_LIMITS[name]) for name, given in value.items()}
+    checked = {name: number(name, item, *_LIMITS[name]) for name, item in value.items()}
     return Rate(checked["per_second"], checked.get("burst", max(1.0, checked["per_second"])))
 
 
 def available(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> float:
-    """Return the tokens in the bucket at ``now``.
+    """Return the number of tokens in the bucket at ``now``.
 
-    ``tokens`` were left at ``since``; ``None`` is a full bucket. A clock that went back adds nothing.
+    ``tokens`` is the count at ``since``, or None for a full bucket. No tokens are added if the clock has
+    moved backward.
     """
     if tokens is None:
         return rate.burst
@@ -57,9 +56,9 @@ def available(rate: Rate, tokens: float | None, since: datetime | None, now: dat
 
 
 def wait_for_one(rate: Rate, tokens: float) -> float:
-    """Return the seconds until a bucket with ``tokens`` holds a whole one, 0 when it does.
+    """Return the seconds until a whole token is available, or 0 if one is available now.
 
-    In whole microseconds, the steps of the clock, and one more: who waits so long finds the token.
+    The result is rounded up to microseconds, plus one, so that rounding never makes the wait too short.
     """
     if tokens >= 1.0:
         return 0.0

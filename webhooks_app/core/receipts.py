@@ -1,4 +1,4 @@
-"""What a receiver signs to confirm that it has an event: `whr.v1`."""
+"""Signed receipts (`whr.v1`), with which a receiver confirms that it has an event."""
 
 import base64
 import hmac
@@ -16,7 +16,7 @@ Effect = Literal["delivers", "waits", "ends", "refused", "late"]
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """Headers of the request that was received, the SHA-256 of its body in hex, and the time of signing."""
+    """The IDs from the request headers, the body's SHA-256 in hex, and the time of signing."""
 
     webhook_id: str
     delivery_id: str
@@ -26,7 +26,7 @@ class Receipt:
 
     @property
     def content(self) -> bytes:
-        """What is signed."""
+        """The bytes to sign."""
         parts = self.webhook_id, self.delivery_id, self.endpoint_id, str(self.timestamp), self.body_sha256
         return ".".join((SCHEME, *parts)).encode()
 
@@ -37,23 +37,26 @@ def sign_receipt(receipt: Receipt, secret: Secret) -> str:
 
 
 def is_signed(receipt: Receipt, signature: str, secrets: Sequence[Secret]) -> bool:
-    """Whether one of the secrets has signed a receipt."""
-    given = signature.encode()
-    return any(hmac.compare_digest(sign_receipt(receipt, each).encode(), given) for each in secrets)
+    """Return whether the signature is valid for any of the secrets."""
+    provided = signature.encode()
+    return any(hmac.compare_digest(sign_receipt(receipt, secret).encode(), provided) for secret in secrets)
 
 
 def effect_of(*, state: str, is_taken: bool, is_same: bool, by_hand: bool = False) -> Effect:
-    """Return what a receipt does to a delivery, which takes both: a 2xx, and a receipt for the same body.
+    """Return a receipt's effect on a delivery, which needs both a 2xx response and a matching receipt.
 
     Args:
-        state: the delivery's.
-        is_taken: whether the receiver has answered an attempt with a 2xx.
-        is_same: whether it has the body that was sent.
-        by_hand: whether that attempt was asked for. Like any success it delivers whatever became of the rest.
+        state: The delivery's state.
+        is_taken: Whether an attempt has received a 2xx response.
+        is_same: Whether the receipt's digest matches the body that was sent.
+        by_hand: Whether that attempt was manual. A manual success also completes a failed delivery.
 
     Returns:
-        `waits`: it counts with the next 2xx. `late`: the delivery has ended. `refused`: the receiver has
-        another body, which changes nothing any more; `ends`: which ends the delivery.
+        `delivers`: The delivery is complete.
+        `waits`: The receipt takes effect with the next 2xx response.
+        `late`: The delivery has already finished without success.
+        `ends`: The digest differs, which fails the pending delivery.
+        `refused`: The digest differs, but the delivery has already finished.
     """
     if not is_same:
         return "ends" if state == PENDING else "refused"

@@ -1,8 +1,4 @@
-"""Whether a failed attempt is repeated, and when.
-
-In this order: what a result means, the waits of the schedule, the receiver's Retry-After, and the time on
-hold that does not count.
-"""
+"""Retry rules: result classification, backoff, Retry-After, and time excluded from the retry window."""
 
 import enum
 import hashlib
@@ -20,28 +16,28 @@ DISABLE = "disable"
 
 STATUS_ERRORS = frozenset({"redirect", "status_4xx", "status_410", "status_5xx"})
 REFUSED = frozenset({"ssrf_blocked", "invalid_url"})
-# Nothing a repetition could change, whatever the policy.
+# These errors are never retried under any policy.
 HOPELESS = frozenset(
     {"event_unavailable", "endpoint_disabled", "endpoint_deleted", "payload_too_large", "refused"}
 )
-# Faults on our side, which say nothing about the receiver.
+# These errors do not reflect the receiver's health.
 OURS = HOPELESS | {"secret_unavailable", "worker_lost"}
-_ERROR_OF_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
+_ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
 
 
 def error_of(status: int) -> str:
     """Return the error code for an HTTP status, ``""`` for a 2xx.
 
     Any 2xx is success, 3xx is failure and never followed (Standard Webhooks, "Delivery success and
-    failure"). A 1xx is not final and anything over 599 no HTTP status: both are ``invalid_response``.
+    failure"). An interim 1xx status or a status above 599 is an ``invalid_response``.
     """
     if status == 410:
         return "status_410"
-    return _ERROR_OF_CLASS.get(status // 100, "invalid_response")
+    return _ERROR_BY_STATUS_CLASS.get(status // 100, "invalid_response")
 
 
 class Verdict(enum.Enum):
-    """The three things a result can mean for its delivery."""
+    """The classification of an attempt's result."""
 
     SUCCESS = enum.auto()
     RETRY = enum.auto()
@@ -49,40 +45,39 @@ class Verdict(enum.Enum):
 
 
 def verdict(result: AttemptResult, policy: Policy) -> Verdict:
-    """Judge ``result`` by ``policy``.
+    """Classify ``result`` as a success, a retryable failure or a permanent failure.
 
-    Statuses follow ``policy.retried``, refused addresses ``policy.retry_refused``, and an abort of the
-    consumer is final. Everything without a proper HTTP reply (timeouts, resets, DNS, TLS, an invalid
-    response) is tried again under every policy.
+    ``policy.retried`` applies to HTTP statuses and ``policy.retry_refused`` to blocked addresses. An abort by
+    the receiver is permanent. Timeouts, resets, DNS and TLS errors, and invalid responses are retried under
+    every policy.
     """
     if result.ok:
         return Verdict.SUCCESS
     if result.error in STATUS_ERRORS:
-        again = result.http_status in policy.retried
+        is_retryable = result.http_status in policy.retried
     elif result.error in REFUSED:
-        again = policy.retry_refused
+        is_retryable = policy.retry_refused
     else:
-        again = result.error not in HOPELESS
-    again = again and control_of(result, policy) != ABORT
-    return Verdict.RETRY if again else Verdict.PERMANENT
+        is_retryable = result.error not in HOPELESS
+    is_retryable = is_retryable and control_of(result, policy) != ABORT
+    return Verdict.RETRY if is_retryable else Verdict.PERMANENT
 
 
 def control_of(result: AttemptResult, policy: Policy) -> str | None:
-    """Return what the consumer asks for in the reply header ``webhook-delivery``.
+    """Return the receiver's instruction from the ``webhook-delivery`` response header.
 
-    ``"abort-message"``: no further attempt for this event; ``"disable"``: no further event. ``None`` when
-    the policy does not honour the header, the reply was no proper one, or it says anything else. On a 2xx
-    only ``disable`` is returned: the message was taken, there is nothing to abort.
+    ``"abort-message"`` stops retries of this event, and is ignored on a 2xx response. ``"disable"`` disables
+    the endpoint. Return None for other values, for an invalid response, or if the policy ignores the header.
     """
     if not policy.honours_control or result.http_status is None or result.error == "invalid_response":
         return None
-    asked = (result.header(CONTROL_HEADER) or "").lower()
-    if asked == DISABLE or (asked == ABORT and not result.ok):
-        return asked
+    instruction = (result.header(CONTROL_HEADER) or "").lower()
+    if instruction == DISABLE or (instruction == ABORT and not result.ok):
+        return instruction
     return None
 
 
-MIN_WAIT = 1.0  # seconds; jitter never shortens a wait below it
+MIN_WAIT = 1.0  # Jitter never shortens a delay below this many seconds.
 WHOLE_SECONDS_FROM = 30.0
 
 
@@ -114,11 +109,10 @@ def backoff(elapsed: float, *, minimum: float, maximum: float) -> float:
 
 
 def jitter_of(policy: Policy, *, delivery: str, step: int, chance: float) -> float:
-    """Return the jitter in [0, 1) for the wait after ``step`` of a delivery.
+    """Return the jitter, in [0, 1), for a delivery's retry delay after ``step``.
 
-    ``chance`` in [0, 1) where the policy's jitter is random. Where it is fixed per delivery the same id and
-    step always give the same jitter, on every machine, spread evenly (53 bits of SHA-256). 0.5, the nominal
-    wait, where there is none.
+    Random jitter returns ``chance``. Per-delivery jitter uses 53 bits of a SHA-256 of the ID and the step, so
+    it is uniform and the same on every machine. Without jitter, the result is 0.5, the nominal delay.
     """
     if policy.jitter_kind == "random":
         return chance
@@ -135,8 +129,8 @@ _LONG_DAY = "(?:Monday|Tuesday|Wednesday|Thursday|Friday|Saturday|Sunday)"
 _TIME = "(?P<hour>[01][0-9]|2[0-3]):(?P<minute>[0-5][0-9]):(?P<second>[0-5][0-9]|60)"
 # IMF-fixdate, rfc850-date, asctime-date: RFC 9110 §5.6.7, case-sensitive, ASCII digits only.
 _HTTP_DATES = tuple(
-    re.compile(form)
-    for form in (
+    re.compile(pattern)
+    for pattern in (
         rf"{_DAY}, (?P<day>[0-9]{{2}}) {_MONTH} (?P<year>[0-9]{{4}}) {_TIME} GMT",
         rf"{_LONG_DAY}, (?P<day>[0-9]{{2}})-{_MONTH}-(?P<year>[0-9]{{2}}) {_TIME} GMT",
         rf"{_DAY} {_MONTH} (?P<day>[0-9]{{2}}| [0-9]) {_TIME} (?P<year>[0-9]{{4}})",
@@ -146,11 +140,10 @@ _DELTA_SECONDS = re.compile("[0-9]+")
 
 
 def parse_retry_after(value: str | None, now: datetime) -> float | None:
-    """Return the seconds from ``now`` that a Retry-After header asks for, 0 for a moment in the past.
+    """Return a Retry-After header as seconds from ``now`` (timezone-aware), or 0 for a time in the past.
 
-    Takes digits and the three HTTP dates (RFC 9110 §10.2.3). ``None`` when there is no header or it is
-    nonsense: a sign, fraction, list, other zone, impossible date, or a number no float can hold. Not
-    capped: that is the policy's business. ``now`` is aware.
+    The value must be digits or one of the three HTTP date formats (RFC 9110 §10.2.3). Return None if it is
+    missing, invalid or too large for a float. The caller applies the policy's maximum.
     """
     if value is None:
         return None
@@ -158,54 +151,55 @@ def parse_retry_after(value: str | None, now: datetime) -> float | None:
     if _DELTA_SECONDS.fullmatch(text):
         seconds = float(text)
         return seconds if math.isfinite(seconds) else None
-    moment = _http_date(text, now)
-    return None if moment is None else max(0.0, (moment - now).total_seconds())
+    retry_at = _parse_http_date(text, now)
+    return None if retry_at is None else max(0.0, (retry_at - now).total_seconds())
 
 
-def _http_date(text: str, now: datetime) -> datetime | None:
-    found = next((match for form in _HTTP_DATES if (match := form.fullmatch(text))), None)
-    if found is None:
+def _parse_http_date(text: str, now: datetime) -> datetime | None:
+    result = next((match for pattern in _HTTP_DATES if (match := pattern.fullmatch(text))), None)
+    if result is None:
         return None
-    month = _MONTHS.index(found["month"]) + 1
-    day, hour, minute, second = (int(found[part]) for part in ("day", "hour", "minute", "second"))
-    year = int(found["year"])
-    if len(found["year"]) == 2:
-        year = _full_year(year, (month, day, hour, minute, second), now.astimezone(UTC))
+    month = _MONTHS.index(result["month"]) + 1
+    day, hour, minute, second = (int(result[part]) for part in ("day", "hour", "minute", "second"))
+    year = int(result["year"])
+    if len(result["year"]) == 2:
+        year = _expand_year(year, (month, day, hour, minute, second), now.astimezone(UTC))
     try:
-        # A leap second (60) is no datetime of its own.
+        # The seconds are added separately because datetime rejects a leap second (60).
         return datetime(year, month, day, hour, minute, tzinfo=UTC) + timedelta(seconds=second)
     except (ValueError, OverflowError):
         return None
 
 
-def _full_year(two_digits: int, rest: tuple[int, ...], now: datetime) -> int:
-    """Return the latest such year that is not over 50 years ahead of ``now`` (RFC 9110 §5.6.7)."""
+def _expand_year(two_digits: int, rest: tuple[int, ...], now: datetime) -> int:
+    """Expand a two-digit year to the latest year at most 50 years after ``now`` (RFC 9110 §5.6.7)."""
     horizon = (now.year + 50, *now.timetuple()[1:6])
     century = now.year - now.year % 100
     years = (century + 100 + two_digits, century + two_digits, century - 100 + two_digits)
     return next(year for year in years if (year, *rest) <= horizon)
 
 
-# From and to, in seconds since 1970.
+# The start and end of a period on hold, as Unix timestamps.
 Span = Sequence[float]
 MOST = 20
 
 
 def with_span(spans: Iterable[Span] | None, begin: datetime, end: datetime) -> list[list[float]]:
-    """Return the spans and one more, the latest last.
+    """Return the spans with a new one added, sorted by start time.
 
-    Of too many the two oldest become one with what lies between: nothing is given up too early for it.
+    If there are too many, the two oldest are merged, including the gap between them. This can only extend a
+    retry window, so no delivery fails early.
     """
-    found = sorted([*map(list, spans or ()), [begin.timestamp(), end.timestamp()]])
-    while len(found) > MOST:
-        found[:2] = [[found[0][0], max(found[0][1], found[1][1])]]
-    return found
+    result = sorted([*map(list, spans or ()), [begin.timestamp(), end.timestamp()]])
+    while len(result) > MOST:
+        result[:2] = [[result[0][0], max(result[0][1], result[1][1])]]
+    return result
 
 
-def held_since(spans: Iterable[Span], moment: float) -> float:
-    """Return how many seconds after `moment` were held; what several spans cover counts once."""
-    total, upto = 0.0, moment
+def held_since(spans: Iterable[Span], since: float) -> float:
+    """Return the seconds spent on hold after `since`. Overlapping spans are counted once."""
+    total, counted_until = 0.0, since
     for begin, end in sorted(map(tuple, spans)):
-        total += max(0.0, end - max(begin, upto))
-        upto = max(upto, end)
+        total += max(0.0, end - max(begin, counted_until))
+        counted_until = max(counted_until, end)
     return total

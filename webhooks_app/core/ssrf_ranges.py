@@ -1,4 +1,4 @@
-"""Names and address ranges a webhook may never reach, as data.
+"""The host names and IP ranges that SSRF protection blocks.
 
 Sources: the IANA special-purpose registries for IPv4 and IPv6 (RFC 6890 and its updates), the IANA
 registry of special-use domain names (RFC 6761), and the cloud providers' metadata documentation.
@@ -8,7 +8,7 @@ IPv4-compatible and multicast addresses pass.
 
 Row = tuple[str, str]
 
-# R8: refused inside the IPv4 space.
+# Blocked IPv4 ranges.
 BLOCKED_V4: tuple[Row, ...] = (
     ("0.0.0.0/8", "this network"),
     ("10.0.0.0/8", "private"),
@@ -30,10 +30,10 @@ BLOCKED_V4: tuple[Row, ...] = (
     ("240.0.0.0/4", "reserved"),
 )
 
-# R10: IPv6 is an allow-list. Only this block is handed out as global unicast (RFC 4291 2.4, IANA).
+# IPv6 uses an allowlist. Only this range is allocated as global unicast (RFC 4291 2.4, IANA).
 GLOBAL_V6 = "2000::/3"
 
-# R10: refused inside GLOBAL_V6. 2001::/23 holds Teredo, ORCHID, benchmarking, AMT and AS112.
+# Blocked ranges within GLOBAL_V6. 2001::/23 contains Teredo, ORCHID, benchmarking, AMT and AS112.
 BLOCKED_V6: tuple[Row, ...] = (
     ("2001::/23", "IETF protocol assignments"),
     ("2001:db8::/32", "documentation"),
@@ -43,10 +43,10 @@ BLOCKED_V6: tuple[Row, ...] = (
     ("3fff::/20", "documentation"),
 )
 
-# R10: interface identifiers of ISATAP (RFC 5214 6.1), which carry an IPv4 address in the low 32 bits.
+# ISATAP interface identifiers (RFC 5214 6.1), which embed an IPv4 address in the low 32 bits.
 ISATAP = (0x00005EFE, 0x02005EFE)
 
-# Never admitted, not even by an operator's allow_networks: whoever reads these owns the machine.
+# These addresses expose the machine's credentials, so they are blocked even within `allow_networks`.
 METADATA: tuple[Row, ...] = (
     ("100.100.100.200", "Alibaba Cloud metadata"),
     ("168.63.129.16", "Azure WireServer"),
@@ -64,10 +64,10 @@ METADATA: tuple[Row, ...] = (
     ("fe80::a9fe:a9fe", "OpenStack metadata"),
 )
 
-# Where the names of an operator's allow_hosts may lead besides: RFC 1918, RFC 6598 and RFC 4193.
+# Names in `allow_hosts` may also resolve to these ranges (RFC 1918, RFC 6598 and RFC 4193).
 PRIVATE = ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
 
-# R6: these names and everything under them (home.arpa falls under arpa).
+# These names and their subdomains are blocked. For example, arpa covers home.arpa.
 RESERVED_NAMES = frozenset(
     (
         "alt",

@@ -5,7 +5,7 @@ from enum import StrEnum
 
 
 class State(StrEnum):
-    """Where a delivery stands. Every member but ``PENDING`` is an end."""
+    """The state of a delivery. All states except ``PENDING`` are final."""
 
     PENDING = "pending"
     DELIVERED = "delivered"
@@ -53,7 +53,7 @@ ERRORS: frozenset[str] = frozenset(
         "worker_lost",
         "receipt_missing",
         "receipt_mismatch",
-        # Of brokers: the first two need a person, `refused` is about one event.
+        # Broker errors. The first two require a configuration change, and `refused` applies to one event.
         "unauthorized",
         "target_missing",
         "throttled",
@@ -65,12 +65,15 @@ ERRORS: frozenset[str] = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class AttemptResult:
-    """The outcome of one request.
+    """The result of one request.
 
-    ``error`` is ``""`` after a 2xx (or a broker's durable acknowledgement), else one of ``states.ERRORS``.
-    ``detail`` is a short machine word such as ``dns_timeout``; never a URL or an exception's text, because
-    both may carry secrets. ``duration_ms`` is in milliseconds. ``headers`` and ``body`` are the beginning
-    of the reply, already capped; ``body_complete`` is false when the body was cut or broke off.
+    Attributes:
+        error: One of ``ERRORS``. Empty after a 2xx response or a broker's durable acknowledgment.
+        detail: A short code such as ``dns_timeout``. It is never a URL or an exception message, because those
+            can contain secrets.
+        headers: The response headers, already truncated to the size limit.
+        body: The response body, already truncated to the size limit.
+        body_complete: False if the body was truncated or interrupted.
     """
 
     error: str = ""
@@ -84,15 +87,15 @@ class AttemptResult:
 
     @property
     def ok(self) -> bool:
-        """Whether the receiver took the event."""
+        """Whether the receiver accepted the event."""
         return self.error == ""
 
     def header(self, name: str) -> str | None:
-        """Return the reply header ``name`` (any case), outer blanks removed.
+        """Return a response header by case-insensitive name, without surrounding whitespace.
 
-        ``None`` when it is absent, and when it came more than once with different values: nobody can say
-        which of them was meant (RFC 9110 §5.3 allows repeats only for list fields).
+        Return None if the header is missing or has conflicting values. RFC 9110 §5.3 allows only list fields
+        to be repeated.
         """
-        wanted = name.lower()
-        values = {value.strip(" \t") for key, value in self.headers if key.lower() == wanted}
+        lowercase_name = name.lower()
+        values = {value.strip(" \t") for key, value in self.headers if key.lower() == lowercase_name}
         return values.pop() if len(values) == 1 else None

@@ -1,6 +1,6 @@
-"""What a JSON column says where somebody wrote it by hand: what is of another form counts as not there.
+"""Lenient readers for JSON columns that may have been edited manually. Malformed values are ignored.
 
-Sending is stricter: an endpoint whose headers are of another form gets nothing until they are mended.
+The delivery pipeline is stricter: an endpoint with malformed headers receives nothing until they are fixed.
 """
 
 from collections.abc import Mapping
@@ -12,80 +12,80 @@ from .rate import parse_rate
 
 
 def texts(value: object) -> list[str]:
-    """Return the texts of a list."""
+    """Return the strings in a list."""
     return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def texts_or_none(value: object) -> list[str] | None:
-    """Return the texts of a list; None only for null, which here means no filter."""
+    """Return the strings in a list. Return None only for null, which means no filter."""
     return None if value is None else texts(value)
 
 
 def members(value: object) -> dict[str, Any]:
-    """Return an object."""
+    """Return `value` if it is a dict, or an empty dict otherwise."""
     return value if isinstance(value, dict) else {}
 
 
 def headers(value: object) -> list[dict[str, Any]]:
     """Return the entries of a list that have a name."""
     entries = value if isinstance(value, list) else []
-    return [each for each in entries if isinstance(each, dict) and isinstance(each.get("name"), str)]
+    return [entry for entry in entries if isinstance(entry, dict) and isinstance(entry.get("name"), str)]
 
 
 def authentication(value: object) -> dict[str, Any] | None:
-    """Return how an endpoint is known to its receiver; None for no way."""
-    found = members(value)
+    """Return an endpoint's well-formed authentication settings, or None if it has none."""
+    parsed = members(value)
     objects = {
-        name: found[name] for name in ("client_certificate", "oauth", "login") if members(found.get(name))
+        name: parsed[name] for name in ("client_certificate", "oauth", "login") if members(parsed.get(name))
     }
-    text = found.get("ca_certificates")
+    text = parsed.get("ca_certificates")
     return {**objects, **({"ca_certificates": text} if isinstance(text, str) else {})} or None
 
 
 def pairs(value: object) -> list[list[Any]]:
-    """Return the pairs of a list."""
+    """Return the two-item lists in a list."""
     entries = value if isinstance(value, list) else []
-    return [each for each in entries if isinstance(each, list) and len(each) == 2]
+    return [entry for entry in entries if isinstance(entry, list) and len(entry) == 2]
 
 
 def spans(value: object) -> list[list[float]]:
-    """Return the pairs of numbers of a list: from and to."""
+    """Return the numeric (start, end) pairs in a list."""
     return [pair for pair in pairs(value) if all(isinstance(end, int | float) for end in pair)]
 
 
 def formats(value: object) -> list[dict[str, Any]]:
-    """Return the forms of a list, each with its beginning; what names no known form is left out."""
+    """Return the entries of a format history that have a start time and a known format."""
     entries = value if isinstance(value, list) else []
-    return [_format(each) for each in entries if isinstance(each, dict) and _is_format(each)]
+    return [_normalize_format(entry) for entry in entries if isinstance(entry, dict) and _is_format(entry)]
 
 
-def _format(each: Mapping[str, Any]) -> dict[str, Any]:
-    mode = each.get("payload_mode")
+def _normalize_format(entry: Mapping[str, Any]) -> dict[str, Any]:
+    mode = entry.get("payload_mode")
     return {
-        **each,
-        # Whatever else somebody wrote there, it must not give away more.
+        **entry,
+        # An unknown mode falls back to "thin", so that it cannot expose personal data.
         "payload_mode": mode if mode in ("fat", "snapshot") else "thin",
-        "source": each.get("source", ""),
-        "fields": texts(each.get("fields")),
-        "acknowledged_fields": texts(each.get("acknowledged_fields")),
+        "source": entry.get("source", ""),
+        "fields": texts(entry.get("fields")),
+        "acknowledged_fields": texts(entry.get("acknowledged_fields")),
     }
 
 
 def formats_or_none(value: object) -> list[dict[str, Any]] | None:
-    """Return the forms of a list; None only for null."""
+    """Return the valid entries of a format history. Return None only for null."""
     return None if value is None else formats(value)
 
 
-def _is_format(each: Mapping[str, Any]) -> bool:
-    since, source = each.get("since"), each.get("source", "")
+def _is_format(entry: Mapping[str, Any]) -> bool:
+    since, source = entry.get("since"), entry.get("source", "")
     is_number = isinstance(since, int | float) and not isinstance(since, bool)
-    return is_number and isinstance(source, str) and each.get("format") in tuple(FORMATS)
+    return is_number and isinstance(source, str) and entry.get("format") in tuple(FORMATS)
 
 
 def rate(value: object) -> Mapping[str, Any] | None:
-    """Return a rate with its burst; None for no limit, as the path takes what is none."""
+    """Return a rate limit including its burst. An invalid value means no limit, as in the pipeline."""
     try:
-        found = parse_rate(value)
+        parsed = parse_rate(value)
     except Fault:
         return None
-    return None if found is None else {"burst": found.burst, **members(value)}
+    return None if parsed is None else {"burst": parsed.burst, **members(value)}

@@ -1,7 +1,7 @@
-"""JSON bytes any receiver can read: RFC 8259 without its traps, or an error that names the value's path.
+"""Encode and parse the interoperable subset of JSON (RFC 8259). Errors include the invalid value's path.
 
-One pass of the C encoder and one cheap check of keys and depth serve the good case; only a refused
-value is looked for again, to name it, and not for long: strangers choose how much comes before it.
+A valid value needs one pass of the C encoder and a quick check of keys and depth. Only an invalid value is
+traversed again to locate the error. That search is bounded because the input is untrusted.
 """
 
 import json
@@ -21,14 +21,14 @@ from .untrusted import shown
 MAX_DEPTH: Final = 100
 Default = Callable[[Any], str | int | float | bool | None]
 
-# Lists and objects that are looked through to name the place of a fault.
+# The maximum number of lists and objects to search when locating an error.
 MOST_SEARCHED: Final = 5_000
-# The escape without a backslash before it, which would make it innocent text.
+# Matches the NUL escape unless its backslash is itself escaped.
 _NUL: Final = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 _UNWRITABLE: Final = "cannot be written as JSON"
 _HAS_NUL: Final = "contains the character NUL (U+0000)"
 _TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
-_ODD_KEYS: Final = "has keys that are not strings"
+_NON_STRING_KEYS: Final = "has keys that are not strings"
 _EXACT_NUMBERS: Final = "has numbers that must keep their digits"
 
 _CONTAINERS: Final = (dict, list, tuple)
@@ -38,7 +38,7 @@ _CONSTANT_KEYS: Final = {True: "true", False: "false", None: "null"}
 
 
 class PayloadError(Fault):
-    """A value that cannot travel. `path` is its JSON Pointer (RFC 6901), `message` never holds the value."""
+    """An invalid payload value. `path` is its JSON Pointer (RFC 6901). `message` never contains the value."""
 
     def __init__(self, path: str, message: str, *, code: str = "invalid_payload") -> None:
         super().__init__(path, message)
@@ -56,21 +56,21 @@ def loads(text: str | bytes) -> Any:
     """
     try:
         text = (text if isinstance(text, str) else text.decode()).removeprefix("\ufeff")
-        return _FiniteParser().parse(text, parse_constant=_no_constant, object_pairs_hook=_members)
+        return _FiniteParser().parse(text, parse_constant=_reject_constant, object_pairs_hook=_build_object)
     except PayloadError:
         raise
     except UnicodeDecodeError:
-        fault = "Not UTF-8."
+        problem = "Not UTF-8."
     except json.JSONDecodeError as error:
-        fault = f"Not JSON: {error.msg} (line {error.lineno}, column {error.colno})."
+        problem = f"Not JSON: {error.msg} (line {error.lineno}, column {error.colno})."
     except RecursionError:
-        fault = "Nested too deeply."
+        problem = "Nested too deeply."
     except ValueError:
-        fault = "An integer has too many digits."
-    raise PayloadError("", fault)
+        problem = "An integer has too many digits."
+    raise PayloadError("", problem)
 
 
-def _no_constant(name: str) -> Any:
+def _reject_constant(name: str) -> Any:
     raise PayloadError("", f"{name} is not a JSON number.")
 
 
@@ -82,16 +82,16 @@ class _FiniteParser(NumberParser):
         return value
 
 
-def _members(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        twice, _ = Counter(name for name, _ in pairs).most_common(1)[0]
-        raise PayloadError("", f"The key {shown(twice)} appears more than once in an object.")
-    return found
+def _build_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
+    result = dict(pairs)
+    if len(result) < len(pairs):
+        duplicate, _ = Counter(name for name, _ in pairs).most_common(1)[0]
+        raise PayloadError("", f"The key {shown(duplicate)} appears more than once in an object.")
+    return result
 
 
 class Unfit(ValueError):
-    """Why a value of a known type has no JSON form: what a `default` raises with it is told."""
+    """Raised by a `default` function for an unserializable value. Its message is shown to the caller."""
 
 
 class _StructureFound(Exception):
@@ -102,7 +102,7 @@ def encode(value: object, *, default: Default | None = None, outer: int = 0) -> 
     """Return `value` as compact UTF-8 JSON.
 
     `default` gives the str, number, bool or None to write for a value of a type that JSON does not know, or
-    raises TypeError or Unfit. Keys are strings, integers, booleans or None, written as `json` does.
+    raises TypeError or `Unfit`. Keys are strings, integers, booleans or None, written as `json` does.
     Dataclass instances and pydantic models are written as objects, and enum members as their values.
 
     Raises PayloadError for: NaN and Infinity, lone surrogates, NUL characters, integers above the
@@ -112,138 +112,140 @@ def encode(value: object, *, default: Default | None = None, outer: int = 0) -> 
     try:
         return _encode(value, default, outer)
     except _StructureFound:
-        return _encode(_converted(value), default, outer)
+        return _encode(_convert_structures(value), default, outer)
 
 
-def _converted(value: object) -> Any:
+def _convert_structures(value: object) -> Any:
     try:
         return to_builtins(value)
     except RecursionError:
         raise PayloadError("", f"contains itself or {_TOO_DEEP}") from None
-    except Fault as fault:
-        raise PayloadError(fault.path, fault.message) from None
+    except Fault as problem:
+        raise PayloadError(problem.path, problem.message) from None
 
 
 def _encode(value: object, default: Default | None, outer: int) -> bytes:
     body = _dump(value, default)
-    doubt = _UNWRITABLE if body is None else None
-    if body and rb"\u0000" in body and _NUL.search(body):  # a pattern alone takes as long as all the rest
-        doubt = _HAS_NUL
-    doubt = doubt or _doubt(value, MAX_DEPTH + outer)
-    if doubt and doubt != _EXACT_NUMBERS:
-        _Search(default, MAX_DEPTH + outer, doubt).visit(value)
-    if body is None or doubt not in (None, _ODD_KEYS, _EXACT_NUMBERS):
-        raise PayloadError("", str(doubt))
+    finding = _UNWRITABLE if body is None else None
+    # The substring test comes first because the regex alone would double the encoding time.
+    if body and rb"\u0000" in body and _NUL.search(body):
+        finding = _HAS_NUL
+    finding = finding or _inspect(value, MAX_DEPTH + outer)
+    if finding and finding != _EXACT_NUMBERS:
+        _ErrorLocator(default, MAX_DEPTH + outer, finding).visit(value)
+    if body is None or finding not in (None, _NON_STRING_KEYS, _EXACT_NUMBERS):
+        raise PayloadError("", str(finding))
     # The inspection stops at the first non-string key, so such a value can also contain exact numbers.
-    return _encoder(default, ExactEncoder).encode(value).encode() if doubt else body
+    return _get_encoder(default, ExactEncoder).encode(value).encode() if finding else body
 
 
 def rewritten(value: object, encoder: Callable[..., json.JSONEncoder] = json.JSONEncoder) -> bytes:
     """Return compact JSON for a value parsed from the output of `encode()`, without validating it again."""
-    return _encoder(None, encoder).encode(value).encode()
+    return _get_encoder(None, encoder).encode(value).encode()
 
 
 def _dump(value: object, default: Default | None) -> bytes | None:
     try:
-        return _encoder(default).encode(value).encode()
+        return _get_encoder(default).encode(value).encode()
     except (TypeError, ValueError, RecursionError):
         return None
 
 
 @lru_cache(maxsize=8)
-def _encoder(
+def _get_encoder(
     default: Default | None, cls: Callable[..., json.JSONEncoder] = json.JSONEncoder
 ) -> json.JSONEncoder:
     return cls(
         separators=(",", ":"),
         ensure_ascii=False,
         allow_nan=False,
-        default=lambda unknown: _replace(unknown, default),
+        default=lambda unknown: _apply_default(unknown, default),
     )
 
 
-def _doubt(value: object, max_depth: int) -> str | None:
+def _inspect(value: object, max_depth: int) -> str | None:
     """Report non-string keys, nesting deeper than `max_depth` or exact numbers. Return None otherwise."""
-    found = _EXACT_NUMBERS if isinstance(value, ExactNumber) else None
+    result = _EXACT_NUMBERS if isinstance(value, ExactNumber) else None
     level: list[Any] = [value] if isinstance(value, _CONTAINERS) else []
     while level and max_depth:
         max_depth -= 1
-        below = []
+        children = []
         for node in level:
             if isinstance(node, dict):
                 try:
-                    "".join(node)  # the fastest proof that every key is a string
+                    "".join(node)  # This is the fastest check that every key is a string.
                 except TypeError:
-                    return _ODD_KEYS
+                    return _NON_STRING_KEYS
                 node = node.values()
-            for child in node:  # a comprehension per node costs a third more
+            for child in node:  # A comprehension per node would be a third slower.
                 if isinstance(child, _INSPECTED):
                     if isinstance(child, _CONTAINERS):
-                        below.append(child)
+                        children.append(child)
                     else:
-                        found = _EXACT_NUMBERS
-        level = below
-    return _TOO_DEEP if level else found
+                        result = _EXACT_NUMBERS
+        level = children
+    return _TOO_DEEP if level else result
 
 
-def _replace(value: object, default: Default | None) -> str | int | float | None:
+def _apply_default(value: object, default: Default | None) -> str | int | float | None:
     with suppress(TypeError):
         if default is not None and isinstance(replacement := default(value), _SCALARS):
             return replacement
     raise _StructureFound if is_structure(value) else TypeError
 
 
-class _Search:
-    """Walks a value in document order and raises PayloadError at the first part that cannot travel.
+class _ErrorLocator:
+    """Traverses a value in document order and raises PayloadError at the first invalid part.
 
-    Odd keys may be fine, so they are looked at to the end; all other doubts are certain, and end it early.
+    Non-string keys can be valid, so all of them are checked. Any other finding is certain to be an error, and
+    is reported without a path once the search limit is reached.
     """
 
-    def __init__(self, default: Default | None, max_depth: int, doubt: str) -> None:
-        self._doubt = doubt
-        self._left = MOST_SEARCHED
+    def __init__(self, default: Default | None, max_depth: int, finding: str) -> None:
+        self._finding = finding
+        self._remaining = MOST_SEARCHED
         self._default = default
         self._max_depth = max_depth
-        self._open: set[int] = set()
+        self._ancestors: set[int] = set()
         self._path: list[object] = []
 
     def visit(self, value: object) -> None:
         if not isinstance(value, _CONTAINERS):
-            _refuse(self._scalar_fault(value), self._path)
+            _raise_if_error(self._find_scalar_error(value), self._path)
             return
-        if id(value) in self._open:
-            _refuse("contains itself", self._path)
+        if id(value) in self._ancestors:
+            _raise_if_error("contains itself", self._path)
         if len(self._path) >= self._max_depth:
-            _refuse(_TOO_DEEP, self._path)
-        self._left -= 1
-        if self._left < 0 and self._doubt != _ODD_KEYS:
-            _refuse(self._doubt, ())
-        self._open.add(id(value))
+            _raise_if_error(_TOO_DEEP, self._path)
+        self._remaining -= 1
+        if self._remaining < 0 and self._finding != _NON_STRING_KEYS:
+            _raise_if_error(self._finding, ())
+        self._ancestors.add(id(value))
         self._visit_children(value)
-        self._open.remove(id(value))
+        self._ancestors.remove(id(value))
 
     def _visit_children(self, value: Any) -> None:
         if isinstance(value, dict):
             _check_keys(value, self._path)
         for key, child in value.items() if isinstance(value, dict) else enumerate(value):
-            if not _is_harmless(child):
+            if not _is_common_scalar(child):
                 self._path.append(key)
                 self.visit(child)
                 self._path.pop()
 
-    def _scalar_fault(self, value: object) -> str | None:
+    def _find_scalar_error(self, value: object) -> str | None:
         if isinstance(value, _SCALARS):
-            return _scalar_fault(value)
+            return _find_scalar_error(value)
         try:
-            return _scalar_fault(_replace(value, self._default))
-        except Unfit as fault:
-            return str(fault)
+            return _find_scalar_error(_apply_default(value, self._default))
+        except Unfit as problem:
+            return str(problem)
         except (TypeError, ValueError, RecursionError):
             return f"a value of type {type(value).__qualname__} is not JSON serializable"
 
 
-def _is_harmless(value: object) -> bool:
-    """Pass the common scalars at once: strangers choose how many the search meets before the fault."""
+def _is_common_scalar(value: object) -> bool:
+    """Accept common scalars quickly, because untrusted input can have many of them before the error."""
     if isinstance(value, str):
         return value.isprintable()
     if isinstance(value, int | float):
@@ -254,42 +256,42 @@ def _is_harmless(value: object) -> bool:
 def _check_keys(value: dict[Any, Any], path: Sequence[object]) -> None:
     written = set()
     for key in value:
-        text = _key_text(key)
+        text = _format_key(key)
         if text is None and is_enum_key(key):
             raise _StructureFound
-        fault = (
+        problem = (
             "a key must be a string, a serializable integer, a boolean or null"
             if text is None
-            else _text_fault(text)
+            else _find_string_error(text)
         )
-        _refuse(
-            fault or ("two keys are equal after conversion to strings" if text in written else None),
+        _raise_if_error(
+            problem or ("two keys are equal after conversion to strings" if text in written else None),
             (*path, key),
         )
         written.add(text)
 
 
-def _key_text(key: object) -> str | None:
+def _format_key(key: object) -> str | None:
     if isinstance(key, str):
         return key
     if key is None or isinstance(key, bool):
         return _CONSTANT_KEYS[key]
     if isinstance(key, int):
-        return _digits(key)
+        return _format_integer(key)
     return None
 
 
-def _scalar_fault(value: str | int | float | None) -> str | None:
+def _find_scalar_error(value: str | int | float | None) -> str | None:
     if isinstance(value, str):
-        return _text_fault(value)
+        return _find_string_error(value)
     if isinstance(value, float):
         return None if isfinite(value) else "NaN and Infinity are not valid JSON numbers"
-    if isinstance(value, int) and _digits(value) is None:
+    if isinstance(value, int) and _format_integer(value) is None:
         return "an integer has too many digits"
     return None
 
 
-def _text_fault(text: str) -> str | None:
+def _find_string_error(text: str) -> str | None:
     if "\0" in text:
         return _HAS_NUL
     try:
@@ -299,19 +301,19 @@ def _text_fault(text: str) -> str | None:
     return None
 
 
-def _digits(value: int) -> str | None:
+def _format_integer(value: int) -> str | None:
     try:
         return int.__repr__(value)
     except ValueError:
         return None
 
 
-def _refuse(fault: str | None, path: Sequence[object]) -> None:
-    if fault is not None:
-        raise PayloadError("".join(f"/{_segment(key)}" for key in path), fault)
+def _raise_if_error(problem: str | None, path: Sequence[object]) -> None:
+    if problem is not None:
+        raise PayloadError("".join(f"/{_format_segment(key)}" for key in path), problem)
 
 
-def _segment(key: object) -> str:
-    """Return a step of a JSON Pointer that is safe to log and to send: printable and short."""
-    text = key if isinstance(key, str) else _key_text(key) or type(key).__qualname__
+def _format_segment(key: object) -> str:
+    """Return a short, printable JSON Pointer segment that is safe for logs and responses."""
+    text = key if isinstance(key, str) else _format_key(key) or type(key).__qualname__
     return shown(text).replace("~", "~0").replace("/", "~1")

@@ -1,4 +1,4 @@
-"""What events look like in requests, one file for each form. To add one, write it and name it here."""
+"""Request body formats. To add a format, write a module and register it in `FORMATS`."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -7,7 +7,7 @@ from typing import Final
 from . import a2a, cloudevents, mcp, plain
 from .base import Content, Event, Render, Shape
 
-# Each webhook of this form gets an event by another `webhook-id`.
+# In this format, each endpoint receives an event under a different `webhook-id`.
 MCP: Final = "mcp"
 FORMATS: Final[Mapping[str, Render]] = {
     "envelope": plain.envelope,
@@ -21,20 +21,20 @@ ENVELOPE: Final = Shape()
 
 
 def render(event: Event, shape: Shape) -> Content:
-    """Return an event in a form: the same bytes whenever it is called.
+    """Render an event in an endpoint's format. The same input always produces the same bytes.
 
-    Raises ValueError for an event whose body is no envelope of ours.
+    Raises ValueError if the event's body is not a valid envelope.
     """
     return FORMATS[shape.format](event, shape)
 
 
-def marked(content: Content, marks: Mapping[str, str | int]) -> Content:
-    """Return an event with more CloudEvents attributes, or with headers of these names in other forms."""
+def marked(content: Content, attributes: Mapping[str, str | int]) -> Content:
+    """Add CloudEvents attributes to rendered content. Other formats get them as `x-` headers."""
     if content.media_type == cloudevents.STRUCTURED:
-        return cloudevents.extended(content, marks)
+        return cloudevents.extended(content, attributes)
     prefix = "ce-" if any(name.startswith("ce-") for name, _ in content.headers) else "x-"
-    more = tuple((f"{prefix}{name}", str(value)) for name, value in marks.items())
-    return replace(content, headers=content.headers + more)
+    extra_headers = tuple((f"{prefix}{name}", str(value)) for name, value in attributes.items())
+    return replace(content, headers=content.headers + extra_headers)
 
 
 __all__ = ["ENVELOPE", "FORMATS", "MCP", "Content", "Event", "Shape", "marked", "render"]

@@ -1,4 +1,4 @@
-"""A2A 1.0, push notifications: the data alone, which is a `StreamResponse` of that protocol."""
+"""A2A 1.0 push notifications. The body is the event's data, which is an A2A `StreamResponse`."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What a format is given and gives back."""
+"""The input and output types of format renderers."""
 
 import re
 from collections.abc import Callable
@@ -7,22 +7,24 @@ from functools import cached_property
 from typing import Final, TypeAlias
 
 JSON: Final = "application/json"
-_TEXT: Final = rb'"(?:[^"\\]|\\.)*"'
-# The beginning of every envelope, as `core.envelope` writes it. Parsed as JSON it would take four times as
-# long.
+_JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
+# Matches the start of an envelope as `core.envelope` writes it. This is four times as fast as parsing JSON.
 _HEAD: Final = re.compile(
     rb'\{"id":"([\w-]+)","type":"([\w./:-]+)","api_version":%b,"occurred_at":"([^"\\]+)",'
-    rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":' % ((_TEXT,) * 3),
+    rb'"tenant_id":(null|%b),"identity_id":(?:null|%b),"sequence":(?:null|(\d+)),"data":'
+    % ((_JSON_STRING,) * 3),
     re.DOTALL,
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The form that an endpoint wants its events in. `source` is the CloudEvents attribute.
+    """An endpoint's format and payload options.
 
-    `payload` says which data it gets: `thin` all but personal fields, `fat` these too, `snapshot` the
-    `fields` alone; personal ones only if they are among the `acknowledged`, which name their types.
+    Attributes:
+        source: The CloudEvents `source` attribute.
+        payload: `thin` omits personal fields, `fat` includes them, and `snapshot` sends only `fields`.
+        acknowledged: The personal fields that may be sent, each qualified with its event type.
     """
 
     format: str = "envelope"
@@ -34,7 +36,7 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a request carries: its body, and the headers that describe it."""
+    """A request body and the headers that describe it."""
 
     body: bytes
     media_type: str = JSON
@@ -43,10 +45,11 @@ class Content:
 
 @dataclass(frozen=True)
 class Event:
-    """An event as it is stored: its envelope, and what the envelope does not say.
+    """A stored event: its envelope and additional metadata.
 
-    `schema_url` is where the schema of its data is. `replay` is the JSON of the envelope's last member, if
-    the event repeats another under an id of its own.
+    Attributes:
+        replay: The JSON of the envelope's final `replay` field, if the event is a replay with a new ID.
+        schema_url: The URL of the data's JSON Schema.
     """
 
     envelope: bytes
@@ -58,40 +61,40 @@ class Event:
 
     @cached_property
     def _head(self) -> re.Match[bytes]:
-        found = _HEAD.match(self.envelope)
-        if found is None:
+        match = _HEAD.match(self.envelope)
+        if match is None:
             raise ValueError("the body is not a valid event envelope")
-        return found
+        return match
 
     @property
     def labels(self) -> tuple[str, str, str, str | None]:
-        """Its id, its type, when it occurred, and its number among its owner's."""
-        id, event_type, occurred_at, _, number = self._head.groups()
+        """The event's ID, type, occurrence time and sequence number."""
+        id, event_type, occurred_at, _, sequence = self._head.groups()
         return (
             id.decode(),
             event_type.decode(),
             occurred_at.decode(),
-            None if number is None else number.decode(),
+            None if sequence is None else sequence.decode(),
         )
 
     @property
     def tenant(self) -> bytes:
-        """The JSON of its tenant's id."""
+        """The tenant ID as JSON."""
         return self._head[4]
 
     @property
-    def _end(self) -> int:
+    def _data_end(self) -> int:
         after = 1 if self.replay is None else len(b',"replay":}') + len(self.replay.encode())
         return len(self.envelope) - after
 
     @property
     def data(self) -> bytes:
         """The JSON of `data`, exactly as it was emitted."""
-        return self.envelope[self._head.end() : self._end]
+        return self.envelope[self._head.end() : self._data_end]
 
     def with_data(self, data: bytes) -> "Event":
-        """Return the event with other data."""
-        before, after = self.envelope[: self._head.end()], self.envelope[self._end :]
+        """Return a copy of the event with its data replaced."""
+        before, after = self.envelope[: self._head.end()], self.envelope[self._data_end :]
         return replace(self, envelope=before + data + after)
 
 

@@ -1,7 +1,7 @@
-"""CloudEvents 1.0.2 over HTTP: one JSON object, or the data with the attributes as headers.
+"""CloudEvents 1.0.2 over HTTP, in structured and binary content mode.
 
-The tenant's id is in neither: it is the host's own. Attributes without a value are left out, for SDKs fail on
-null.
+The tenant ID is internal to the sending project, so neither mode includes it. Attributes without a value are
+omitted, because CloudEvents SDKs fail on null.
 """
 
 import re
@@ -15,58 +15,58 @@ from .base import JSON, Content, Event, Shape
 
 STRUCTURED: Final = "application/cloudevents+json"
 BATCH: Final = "application/cloudevents-batch+json"
-# RFC 3986: what may stand in a URI-reference.
+# The characters that RFC 3986 allows in a URI reference.
 SOURCE: Final = re.compile(r"(?:[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2}){1,500}")
 # Core specification, "Type System": strings hold neither control characters nor noncharacters.
 _FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
-# HTTP binding, 3.1.3.2: what is not percent-encoded in a header.
-_PLAIN: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
+# The characters that are not percent-encoded in a header (HTTP binding, section 3.1.3.2).
+_HEADER_SAFE_CHARACTERS: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 
 
 def structured(event: Event, shape: Shape) -> Content:
-    """Return the event as one JSON object, `data` as it was emitted."""
-    attributes = {**_attributes(event, shape), "datacontenttype": JSON}
-    members = ",".join([f'"{name}":{_quoted(value)}' for name, value in attributes.items()])
-    return Content(b'{%b,"data":%b}' % (members.encode(), event.data), STRUCTURED)
+    """Render the event as one JSON object with `data` unchanged."""
+    attributes = {**_build_attributes(event, shape), "datacontenttype": JSON}
+    fields = ",".join([f'"{name}":{_quoted(value)}' for name, value in attributes.items()])
+    return Content(b'{%b,"data":%b}' % (fields.encode(), event.data), STRUCTURED)
 
 
 def binary(event: Event, shape: Shape) -> Content:
-    """Return the data as it was emitted, the attributes as headers."""
-    attributes = _attributes(event, shape)
+    """Render the event's data as the body and its attributes as headers."""
+    attributes = _build_attributes(event, shape)
     headers = tuple((f"ce-{name}", header_value(value)) for name, value in attributes.items())
     return Content(event.data, JSON, headers)
 
 
 def extended(content: Content, attributes: Mapping[str, str | int]) -> Content:
-    """Return a structured event with more attributes, before its own."""
+    """Prepend attributes to a structured event."""
     return Content(b"%b,%b" % (dumps(attributes).encode()[:-1], content.body[1:]), STRUCTURED)
 
 
 def header_value(text: str) -> str:
-    """Return an attribute's value as it stands in headers, of HTTP and of NATS alike."""
-    return quote(text, safe=_PLAIN)
+    """Percent-encode an attribute value for an HTTP or NATS header."""
+    return quote(text, safe=_HEADER_SAFE_CHARACTERS)
 
 
 def batch(bodies: Iterable[bytes]) -> Content:
-    """Return several structured events as one list, for receivers that asked for that."""
+    """Combine structured events into a JSON array, for receivers that accept batches."""
     return Content(b"[%b]" % b",".join(bodies), BATCH)
 
 
-def _attributes(event: Event, shape: Shape) -> dict[str, str]:
-    id, event_type, occurred_at, number = event.labels
-    found = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
+def _build_attributes(event: Event, shape: Shape) -> dict[str, str]:
+    id, event_type, occurred_at, sequence = event.labels
+    attributes = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
     if event.schema_url:
-        found["dataschema"] = event.schema_url
+        attributes["dataschema"] = event.schema_url
     if event.subject:
-        found["subject"] = _FORBIDDEN.sub(" ", event.subject)
-    found["time"] = occurred_at
-    if number is not None:
-        # As text, for integers here end at 2,147,483,647: once to be read, once to be sorted.
-        found["seq"], found["sequence"] = number, number.zfill(20)
+        attributes["subject"] = _FORBIDDEN.sub(" ", event.subject)
+    attributes["time"] = occurred_at
+    if sequence is not None:
+        # Both are strings because CloudEvents integers are limited to 32 bits. The padded one is sortable.
+        attributes["seq"], attributes["sequence"] = sequence, sequence.zfill(20)
     if event.environment:
-        found["environment"] = event.environment
+        attributes["environment"] = event.environment
     if event.traceparent:
-        found["traceparent"] = event.traceparent
+        attributes["traceparent"] = event.traceparent
     if event.replay:
-        found["replayof"] = loads(event.replay)["original_event_id"]
-    return found
+        attributes["replayof"] = loads(event.replay)["original_event_id"]
+    return attributes

@@ -1,4 +1,4 @@
-"""`envelope`: the event as it was emitted, with its id, type and time around it. `raw`: its data alone."""
+"""The `envelope` format, which wraps the data with its ID, type and time, and the `raw` format."""
 
 from .base import Content, Event, Shape
 
@@ -9,5 +9,5 @@ def envelope(event: Event, shape: Shape) -> Content:
 
 
 def raw(event: Event, shape: Shape) -> Content:
-    """Return the data; what it is about, the headers say."""
+    """Return only the data. The request headers identify the event."""
     return Content(event.data)

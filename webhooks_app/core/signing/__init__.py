@@ -1,4 +1,4 @@
-"""Signatures, one file for each scheme. Add another by writing one and naming it here."""
+"""Signature schemes. To add a scheme, write a module and register it in `SCHEMES`."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -14,11 +14,10 @@ SCHEMES: Final[Mapping[str, Scheme]] = {
 
 
 def sign_request(request: Unsigned, keys: Sequence[SigningKey]) -> Headers:
-    """Return the headers that sign a request, by all schemes of the keys, which come newest first.
+    """Return the signature headers for every scheme of `keys`, which must be ordered newest first.
 
-    Those of Standard Webhooks stand in one header, separated by a space ("Webhook headers"); others that
-    share one are a list as HTTP has it. Raises SigningError when there is no key, or nothing can be signed
-    with it.
+    Standard Webhooks signatures share one header and are separated by spaces. Other repeated headers are
+    joined with commas. Raises SigningError if there is no key or signing fails.
     """
     if not keys:
         raise SigningError("no_key")
@@ -26,33 +25,33 @@ def sign_request(request: Unsigned, keys: Sequence[SigningKey]) -> Headers:
     for key in keys:
         for name in key.schemes:
             by_scheme.setdefault(name, []).append(key)
-    found: dict[str, str] = {}
-    for scheme, its_keys in by_scheme.items():
-        for name, value in _scheme(scheme).sign(request, its_keys):
-            if found.setdefault(name, value) != value:
-                found[name] += (" " if name == SIGNATURE else ", ") + value
-    return tuple(found.items())
+    headers: dict[str, str] = {}
+    for scheme, scheme_keys in by_scheme.items():
+        for name, value in _get_scheme(scheme).sign(request, scheme_keys):
+            if headers.setdefault(name, value) != value:
+                headers[name] += (" " if name == SIGNATURE else ", ") + value
+    return tuple(headers.items())
 
 
 def key_kinds(schemes: Sequence[str]) -> dict[str, list[str]]:
-    """Return the kinds of key that schemes need, in their order, each with the schemes that share it."""
+    """Group schemes by the type of key that they need, preserving their order."""
     kinds: dict[str, list[str]] = {}
     for name in schemes:
-        kinds.setdefault(_scheme(name).kind, []).append(name)
+        kinds.setdefault(_get_scheme(name).kind, []).append(name)
     return kinds
 
 
 def new_key(schemes: Sequence[str], random: bytes) -> Key:
-    """Return a new key for schemes that share one."""
+    """Generate a key for schemes that use the same key type."""
     (kind,) = key_kinds(schemes)
     return KEYS[kind].made_from(random)
 
 
-def _scheme(name: str) -> Scheme:
-    found = SCHEMES.get(name)
-    if found is None:
+def _get_scheme(name: str) -> Scheme:
+    scheme = SCHEMES.get(name)
+    if scheme is None:
         raise SigningError("unknown_scheme")
-    return found
+    return scheme
 
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""What a signature scheme is given and gives back."""
+"""The input and output types of signature schemes."""
 
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -14,10 +14,10 @@ _MESSAGE_ID: Final = re.compile(r"[!-\-/-~]{1,256}")
 
 
 class SigningError(ValueError):
-    """What cannot be signed, as a `code`.
+    """A request cannot be signed.
 
-    `unknown_scheme` `no_key` `bad_key` `bad_id` `bad_timestamp` · `no_library` (the scheme's is not
-    installed) · `no_answer` (from the service that holds the key).
+    `code` is `unknown_scheme`, `no_key`, `bad_key`, `bad_id`, `bad_timestamp`, `no_library` (the scheme's
+    library is not installed) or `no_answer` (the key service did not respond).
     """
 
     def __init__(self, code: str) -> None:
@@ -27,10 +27,15 @@ class SigningError(ValueError):
 
 @dataclass(slots=True)
 class Unsigned:
-    """A request without its signature. `timestamp` is the time of this attempt in whole seconds since 1970.
+    """A request to be signed.
 
-    `hash_header` is the name of the header for the scheme `sha256`. Raises TypeError for a timestamp that is
-    no int, SigningError for one before 1970, and for an id that is empty, not visible ASCII or has a dot.
+    Attributes:
+        timestamp: The Unix time of this attempt in seconds.
+        hash_header: The header name for the `sha256` scheme.
+
+    Raises:
+        TypeError: The timestamp is not an int.
+        SigningError: The timestamp is negative, or the ID is empty, is not visible ASCII or contains a dot.
     """
 
     id: str
@@ -51,13 +56,13 @@ class Unsigned:
 
     @property
     def content(self) -> bytes:
-        """What Standard Webhooks signs."""
+        """The signed content as defined by Standard Webhooks."""
         return b"%b.%d.%b" % (self.id.encode("ascii"), self.timestamp, self.body)
 
 
 @dataclass(frozen=True, slots=True)
 class SigningKey:
-    """A key of an endpoint, and the schemes that it signs by. `id` names it to receivers."""
+    """An endpoint's key and the schemes that use it. `id` identifies the key to receivers."""
 
     schemes: tuple[str, ...]
     key: Key = field(repr=False)
@@ -65,7 +70,7 @@ class SigningKey:
 
 
 class Scheme(NamedTuple):
-    """A way to sign. `kind` is that of its keys; `sign` returns a header for each key, or one for all."""
+    """A signature scheme. `kind` is its key type. `sign` returns one header per key or a combined header."""
 
     name: str
     kind: str

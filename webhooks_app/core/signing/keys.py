@@ -1,6 +1,6 @@
-"""Keys that sign webhooks: a `whsec_` is shared with the receiver, of a pair it gets the public half.
+"""Signing keys: shared `whsec_` secrets, and key pairs whose public key is given to the receiver.
 
-Standard Webhooks 1.0.0, "Signature scheme". Of all texts that mean the same key only one is stored and shown.
+Keys are stored and displayed in one canonical encoding (Standard Webhooks 1.0.0, "Signature scheme").
 `cryptography` is imported on first use, because Django loads this module at startup.
 """
 
@@ -10,26 +10,26 @@ from collections.abc import Mapping
 from typing import Any, ClassVar, Final, Protocol, Self
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
-# What a new key is made of; more than P-256 needs, so that no scalar is likelier than another.
+# The random input for a new key. This is more than P-256 needs, which avoids modulo bias.
 RANDOM_BYTES: Final = 48
 
 
 class SecretError(ValueError):
-    """A text that is no key; the message never holds any of it."""
+    """A string is not a valid key. The message never contains any part of the string."""
 
     code = "invalid_secret"
 
 
 class Key(Protocol):
-    """A key as it signs. `public` is what receivers verify with; None: they have the key itself."""
+    """The interface of a signing key."""
 
     @property
     def text(self) -> str:
-        """Return its one spelling, to be sealed."""
+        """Return the canonical encoding, which is encrypted for storage."""
 
     @property
     def public(self) -> str | None:
-        """Return the public half."""
+        """Return the public key, or None for a shared secret."""
 
     def sign(self, content: bytes) -> bytes:
         """Return the signature."""
@@ -46,7 +46,7 @@ class Secret:
     def __init__(self, raw: bytes) -> None:
         if len(raw) not in self.SIZES:
             raise SecretError(f"a secret must contain {self.SIZES[0]} to {self.SIZES[-1]} bytes")
-        self.raw, self.text = raw, self.PREFIX + _to_text(raw)
+        self.raw, self.text = raw, self.PREFIX + _encode_base64(raw)
 
     @classmethod
     def made_from(cls, random: bytes) -> Self:
@@ -55,8 +55,8 @@ class Secret:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the secret that a text spells. Raises SecretError for any other spelling."""
-        return cls(_from_text(text, cls.PREFIX, cls.SIZES))
+        """Parse a secret. Raises SecretError unless it is canonically encoded."""
+        return cls(_decode_key(text, cls.PREFIX, cls.SIZES))
 
     def sign(self, content: bytes) -> bytes:
         """Return the HMAC-SHA256."""
@@ -64,7 +64,7 @@ class Secret:
 
 
 class Ed25519:
-    """A pair of which we sign with `whsk_`, and the receiver verifies with `whpk_`."""
+    """An Ed25519 key pair. The private key has the prefix `whsk_`, and the public key `whpk_`."""
 
     PREFIX: ClassVar = "whsk_"
     __slots__ = ("_private", "public", "text")
@@ -73,32 +73,32 @@ class Ed25519:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
         self._private = Ed25519PrivateKey.from_private_bytes(seed)
-        self.text, self.public = self.PREFIX + _to_text(seed), public_text(self._private.public_key())
+        self.text, self.public = self.PREFIX + _encode_base64(seed), public_text(self._private.public_key())
 
     @classmethod
     def made_from(cls, random: bytes) -> Self:
-        """Return a new pair."""
+        """Generate a key pair from random bytes."""
         return cls(random[:32])
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the pair that a text spells: the seed, alone or with the public half behind it.
+        """Parse a private key, which is a seed optionally followed by the public key.
 
-        Raises SecretError, also when the public half is another key's.
+        Raises SecretError if the encoding is invalid or the public key does not match the seed.
         """
-        raw = _from_text(text, cls.PREFIX, (32, 64))
-        found = cls(raw[:32])
-        if raw[32:] and found.public != PUBLIC_PREFIX + _to_text(raw[32:]):
+        raw = _decode_key(text, cls.PREFIX, (32, 64))
+        key = cls(raw[:32])
+        if raw[32:] and key.public != PUBLIC_PREFIX + _encode_base64(raw[32:]):
             raise SecretError("the embedded public key does not match the private key")
-        return found
+        return key
 
     def sign(self, content: bytes) -> bytes:
-        """Return the signature, of 64 bytes."""
+        """Return the 64-byte signature."""
         return self._private.sign(content)
 
 
 class Es256:
-    """A pair on the curve P-256, which most key services know. Its private text is never shown."""
+    """A P-256 key pair, which most key services support. The private key is never displayed."""
 
     PREFIX: ClassVar = "es256_"
     __slots__ = ("_private", "public", "text")
@@ -107,27 +107,27 @@ class Es256:
         from cryptography.hazmat.primitives.asymmetric import ec
 
         self._private = ec.derive_private_key(int.from_bytes(scalar), ec.SECP256R1())
-        self.text, self.public = self.PREFIX + _to_text(scalar), public_text(self._private.public_key())
+        self.text, self.public = self.PREFIX + _encode_base64(scalar), public_text(self._private.public_key())
 
     @classmethod
     def made_from(cls, random: bytes) -> Self:
-        """Return a new pair (FIPS 186-5, A.2.1)."""
-        return cls((int.from_bytes(random) % (_ORDER - 1) + 1).to_bytes(32))
+        """Generate a key pair from random bytes (FIPS 186-5, A.2.1)."""
+        return cls((int.from_bytes(random) % (_P256_ORDER - 1) + 1).to_bytes(32))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the pair that a sealed text spells. Raises SecretError."""
-        return cls(_from_text(text, cls.PREFIX, (32,)))
+        """Parse a stored private key. Raises SecretError if it is invalid."""
+        return cls(_decode_key(text, cls.PREFIX, (32,)))
 
     def sign(self, content: bytes) -> bytes:
-        """Return the signature, of 64 bytes."""
+        """Return the 64-byte signature."""
         from cryptography.hazmat.primitives.asymmetric import ec
         from cryptography.hazmat.primitives.hashes import SHA256
 
         return plain_es256(self._private.sign(content, ec.ECDSA(SHA256())))
 
 
-_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+_P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 PUBLIC_PREFIX: Final = "whpk_"
 KEYS: Final[Mapping[str, type[Secret] | type[Ed25519] | type[Es256]]] = {
     SECRET: Secret,
@@ -137,20 +137,20 @@ KEYS: Final[Mapping[str, type[Secret] | type[Ed25519] | type[Es256]]] = {
 
 
 def parse_key(text: object) -> Secret | Ed25519 | Es256:
-    """Return the key that a text spells, white space around it ignored.
+    """Parse a key of any type, ignoring surrounding whitespace.
 
-    Raises SecretError for everything but its one spelling: another, a missing or a doubled prefix, the
-    url-safe alphabet, missing padding, white space inside, left-over bits, and keys too short or too long.
+    Raises SecretError for a non-canonical encoding: a wrong, missing or repeated prefix, URL-safe base64,
+    missing padding, inner whitespace, nonzero trailing bits or an invalid length.
     """
-    found = text.strip() if isinstance(text, str) else ""
+    key = text.strip() if isinstance(text, str) else ""
     for kind in KEYS.values():
-        if found.startswith(kind.PREFIX):
-            return kind.parse(found)
+        if key.startswith(kind.PREFIX):
+            return kind.parse(key)
     raise SecretError(f"a secret must start with {Secret.PREFIX}, and a private key with {Ed25519.PREFIX}")
 
 
 def plain_es256(signature: bytes) -> bytes:
-    """Return an ECDSA signature as its two numbers of 32 bytes, which services tend to give as DER."""
+    """Convert an ECDSA signature to two 32-byte integers. Key services usually return DER."""
     from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
     if len(signature) == 64:
@@ -159,9 +159,9 @@ def plain_es256(signature: bytes) -> bytes:
 
 
 def public_text(key: object) -> str:
-    """Return a public key as it is shown: `whpk_…` for Ed25519, the base64 of its DER for P-256.
+    """Format a public key for display: `whpk_…` for Ed25519, or base64 DER for P-256.
 
-    `key` is one of the library's, or its DER or PEM. Raises SecretError for a key of another kind.
+    `key` is a `cryptography` key object, DER or PEM. Raises SecretError for other key types.
     """
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -178,9 +178,9 @@ def public_text(key: object) -> str:
         except ValueError:
             raise SecretError("a public key must be in DER or PEM format") from None
     if isinstance(key, Ed25519PublicKey):
-        return PUBLIC_PREFIX + _to_text(key.public_bytes_raw())
+        return PUBLIC_PREFIX + _encode_base64(key.public_bytes_raw())
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1):
-        return _to_text(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
+        return _encode_base64(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
     raise SecretError("a public key must be an Ed25519 or P-256 key")
 
 
@@ -188,21 +188,21 @@ def jwk(public: str) -> dict[str, Any]:
     """Return a public key as a JSON Web Key (RFC 7517, 8037)."""
     if public.startswith(PUBLIC_PREFIX):
         raw = base64.b64decode(public.removeprefix(PUBLIC_PREFIX))
-        return {"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "x": _to_url(raw)}
+        return {"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "use": "sig", "x": _encode_base64url(raw)}
     point = base64.b64decode(public)[-64:]
-    x, y = _to_url(point[:32]), _to_url(point[32:])
+    x, y = _encode_base64url(point[:32]), _encode_base64url(point[32:])
     return {"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "x": x, "y": y}
 
 
-def _to_text(raw: bytes) -> str:
+def _encode_base64(raw: bytes) -> str:
     return base64.b64encode(raw).decode("ascii")
 
 
-def _to_url(raw: bytes) -> str:
+def _encode_base64url(raw: bytes) -> str:
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
-def _from_text(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes:
+def _decode_key(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes:
     encoded = text.removeprefix(prefix)
     try:
         raw = base64.b64decode(encoded, validate=True) if len(encoded) <= 4 * -(-sizes[-1] // 3) else b""
@@ -210,7 +210,7 @@ def _from_text(text: str, prefix: str, sizes: range | tuple[int, ...]) -> bytes:
         raise SecretError("a key must be standard base64 with padding") from None
     if len(raw) not in sizes:
         raise SecretError(f"a key of this type must contain {sizes[0]} to {sizes[-1]} bytes")
-    # Encoding again is the strictest check there is: one key has one spelling.
-    if _to_text(raw) != encoded:
+    # Encoding the bytes again detects every non-canonical encoding.
+    if _encode_base64(raw) != encoded:
         raise SecretError("a key must be standard base64 with padding")
     return raw

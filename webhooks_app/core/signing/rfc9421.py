@@ -1,6 +1,6 @@
 """`rfc9421` and `rfc9421-es256`: HTTP Message Signatures (RFC 9421) over the request and its Content-Digest.
 
-What is signed is short whatever the body's size, so a key service can do it.
+The signature base is short regardless of the body's size, so a key service can sign it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,17 +16,18 @@ from .keys import ES256 as ES256_KEYS
 if TYPE_CHECKING:
     from http_message_signatures import HTTPMessageSigner
 
-# Neither scheme nor query: proxies in front of receivers change the one, and the other may hold a secret.
+# The URL scheme is not signed because proxies change it. The query is not signed because it can hold a
+# secret.
 COVERED = ("@method", "@authority", "@path", "content-type", "content-digest", ID)
 
 
-# The newest key's stays the same, so that verifiers may ask for it.
+# The newest key always uses the same label, so that verifiers can select its signature.
 _LABELS = {ED25519_KEYS: "webhook", ES256_KEYS: "webhook-es256"}
 
 
 @dataclass(slots=True)
 class _Message:
-    """A request as the library wants it; it writes the signature into the headers."""
+    """The request object that the library expects. The library adds the signature to `headers`."""
 
     method: str
     url: str
@@ -34,7 +35,7 @@ class _Message:
 
 
 def is_installed() -> bool:
-    """Whether the library is: the extra `rfc9421`."""
+    """Return whether the library from the `rfc9421` extra is installed."""
     try:
         import http_message_signatures  # noqa: F401
     except ImportError:
@@ -42,35 +43,35 @@ def is_installed() -> bool:
     return True
 
 
-def _signer(kind: str) -> "HTTPMessageSigner":
+def _build_signer(kind: str) -> "HTTPMessageSigner":
     try:
         from http_message_signatures import HTTPMessageSigner, algorithms
     except ImportError:
         raise SigningError("no_library") from None
-    known = {ED25519_KEYS: algorithms.ED25519, ES256_KEYS: algorithms.ECDSA_P256_SHA256}
-    return HTTPMessageSigner(signature_algorithm=known[kind])
+    algorithm_by_kind = {ED25519_KEYS: algorithms.ED25519, ES256_KEYS: algorithms.ECDSA_P256_SHA256}
+    return HTTPMessageSigner(signature_algorithm=algorithm_by_kind[kind])
 
 
 def _sign(request: Unsigned, keys: Sequence[SigningKey], kind: str) -> Iterator[tuple[str, str]]:
-    signer = _signer(kind)
-    given = {"content-type": request.content_type, ID: request.id}
-    # The query is not signed, and the library refuses some that are common.
-    message = _Message(request.method, request.url.partition("?")[0], dict(given))
-    for place, each in enumerate(keys):
-        name = _LABELS[kind] + (f"-{place + 1}" if place else "")
+    signer = _build_signer(kind)
+    input_headers = {"content-type": request.content_type, ID: request.id}
+    # The query is not signed, and the library rejects some common query strings.
+    message = _Message(request.method, request.url.partition("?")[0], dict(input_headers))
+    for index, signing_key in enumerate(keys):
+        name = _LABELS[kind] + (f"-{index + 1}" if index else "")
         prepared = signer.prepare(
             message,
-            key_id=each.id,
+            key_id=signing_key.id,
             created=datetime.fromtimestamp(request.timestamp, UTC),
             label=name,
             tag=name,
             covered_component_ids=COVERED,
             body=request.body,
-            use_existing_digest=place > 0,
+            use_existing_digest=index > 0,
         )
-        signature = each.key.sign(prepared.signature_base)
-        signer.apply(message, prepared, signature, append_if_signature_exists=place > 0)
-    yield from ((name, value) for name, value in message.headers.items() if name not in given)
+        signature = signing_key.key.sign(prepared.signature_base)
+        signer.apply(message, prepared, signature, append_if_signature_exists=index > 0)
+    yield from ((name, value) for name, value in message.headers.items() if name not in input_headers)
 
 
 ED25519 = Scheme("rfc9421", ED25519_KEYS, lambda request, keys: _sign(request, keys, ED25519_KEYS))

@@ -1,7 +1,7 @@
-"""`sha256`: hex of the body's HMAC-SHA256, for receivers that were built for GitHub's form or a similar one.
+"""`sha256`: the body's HMAC-SHA256 in hex, for receivers that expect GitHub-style signatures.
 
-It covers neither id nor time, so whoever records a request can repeat it. The key is the secret's text as it
-stands, prefix and all.
+The signature covers neither the ID nor the timestamp, so it does not prevent replay attacks. The HMAC key is
+the secret's literal string, including its prefix.
 """
 
 import hmac
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from .base import Scheme, SigningKey, Unsigned
 from .keys import SECRET
 
-# The form has no list: during an overlap the older key has a header of its own.
+# The header holds only one signature, so the previous key uses a second header during a rotation.
 NAMES = ("{}", "{}-Previous")
 
 

@@ -57,9 +57,9 @@ def test_a_server_in_trouble_is_one_cause_however_it_fails() -> None:
 @pytest.mark.parametrize(
     ("error", "state", "words"),
     [
-        ("", "expired", "too old"),
-        ("event_unavailable", "expired", "too old"),
-        ("", "window_exceeded", "longer than"),
+        ("", "expired", "expired before"),
+        ("event_unavailable", "expired", "expired before"),
+        ("", "window_exceeded", "retry window"),
         ("endpoint_disabled", "dead_lettered", "disabled"),
         ("ssrf_blocked", "failed_permanent", "not public"),
     ],
@@ -71,19 +71,19 @@ def test_events_that_were_never_sent_have_a_reason_too(error: str, state: str, w
 
 
 def test_a_message_says_who_has_to_mend_it() -> None:
-    cause = Cause("status_500", "acme's server answers 500.", "Look into its log.")
+    cause = Cause("status_500", "acme's server returned 500.", "Look into its log.")
     told = alerts.fails("acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up")
-    assert told.headline == "acme's server answers 500."
+    assert told.headline == "acme's server returned 500."
     assert told.more == (
         "40 webhooks have failed since 12:00: 3 events waiting, 1 given up. "
         "The receiver must fix this: Look into its log."
     )
-    ours = Cause("disabled", "The webhook is disabled.", "Enable it.", FixedBy.SENDER)
+    ours = Cause("disabled", "The webhook is disabled.", "Enable the webhook.", FixedBy.SENDER)
     assert (
         alerts.fails("acme", ours, "12:00", webhooks=1, counts="").headline
         == "acme: The webhook is disabled."
     )
-    assert "You can fix this: Enable it." in alerts.gives_up("acme", ours, "12:00", "1 event").more
+    assert "You can fix this: Enable the webhook." in alerts.gives_up("acme", ours, "12:00", "1 event").more
 
 
 def test_many_causes_fit_into_one_message() -> None:
@@ -112,7 +112,7 @@ def test_names_add_no_header_and_no_control_character() -> None:
     ],
 )
 def test_names_become_no_mention_and_no_link(name: str) -> None:
-    told = for_chat(f"{name}'s server answers 500.")
+    told = for_chat(f"{name}'s server returned 500.")
     assert name not in told
     assert "<" not in told
     assert not any(sign in told for sign in ("@h", "@U", "#g", "](", "://", "www.e"))

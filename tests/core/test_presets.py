@@ -212,12 +212,12 @@ def test_strict_defers_three_times_for_free(value: str) -> None:
 
 def test_exponential_fits_fourteen_attempts_into_its_three_days() -> None:
     offsets, outcome = play(EXPONENTIAL, reply(500))
-    assert offsets == [30 * (2**count - 1) for count in range(14)]
-    assert round(offsets[-1] / HOUR, 1) == 68.3
+    assert offsets == [*(30 * (2**count - 1) for count in range(14)), 3 * DAY - 60]
+    assert round(offsets[-2] / HOUR, 1) == 68.3
     assert (outcome.state, outcome.error) == ("exhausted", "status_5xx")
 
 
-@given(st.lists(st.floats(0, 1, exclude_max=True), min_size=14, max_size=14))
+@given(st.lists(st.floats(0, 1, exclude_max=True), min_size=15, max_size=15))
 def test_the_window_ends_exponential_whatever_the_jitter(jitters: list[float]) -> None:
     seen: list[int] = []
 
@@ -227,15 +227,16 @@ def test_the_window_ends_exponential_whatever_the_jitter(jitters: list[float]) -
 
     offsets, outcome = play(EXPONENTIAL, reply(500), jitter)
     assert outcome.state == "exhausted"
-    assert max(seen) <= 13
-    assert offsets[-1] < 3 * DAY
+    assert max(seen) <= 14
+    assert 3 * DAY - 60 <= offsets[-1] < 3 * DAY
     assert 13 <= len(offsets) <= 15
 
 
 def test_even_the_smallest_jitter_leaves_the_end_to_the_window() -> None:
     offsets, outcome = play(EXPONENTIAL, reply(500), lambda _: 0.0)
-    assert len(offsets) == 14
-    assert outcome.step == 13 < len(EXPONENTIAL.waits)
+    assert len(offsets) == 15
+    assert offsets[-1] == 3 * DAY - 60
+    assert outcome.step == len(EXPONENTIAL.waits)
 
 
 def test_a_retry_after_may_ask_exponential_for_all_of_the_time_left() -> None:

@@ -5,7 +5,7 @@ x-app: &app
   init: true
   restart: unless-stopped
   # Lets a worker finish its open requests. Raise it if your policies use longer timeouts than the presets.
-  stop_grace_period: 30s
+  stop_grace_period: 75s
   environment:
     ALLOWED_HOSTS: ${ALLOWED_HOSTS:-localhost,127.0.0.1}
     CACHE_URL: ${CACHE_URL:-rediscache://redis:6379/1}

@@ -56,7 +56,7 @@ def test_services(services: dict[str, Any]):
 def test_every_service_has_a_health_check_and_time_to_stop(services: dict[str, Any]):
     for name, service in services.items():
         assert service["healthcheck"].get("test") or name == "migrate", name
-        assert service["stop_grace_period"] == "30s", name
+        assert service["stop_grace_period"] == ("75s" if name in APP_SERVICES else "30s"), name
 
 
 @pytest.mark.parametrize("name", ["web", "worker", "beat"])

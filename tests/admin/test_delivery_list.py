@@ -13,7 +13,7 @@ from tests.admin import rows
 from tests.admin.pages import list_url, listed, page_url
 from webhooks_app.actions.jobs.bulk_retry import STATUSES
 from webhooks_app.admin import base
-from webhooks_app.admin.deliveries import ENDS
+from webhooks_app.admin.deliveries import STATUS_LABELS
 from webhooks_app.core.states import ERRORS, State
 from webhooks_app.models import Delivery, EndpointState
 from webhooks_app.pages.deliveries import ANSWERS, LOOKS
@@ -111,7 +111,7 @@ def test_what_was_left_out_is_told(boss: Client, monkeypatch: pytest.MonkeyPatch
         ended("delivered")
     told = "were looked through"
     assert told not in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
-    monkeypatch.setattr(base, "RECENT", 2)
+    monkeypatch.setattr(base, "MAX_SCANNED_ROWS", 2)
     assert f"newest 2 {told}" in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
 
 
@@ -132,7 +132,7 @@ def test_pages_lead_to_older_and_newer_ones(boss: Client) -> None:
 
 def test_every_code_has_a_name() -> None:
     assert ANSWERS.keys() == ERRORS
-    assert ENDS.keys() == STATUSES.keys()
+    assert STATUS_LABELS.keys() == STATUSES.keys()
 
 
 def test_who_may_not_see_webhooks_reads_no_names_of_them(staff: Callable[..., Client]) -> None:

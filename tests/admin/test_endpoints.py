@@ -173,7 +173,7 @@ def test_a_new_url_with_open_deliveries_needs_a_word(boss: Client) -> None:
     rows.delivery(endpoint)
     url = settings_url(endpoint.pk)
     answer = boss.post(url, form(boss, url, url="https://moved.customer.com/"))
-    assert "still open" in answer.content.decode()
+    assert "still pending" in answer.content.decode()
     assert fresh(endpoint).url == rows.URL
     boss.post(url, form(boss, url, url="https://moved.customer.com/", retarget_pending="on"))
     assert fresh(endpoint).url == "https://moved.customer.com/"
@@ -213,7 +213,7 @@ def test_switches_of_the_list_are_actions(boss: Client, action: str, audited: st
 
 
 def test_too_many_at_once_are_refused(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("webhooks_app.admin.endpoints.MAX_SWITCHED", 1)
+    monkeypatch.setattr("webhooks_app.admin.endpoints.MAX_SELECTED", 1)
     endpoints = [rows.endpoint(), rows.endpoint()]
     sent = {"action": "pause_selected", "_selected_action": [each.pk for each in endpoints]}
     assert "at most 1." in boss.post(list_url("endpoint"), sent, follow=True).content.decode()

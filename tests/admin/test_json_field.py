@@ -88,7 +88,7 @@ def test_what_is_json_is_its_value(text: str, value: Any) -> None:
 def test_a_form_judges_each_text_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Django asks a field for its value dozens of times, and the text may be long."""
     judged: list[str] = []
-    monkeypatch.setattr(module, "_json_fault", judged.append)
+    monkeypatch.setattr(module, "_find_json_error", judged.append)
     for _ in range(2):
         field = deepcopy(JsonField())
         for _ in range(3):

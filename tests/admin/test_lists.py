@@ -109,7 +109,7 @@ def test_a_free_look_up_is_refused(boss: Client, model: str) -> None:
 
 
 def test_pages_beyond_the_cap_do_not_exist(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(base, "COUNT_CAP", 3)
+    monkeypatch.setattr(base, "MAX_COUNTED_ROWS", 3)
     for _ in range(5):
         rows.event()
     answer = boss.get(list_url("event"))
@@ -220,7 +220,7 @@ def test_events_and_deliveries_are_found_by_order_and_customer(boss: Client, ter
 def test_a_customers_exact_id_goes_before_those_that_begin_alike(
     boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "OF_EACH", 2)
+    monkeypatch.setattr(events, "MAX_MATCHES_PER_FIELD", 2)
     Tenant.objects.bulk_create(Tenant(id=each) for each in ("12", "120"))
     quiet = rows.event(tenant_id="12")
     busy = [rows.event(tenant_id="120") for _ in range(3)]
@@ -261,7 +261,7 @@ def test_a_state_is_looked_for_among_what_the_search_found(
     arrived = rows.delivery(quiet, state="delivered")
     alive = rows.delivery(quiet)
     newer = [rows.delivery(busy, state="delivered").pk for _ in range(3)]
-    monkeypatch.setattr(base, "RECENT", 3)
+    monkeypatch.setattr(base, "MAX_SCANNED_ROWS", 3)
     assert listed(boss, "delivery", state="delivered") == newer[::-1]
     assert listed(boss, "delivery", state="delivered", q=quiet.public_id) == [arrived.pk]
     assert listed(boss, "delivery", state="waiting", q=quiet.public_id) == [alive.pk]

@@ -106,8 +106,8 @@ def test_what_is_past_its_retention_is_not_offered(boss: Client) -> None:
     [
         ({"since": "yesterday"}, "Enter a valid date/time."),
         ({"since": "2026-10-02 00:00", "until": "2026-10-01 00:00"}, "must be later than since"),
-        ({"cursor": "<script>alert(1)</script>"}, "must be the cursor of a page before"),
-        ({"cursor": "9" * 18 + "." + "9" * 18}, "must be the cursor of a page before"),
+        ({"cursor": "<script>alert(1)</script>"}, "must be a cursor returned by a previous page"),
+        ({"cursor": "9" * 18 + "." + "9" * 18}, "must be a cursor returned by a previous page"),
         ({"since": "\x00"}, "Enter a valid date/time."),
     ],
 )

@@ -54,7 +54,7 @@ def test_deliveries_are_cancelled_and_refusals_told(boss: Client) -> None:
     waiting, ended = job(due_at=timezone.now()), job(state="exhausted", finished_at=timezone.now())
     answer = boss.post(list_url("delivery"), chosen("cancel_selected", waiting, ended), follow=True)
     assert "1 done." in said(answer)
-    assert any("has ended" in line for line in said(answer))
+    assert any("has already finished" in line for line in said(answer))
     assert AuditEntry.objects.filter(action="delivery.cancelled").count() == 1
 
 
@@ -104,7 +104,7 @@ def test_a_recovery_says_what_became_of_its_events(
     assert [text for text in told if text not in page] == []
     assert f"?q={endpoint.public_id}&amp;state=failed" in page
     assert "see what failed" not in staff("view_job").get(url).content.decode()
-    monkeypatch.setattr(after, "MOST_READ", 2)
+    monkeypatch.setattr(after, "MAX_SCANNED_DELIVERIES", 2)
     assert "At least 1 of 4 delivered" in boss.get(url).content.decode()
     Delivery.objects.filter(pk=rows_[0].pk).update(started_at=timezone.now())
     monkeypatch.undo()
@@ -171,7 +171,7 @@ def test_jobs_are_shown_and_cancelled(boss: Client) -> None:
     Job.objects.update(state="failed", error="webhook_disabled")
     assert "It stopped: the webhook is off." in boss.get(page_url("job", made.pk)).content.decode()
     Job.objects.update(state="succeeded")
-    assert "has ended" in said(boss.post(list_url("job"), chosen_jobs, follow=True))[0]
+    assert "has already finished" in said(boss.post(list_url("job"), chosen_jobs, follow=True))[0]
 
 
 @pytest.mark.parametrize("action", ["send_once", "cancel_selected"])

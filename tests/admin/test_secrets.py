@@ -135,7 +135,7 @@ def test_a_refused_api_key_is_told_at_its_field(boss: Client) -> None:
     }
     answer = boss.post(ADD_KEY, sent)
     assert answer.status_code == 200
-    assert "must be left out for the platform" in answer.content.decode()
+    assert "must be omitted for the platform scope" in answer.content.decode()
     assert not ApiKey.objects.exists()
 
 

@@ -40,7 +40,7 @@ def test_a_server_that_waits_for_too_many_says_so(boss: Client, monkeypatch: pyt
     endpoint = rows.endpoint()
     monkeypatch.setattr(quotas._places, "_taken", [None] * conf.current().MAX_WAITING_REQUESTS)
     [told] = boss.post(verb_url(endpoint.pk, "test")).context["form"].non_field_errors()
-    assert told.endswith("Repeat the request in 1 s.")
+    assert told.endswith("Retry the request in 1 s.")
     assert not Attempt.objects.exists()
 
 

@@ -32,7 +32,7 @@ def test_beside_another_worker(monkeypatch):
     make_event()
     answers = [False, False]
     turn = base.take_turn
-    monkeypatch.setattr(base, "PAUSE", 0)
+    monkeypatch.setattr(base, "JOB_POLL_SECONDS", 0)
     monkeypatch.setattr(base, "take_turn", lambda *given: answers.pop() if answers else turn(*given))
     assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
 

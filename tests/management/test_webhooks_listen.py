@@ -52,7 +52,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
 
 
 def test_mistakes_are_told(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.delenv(webhooks_listen.VARIABLE, raising=False)
+    monkeypatch.delenv(webhooks_listen.API_KEY_VARIABLE, raising=False)
     for options, said in (
         ({}, "WEBHOOKS_API_KEY"),
         ({"key": "k", "secret": "x"}, "whsec_"),

@@ -28,7 +28,7 @@ def test_alerts_are_looked_for_again_and_again(monkeypatch: pytest.MonkeyPatch) 
         stop.set()
         return in_time
 
-    monkeypatch.setattr(webhooks_run, "ALERT_EVERY", 0.01)
+    monkeypatch.setattr(webhooks_run, "ALERT_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(webhooks_run, "tell_people", tell_people)
     monkeypatch.setattr(webhooks_run, "prune", lambda **_: None)
     monkeypatch.setattr(standalone, "run", run)

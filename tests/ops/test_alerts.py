@@ -21,7 +21,7 @@ from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Alert, Endpoint, OutboxEntry
 from webhooks_app.ops.alerts import channels
-from webhooks_app.ops.alerts.sending import CLAIM, tell_people
+from webhooks_app.ops.alerts.sending import CLAIM_DURATION, tell_people
 from webhooks_app.worker import tick as ticks
 
 __all__ = ["clock", "receiver"]
@@ -206,7 +206,7 @@ def test_the_chat_is_told_the_same_and_its_address_stays_secret(
     chat.always(CHAT, reply(404))
     webhooks(2, receiver)
     pass_by(20, step=5)
-    assert "no alert could be sent by chat: NotTaken" in caplog.text
+    assert "no alert could be sent by chat: ChatDeliveryError" in caplog.text
     chat.always(CHAT, reply(200))
     pass_by(30, step=5)
     assert "S3CRET" not in caplog.text
@@ -241,7 +241,7 @@ def test_a_mail_server_that_hangs_is_left_alone(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Django itself would wait for ever."""
-    monkeypatch.setattr(channels, "SECONDS", 0.1)
+    monkeypatch.setattr(channels, "TIMEOUT_SECONDS", 0.1)
     webhooks(1, receiver)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host, port = silent.getsockname()
@@ -258,11 +258,11 @@ def test_a_worker_that_dies_before_it_has_noted_it_has_it_repeated(
 ) -> None:
     webhooks(2, receiver)
     with monkeypatch.context() as patch:
-        patch.setattr("webhooks_app.ops.alerts.sending._note", fail)
+        patch.setattr("webhooks_app.ops.alerts.sending._release_claim", fail)
         with pytest.raises(OSError, match="S3CRET"):
             pass_by(20, step=5)
     assert len(mail.outbox) == 1
-    pass_by(int(CLAIM.total_seconds() / 60) - 1)
+    pass_by(int(CLAIM_DURATION.total_seconds() / 60) - 1)
     assert len(mail.outbox) == 1
     pass_by(20, step=5)
     assert len(mail.outbox) == 2

@@ -31,7 +31,7 @@ from webhooks_app.models import (
     RateBucket,
 )
 from webhooks_app.net import guard
-from webhooks_app.ops.doctor import Finding, Level, database, examine, surroundings
+from webhooks_app.ops.doctor import Finding, Level, database, environment, examine
 from webhooks_app.pipeline import publisher
 
 pytestmark = pytest.mark.django_db
@@ -45,7 +45,7 @@ def healthy(network: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     network(STATIC_HOSTS={}, ALLOW_NETWORKS=[])
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("93.184.216.34",))
     for name in ("parse_cookie", "parse_header_parameters"):  # the Python of the tests may be a slow one
-        monkeypatch.setattr(surroundings, name, len)
+        monkeypatch.setattr(environment, name, len)
     PipelineLock.objects.create(name="tick", value=int(time.time()))
 
 
@@ -78,7 +78,7 @@ def test_a_healthy_installation():
 
 def test_a_python_that_is_slow_with_headers(monkeypatch):
     moments = iter([0.0, 1.0])
-    monkeypatch.setattr(surroundings, "thread_time", lambda: next(moments))
+    monkeypatch.setattr(environment, "thread_time", lambda: next(moments))
     assert "Update Python" in worst("headers").fix
 
 
@@ -93,8 +93,11 @@ def test_the_command_fails_with_a_remedy_for_each_fault():
     PipelineLock.objects.all().delete()
     ran = run("webhooks_doctor")
     assert ran.code == 1
-    assert "FAIL  tick: was never seen\n      -> Start celery -A yourproject worker -Q webhooks (" in ran.out
-    assert "1 of these" in ran.fault
+    assert (
+        "FAIL  tick: the scheduler has never run\n      -> Run 'celery -A yourproject worker -Q webhooks'"
+        in ran.out
+    )
+    assert "1 of the checks failed" in ran.fault
 
 
 def test_wrong_settings_stop_the_examination(network):
@@ -172,7 +175,7 @@ def levels(findings: Iterable[Finding]) -> list[Level]:
     ],
 )
 def test_what_is_wrong_with_a_postgresql(version, isolation, replica, bad):
-    assert levels(database.postgresql("database", version, isolation, replica=replica)) == bad
+    assert levels(database.check_postgresql("database", version, isolation, replica=replica)) == bad
 
 
 @pytest.mark.parametrize(
@@ -185,12 +188,12 @@ def test_what_is_wrong_with_a_postgresql(version, isolation, replica, bad):
     ],
 )
 def test_what_is_wrong_with_an_sqlite(version, journal, mode, bad):
-    assert levels(database.sqlite("database", version, journal, mode)) == bad
+    assert levels(database.check_sqlite("database", version, journal, mode)) == bad
 
 
 def test_another_database_is_refused():
-    (finding,) = database._unsupported("database", SimpleNamespace(vendor="mysql"))
-    assert (finding.level, finding.message) == (Level.FAILED, "is mysql")
+    (finding,) = database._report_unsupported("database", SimpleNamespace(vendor="mysql"))
+    assert (finding.level, finding.message) == (Level.FAILED, "mysql is not supported")
 
 
 def test_a_broker_that_is_there(network):
@@ -220,7 +223,7 @@ def test_a_broker_whose_transport_cannot_be_imported(network, monkeypatch):
 
 def test_a_broker_that_never_answers_is_given_up(network, monkeypatch):
     network(QUEUE="celery")
-    monkeypatch.setattr(surroundings, "BROKER_SECONDS", 0.2)
+    monkeypatch.setattr(environment, "BROKER_TIMEOUT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         monkeypatch.setenv("CELERY_BROKER_URL", f"amqp://127.0.0.1:{frozen.getsockname()[1]}//")
         started = time.monotonic()
@@ -230,12 +233,12 @@ def test_a_broker_that_never_answers_is_given_up(network, monkeypatch):
 
 def test_a_ping_that_hangs_is_given_up(network, monkeypatch):
     network(QUEUE="celery")
-    monkeypatch.setattr(surroundings, "BROKER_SECONDS", 0.05)
+    monkeypatch.setattr(environment, "BROKER_TIMEOUT_SECONDS", 0.05)
     release = threading.Event()
     monkeypatch.setattr(publisher, "ping", lambda timeout: release.wait(60))
     finding = worst("broker")
     release.set()
-    assert "gives no answer" in finding.message
+    assert "did not respond" in finding.message
 
 
 @pytest.mark.parametrize("header", [True, False])
@@ -245,7 +248,7 @@ def test_a_key_that_is_missing(network, header):
     make_endpoint()
     if header:
         EndpointSecret.objects.all().delete()
-    assert "all of" in of("master keys")[0].message
+    assert "sampled values can be decrypted" in of("master keys")[0].message
     network(MASTER_KEYS=[OTHER_KEY])
     finding = worst("master keys")
     assert finding.level is Level.FAILED
@@ -270,14 +273,14 @@ def test_a_resolver_that_does_not_answer(monkeypatch):
     finding = worst("DNS")
     assert (finding.level, finding.message) == (
         Level.WARNING,
-        "example.com cannot be looked up (dns_timeout)",
+        "example.com cannot be resolved (dns_timeout)",
     )
 
 
 def test_the_name_looked_up_is_the_newest_endpoints(monkeypatch):
     make_endpoint(url="https://old.receiver.com/")
     make_endpoint(url="https://new.receiver.com/T0P?token=S3CRET")
-    assert of("DNS")[0].message == "new.receiver.com has 1 addresses"
+    assert of("DNS")[0].message == "new.receiver.com resolves to 1 address"
 
 
 def test_loopback_is_admitted_on_purpose_only(network):
@@ -305,7 +308,7 @@ def test_events_that_were_set_aside():
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING)])
-def test_a_delivery_that_is_overdue(age, level):  # B016
+def test_a_delivery_that_is_overdue(age, level):
     row, resting = make_endpoint(), make_endpoint()
     EndpointState.objects.filter(pk=resting.pk).update(paused_at=timezone.now())
     now = timezone.now()
@@ -316,7 +319,7 @@ def test_a_delivery_that_is_overdue(age, level):  # B016
     (finding,) = of("deliveries")
     assert finding.level is level
     assert row.public_id in finding.message
-    assert 0 <= int(re.search(r"(\d+) s ago", finding.message)[1]) - age < 30
+    assert 0 <= int(re.search(r"due for (\d+) s", finding.message)[1]) - age < 30
 
 
 def test_a_rate_limit_that_holds_deliveries_back_is_named():
@@ -325,7 +328,7 @@ def test_a_rate_limit_that_holds_deliveries_back_is_named():
     make_delivery(row, due_at=now - timedelta(minutes=1))
     RateBucket.objects.create(key="host:hooks.customer.com", tokens=0, updated_at=now + timedelta(minutes=1))
     finding = worst("deliveries")
-    assert "a rate limit holds back (host)" in finding.message
+    assert "because of the host rate limit" in finding.message
     assert "HOST_RATE_LIMIT" in finding.fix
 
 
@@ -418,6 +421,6 @@ def test_a_check_that_breaks_is_a_finding(monkeypatch):
     def fail() -> None:
         raise RuntimeError("S3CRET")
 
-    monkeypatch.setattr(surroundings, "net_options", fail)
+    monkeypatch.setattr(environment, "net_options", fail)
     assert [finding.level for finding in examine()].count(Level.FAILED) == 3
     assert "S3CRET" not in str(list(examine()))

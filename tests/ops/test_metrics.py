@@ -98,7 +98,7 @@ def test_another_outbox_that_does_not_answer_hides_nothing(monkeypatch: pytest.M
             raise OperationalError("gone")
         return 3
 
-    monkeypatch.setattr(metrics, "_count", count)
+    monkeypatch.setattr(metrics, "_count_capped", count)
     found = scrape()
     assert found["webhook_outbox_undispatched{default}"] == 3
     assert "webhook_outbox_undispatched{second}" not in found

@@ -11,7 +11,7 @@ from django.utils import timezone
 from tests.actions.builders import make_attempt, make_delivery, make_endpoint
 from tests.plans import explained
 from webhooks_app.models import Endpoint
-from webhooks_app.ops.alerts.detection import look
+from webhooks_app.ops.alerts.detection import detect_alerts
 from webhooks_app.ops.health import Health
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
@@ -90,7 +90,7 @@ def test_alerts_read_the_newest_lost_deliveries_only(endpoint: Endpoint) -> None
         cursor.execute("ANALYZE webhooks_app_delivery")
     now = timezone.now()
     with explained(analyze=True) as plans:
-        seen = look("default", now, now - timedelta(minutes=9.5), now)
+        seen = detect_alerts("default", now, now - timedelta(minutes=9.5), now)
     assert seen["acme", None, "exhausted"].lost == 9
     assert "webhooks_delivery_lost" in plans.indexes()
     assert plans.most_read("webhooks_app_delivery") < 50

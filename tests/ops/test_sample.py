@@ -75,8 +75,8 @@ def endpoint(db: None) -> Endpoint:
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asked, "AT_LEAST", 2)
-    monkeypatch.setattr(asked, "AT_MOST", 4)
+    monkeypatch.setattr(asked, "MIN_SAMPLE_SIZE", 2)
+    monkeypatch.setattr(asked, "MAX_SAMPLE_SIZE", 4)
 
 
 def attempts(endpoint: Endpoint, *ages: float, **values: Any) -> None:

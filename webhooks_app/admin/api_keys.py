@@ -1,4 +1,4 @@
-"""API keys: created and revoked through `actions`; the key is shown once, its hash never."""
+"""Admin for API keys. A new key is shown once, and its hash is never shown."""
 
 from typing import Any
 
@@ -15,18 +15,18 @@ from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
 from ..pages.forms import SplitMomentField, refuse
-from .base import EvidenceAdmin, WebhooksAdmin, run_for_each, selected, staff_actor
+from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .forms import ActionForm
-from .pages import change_form, secret_page
+from .pages import change_form, render_secret_page
 
 FIELDS = ("name", "scope", "scope_id", "environment", "permissions", "expires_at")
 MAX_REVOKED = 100
 
 
 class CreateForm(ActionForm):
-    """A new key, with permissions that its creator has."""
+    """Form for a new API key. It offers only the permissions that the user has."""
 
-    scope_id = forms.CharField(required=False, empty_value=None, help_text="Id of the tenant or partner.")
+    scope_id = forms.CharField(required=False, empty_value=None, help_text="The tenant or partner ID.")
     environment = forms.ChoiceField(choices=Endpoint.Environment.choices)
     permissions = forms.MultipleChoiceField(widget=forms.CheckboxSelectMultiple)
     expires_at = SplitMomentField(required=False, widget=AdminSplitDateTime)
@@ -40,34 +40,34 @@ class CreateForm(ActionForm):
         lacking = {name: missing(actor, opened_by(name)) for name in PERMISSIONS}
         field = self.fields["permissions"]
         field.choices = [(name, name) for name in PERMISSIONS if not lacking[name]]  # type: ignore[attr-defined]
-        refused = [f"{name} needs {', '.join(names)}" for name, names in lacking.items() if names]
-        if refused:
-            field.help_text = f"You can only grant what you are allowed to do: {'; '.join(refused)}."
+        unavailable = [f"{name} needs {', '.join(names)}" for name, names in lacking.items() if names]
+        if unavailable:
+            field.help_text = f"You can only grant permissions that you have: {'; '.join(unavailable)}."
 
 
-class ApiKeyAdmin(EvidenceAdmin):
-    """Callers of the REST API."""
+class ApiKeyAdmin(ReadOnlyAdmin):
+    """Lists, creates and revokes keys for the REST API."""
 
     list_display = ("public_id", "name", "scope", "scope_id", "environment", "last_used_at", "revoked_at")
-    search_help_text = "Id of a key, tenant or partner, or part of a name."
+    search_help_text = "Search by key, tenant or partner ID, or by name."
     actions = ("revoke_selected",)
     fields = ("public_id", *FIELDS, "created_at", "last_used_at", "revoked_at")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[ApiKey]:
-        """Return the rows without the hashes."""
+        """Return API keys without loading their hashes."""
         return super().get_queryset(request).defer("sha256")
 
     def search(self, queryset: QuerySet[ApiKey], term: str) -> QuerySet[ApiKey]:
-        """Return the key with an id, or those of an owner or with a name."""
+        """Search by key ID, tenant or partner ID, or name."""
         if parse_id("key", term) is not None:
             return queryset.filter(public_id=term)
         return queryset.filter(Q(scope_id=term) | Q(name__icontains=term))
 
-    # Keys can be added, unlike other evidence.
+    # Unlike the other read-only models, API keys can be added.
     has_add_permission = WebhooksAdmin.has_add_permission
 
     def has_revoke_permission(self, request: HttpRequest) -> bool:
-        """Allow revoking to those who may change or delete keys."""
+        """Return whether the user can change or delete API keys."""
         return any(request.user.has_perm(f"webhooks_app.{verb}_apikey") for verb in ("change", "delete"))
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
@@ -83,11 +83,11 @@ class ApiKeyAdmin(EvidenceAdmin):
                 refuse(form, error)
             else:
                 self.log_addition(request, created.api_key, [{"added": {}}])
-                return secret_page(self, request, created.api_key, what="API key", secret=created.key)
+                return render_secret_page(self, request, created.api_key, label="API key", secret=created.key)
         return change_form(self, request, form, ((None, {"fields": FIELDS}),))
 
     @admin.action(description="Revoke", permissions=["revoke"])
     def revoke_selected(self, request: HttpRequest, queryset: QuerySet[ApiKey]) -> None:
         """Revoke the selected keys permanently."""
-        rows = selected(request, queryset, MAX_REVOKED)
+        rows = get_selected_rows(request, queryset, MAX_REVOKED)
         run_for_each(request, rows, lambda actor, key: revoke_api_key(actor, key.public_id))

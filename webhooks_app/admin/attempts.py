@@ -1,4 +1,4 @@
-"""Attempts: the requests that were sent, and the responses of strangers."""
+"""Admin for delivery attempts. Response headers and bodies are untrusted input."""
 
 from uuid import UUID
 
@@ -11,19 +11,19 @@ from ..core.ids import parse_delivery_id, parse_id
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
 from . import display
-from .base import EvidenceAdmin, recent_filter
+from .base import ReadOnlyAdmin, make_recent_filter
 
-MAX_DELIVERIES = 1_000
+MAX_SEARCHED_DELIVERIES = 1_000
 
 
-class AttemptAdmin(EvidenceAdmin):
-    """One request."""
+class AttemptAdmin(ReadOnlyAdmin):
+    """Shows each request and its response."""
 
-    is_rare = True
+    hide_from_menu = True
     list_display = (
         "public_id",
         "status",
-        "answer",
+        "result",
         "event_type",
         "number",
         "trigger",
@@ -32,34 +32,36 @@ class AttemptAdmin(EvidenceAdmin):
         "endpoint_link",
     )
     list_filter = (
-        recent_filter("status", Attempt.Status.choices),
-        recent_filter("trigger", Attempt.Trigger.choices),
+        make_recent_filter("status", Attempt.Status.choices),
+        make_recent_filter("trigger", Attempt.Trigger.choices),
     )
-    search_help_text = "Id of an attempt, delivery, webhook or event."
+    search_help_text = "Search by attempt, delivery, webhook or event ID."
     fields = (
         ("public_id", "number", "trigger"),
         ("delivery_link", "endpoint_link"),
         ("event_link", "event_type"),
-        ("status", "answer", "detail"),
+        ("status", "result", "detail"),
         ("created_at", "duration_ms", "next_attempt_at"),
         ("host", "target_ip"),
         "digest",
         "signature",
-        "reply_headers_shown",
-        "reply_body_shown",
+        "reply_headers_display",
+        "reply_body_display",
     )
-    # A receiver may return what it was sent, and a short payload can be guessed from its digest.
-    payload_fields = ("digest", "signature", "reply_headers_shown", "reply_body_shown")
+    # A receiver can echo the payload, and a short payload can be guessed from its digest.
+    payload_fields = ("digest", "signature", "reply_headers_display", "reply_body_display")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Attempt]:
-        """Return the rows with their endpoints; lists do without what only a page shows."""
+        """Return attempts with their endpoints. The changelist defers the large columns."""
         rows = super().get_queryset(request).prefetch_related("endpoint")
         match = request.resolver_match
-        listed = match is not None and str(match.url_name).endswith("_changelist")
-        return rows.defer("reply_body", "reply_headers", "signature", "body_sha256") if listed else rows
+        is_changelist = match is not None and str(match.url_name).endswith("_changelist")
+        return (
+            rows.defer("reply_body", "reply_headers", "signature", "body_sha256") if is_changelist else rows
+        )
 
     def search(self, queryset: QuerySet[Attempt], term: str) -> QuerySet[Attempt]:
-        """Return the attempt with an id, or those of a delivery, endpoint or event."""
+        """Search by attempt, delivery, endpoint or event ID."""
         if (value := parse_id("att", term)) is not None:
             return queryset.filter(pk=UUID(int=value))
         if (pk := parse_delivery_id(term)) is not None:
@@ -68,13 +70,15 @@ class AttemptAdmin(EvidenceAdmin):
         if parse_id("whk", term) is not None:
             endpoint = Endpoint.objects.using(alias).filter(public_id=term).first()
             return queryset.filter(endpoint=endpoint) if endpoint else queryset.none()
-        # Attempts have no index by event; deliveries have one, and attempts have one by delivery.
+        # Attempts are not indexed by event, so look up the event's deliveries first.
         deliveries = Delivery.objects.using(alias).filter(event__public_id=term)
-        return queryset.filter(delivery_id__in=list(deliveries.values_list("pk", flat=True)[:MAX_DELIVERIES]))
+        return queryset.filter(
+            delivery_id__in=list(deliveries.values_list("pk", flat=True)[:MAX_SEARCHED_DELIVERIES])
+        )
 
     @admin.display(description="delivery")
     def delivery_link(self, attempt: Attempt) -> str:
-        """Return a link to the delivery; tests have none."""
+        """Return a link to the delivery. Test attempts have no delivery."""
         delivery = attempt.delivery
         return (
             display.link(self.admin_site, "delivery", delivery.pk, delivery.public_id)
@@ -88,7 +92,7 @@ class AttemptAdmin(EvidenceAdmin):
         return display.search_link(self.admin_site, "event", attempt.event_id, attempt.event_id)
 
     @admin.display(description="result")
-    def answer(self, attempt: Attempt) -> str:
+    def result(self, attempt: Attempt) -> str:
         """Return the HTTP status and the error code."""
         return f"{attempt.http_status or ''} {attempt.error}".strip() or texts.NOTHING
 
@@ -103,11 +107,11 @@ class AttemptAdmin(EvidenceAdmin):
         return bytes(attempt.body_sha256).hex() if attempt.body_sha256 else texts.NOTHING
 
     @admin.display(description="response headers")
-    def reply_headers_shown(self, attempt: Attempt) -> str:
+    def reply_headers_display(self, attempt: Attempt) -> str:
         """Return the response's headers as they were received."""
         return texts.pre("\n".join(f"{name}: {value}" for name, value in attempt.reply_headers))
 
-    @admin.display(description="response body (beginning)")
-    def reply_body_shown(self, attempt: Attempt) -> str:
+    @admin.display(description="response body (first bytes)")
+    def reply_body_display(self, attempt: Attempt) -> str:
         """Return the response's first bytes as text."""
         return texts.pre(attempt.reply_body)

@@ -1,4 +1,4 @@
-"""Audit entries: who did what."""
+"""Admin for the audit log."""
 
 from typing import Any
 
@@ -12,39 +12,39 @@ from ..core.trimming import trim
 from ..core.untrusted import printable
 from ..models import AuditEntry, Endpoint
 from ..pages import texts
-from .base import EvidenceAdmin
+from .base import ReadOnlyAdmin
 
-TENANT = "tenant:"
+TENANT_PREFIX = "tenant:"
 STAFF = "staff"
-TARGETS = {"whk": "webhook", "key": "api_key"}
+TARGET_TYPES_BY_PREFIX = {"whk": "webhook", "key": "api_key"}
 
 
-class AuditEntryAdmin(EvidenceAdmin):
-    """One action."""
+class AuditEntryAdmin(ReadOnlyAdmin):
+    """Shows who performed each action."""
 
-    is_rare = True
-    list_display = ("created_at", "what", "target_id", "tenant_id", "partner_id", "who")
+    hide_from_menu = True
+    list_display = ("created_at", "action_display", "target_id", "tenant_id", "partner_id", "actor_display")
     change_list_template = "admin/webhooks_app/audit_change_list.html"
-    search_help_text = "Id of an entry, webhook or API key, or tenant:ID."
+    search_help_text = "Search by entry, webhook or API key ID, or by tenant:ID."
     fields = (
         ("public_id", "created_at", "action"),
         ("actor_kind", "actor_id", "request_id"),
         ("target_type", "target_id"),
         ("tenant_id", "partner_id"),
-        "details_shown",
+        "details_display",
     )
 
     def search(self, queryset: QuerySet[AuditEntry], term: str) -> QuerySet[AuditEntry]:
-        """Return the entry with an id, or those about a tenant, endpoint or API key."""
-        if term.startswith(TENANT):
-            return queryset.filter(tenant_id=term.removeprefix(TENANT))
-        for prefix, target_type in TARGETS.items():
+        """Search by entry, endpoint or API key ID, or by `tenant:ID`."""
+        if term.startswith(TENANT_PREFIX):
+            return queryset.filter(tenant_id=term.removeprefix(TENANT_PREFIX))
+        for prefix, target_type in TARGET_TYPES_BY_PREFIX.items():
             if parse_id(prefix, term) is not None:
                 return queryset.filter(target_type=target_type, target_id=term)
         return queryset.filter(public_id=term)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Return the list, with the names of staff, and the webhook that it is about."""
+        """Add staff names to the changelist, and the endpoint if the search term is an endpoint ID."""
         changelist: Any = super().get_changelist_instance(request)
         ids = {row.actor_id for row in changelist.result_list if row.actor_kind == STAFF}
         users = get_user_model()._default_manager.in_bulk([each for each in ids if each.isdecimal()])
@@ -58,16 +58,16 @@ class AuditEntryAdmin(EvidenceAdmin):
         return changelist
 
     @admin.display(description="action")
-    def what(self, entry: AuditEntry) -> str:
-        """Return what was done, in words."""
+    def action_display(self, entry: AuditEntry) -> str:
+        """Return the action as a readable label."""
         return entry.action.replace(".", " ").replace("_", " ").capitalize()
 
-    @admin.display(description="by")
-    def who(self, entry: AuditEntry) -> str:
-        """Return who did it: a member of staff by name."""
+    @admin.display(description="actor")
+    def actor_display(self, entry: AuditEntry) -> str:
+        """Return the staff user's name, or the kind and ID of any other actor."""
         return printable(getattr(entry, "name", None) or f"{entry.actor_kind} {entry.actor_id}")
 
     @admin.display(description="details")
-    def details_shown(self, entry: AuditEntry) -> str:
+    def details_display(self, entry: AuditEntry) -> str:
         """Return the details as JSON."""
         return texts.pre_json(entry.details)

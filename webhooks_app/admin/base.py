@@ -1,4 +1,4 @@
-"""What every page of this admin shares: the delivery database, indexed searches and lists of bounded cost."""
+"""Base classes that use the delivery database and keep searches and lists fast on large tables."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
@@ -14,6 +14,7 @@ from django.core.paginator import Paginator
 from django.db import connections
 from django.db.models import Q, QuerySet
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.template.defaultfilters import pluralize
 from django.urls import URLPattern
 from django.utils.http import url_has_allowed_host_and_scheme
 from django.utils.module_loading import import_string
@@ -22,7 +23,7 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 
 from .. import conf
 from ..actions.access.actor import APP, VIEW_EVENT, Actor
-from ..actions.access.actor import staff_actor as actor_of
+from ..actions.access.actor import staff_actor as build_staff_actor
 from ..core.trimming import trim
 from ..core.untrusted import printable
 from ..exceptions import ActionError
@@ -32,92 +33,92 @@ from . import display
 
 if TYPE_CHECKING or not apps.is_installed("unfold"):
     ModelAdmin = admin.ModelAdmin
-else:  # its pages need a class of its own
+else:  # django-unfold's templates require its own ModelAdmin.
     ModelAdmin = import_string("unfold.admin.ModelAdmin")
 
-# A thousand pages; older rows are found by searching.
-COUNT_CAP = 100_000
-# A column without an index is filtered among this many of the newest rows that the search found.
-RECENT = 50_000
-# A shorter beginning would match too many rows.
-MIN_PREFIX, MIN_ID = 6, 14
+# Pagination stops at this many rows. Older rows can be found by searching.
+MAX_COUNTED_ROWS = 100_000
+# Filters on unindexed columns scan only this many of the newest search results.
+MAX_SCANNED_ROWS = 50_000
+# A shorter prefix would match too many rows.
+MIN_PREFIX_LENGTH, MIN_EVENT_ID_PREFIX_LENGTH = 6, 14
 
 
 def staff_actor(request: HttpRequest) -> Actor:
-    """Return the staff member as an actor; the page has already checked Django's permissions."""
-    return actor_of(request.user, request_id=getattr(request, "request_id", ""))
+    """Return the user as an actor. The view must check Django's permissions first."""
+    return build_staff_actor(request.user, request_id=getattr(request, "request_id", ""))
 
 
-def named_endpoint(request: HttpRequest, row: Any) -> Any:
-    """Return the endpoint of a row for its name: None for who may not see it, or when it is gone."""
+def get_visible_endpoint(request: HttpRequest, row: Any) -> Any:
+    """Return the row's endpoint, or None if it was pruned or the user cannot view endpoints."""
     return getattr(row, "endpoint", None) if request.user.has_perm("webhooks_app.view_endpoint") else None
 
 
 def may_read_events(request: HttpRequest) -> bool:
-    """Whether the person may see the content of events."""
+    """Return whether the user can view event payloads."""
     return f"{APP}.{VIEW_EVENT}" in staff_actor(request).permissions
 
 
-def starting_with(field: str, term: str) -> Q:
-    """Match values that start with the term, or equal it when it is short.
+def match_prefix(field: str, term: str) -> Q:
+    """Return a prefix match for the term, or an exact match if the term is too short.
 
-    Our own ids begin with their time: so many characters are one moment, fewer are a large part of the table.
+    Generated event IDs start with a timestamp, so they need a longer prefix to be selective.
     """
-    least = MIN_ID if term.startswith("evt_") else MIN_PREFIX
-    return Q(**{field if len(term) < least else f"{field}__startswith": term})
+    min_length = MIN_EVENT_ID_PREFIX_LENGTH if term.startswith("evt_") else MIN_PREFIX_LENGTH
+    return Q(**{field if len(term) < min_length else f"{field}__startswith": term})
 
 
-def selected(request: HttpRequest, rows: QuerySet[Any], most: int) -> list[Any]:
-    """Return the selected rows; none, and an error message, when there are more than `most`."""
-    found = list(rows.order_by("pk")[: most + 1])
-    if len(found) > most:
-        messages.error(request, f"Select at most {most}.")
+def get_selected_rows(request: HttpRequest, rows: QuerySet[Any], limit: int) -> list[Any]:
+    """Return the selected rows. If there are more than `limit`, show an error and return an empty list."""
+    selection = list(rows.order_by("pk")[: limit + 1])
+    if len(selection) > limit:
+        messages.error(request, f"Select at most {limit} items.")
         return []
-    return found
+    return selection
 
 
-def run_for_each(request: HttpRequest, rows: Sequence[Any], act: Callable[[Actor, Any], object]) -> None:
-    """Run an action on each row; show the text or attempt that it returns, or why it was refused."""
+def run_for_each(request: HttpRequest, rows: Sequence[Any], action: Callable[[Actor, Any], object]) -> None:
+    """Run an action on each row, and report its result or error as an admin message."""
     actor, done = staff_actor(request), 0
     for row in rows:
         name = f"{row._meta.verbose_name} {row}"
         try:
-            result = act(actor, row)
+            result = action(actor, row)
         except ActionError as error:
             messages.error(request, f"{name}: {error.told}")
         else:
             if isinstance(result, Attempt):
-                tell_attempt(request, f"{name}:", result)
+                report_attempt(request, f"{name}:", result)
                 continue
             done += 1
             if isinstance(result, str):
                 messages.info(request, f"{name}: {result}")
     if done:
-        messages.success(request, f"{done} done.")
+        messages.success(request, f"Action completed for {done} item{pluralize(done)}.")
 
 
-def tell_attempt(request: HttpRequest, begins: str, attempt: Attempt) -> None:
-    """Say how a request ended that somebody asked for."""
-    is_well = attempt.status == Attempt.Status.SUCCEEDED
-    tell = messages.success if is_well else messages.error
-    tell(request, f"{begins} {display.outcome(attempt)}.")
+def report_attempt(request: HttpRequest, prefix: str, attempt: Attempt) -> None:
+    """Report the result of a manual attempt as an admin message."""
+    succeeded = attempt.status == Attempt.Status.SUCCEEDED
+    add_message = messages.success if succeeded else messages.error
+    add_message(request, f"{prefix} {display.outcome(attempt)}.")
 
 
 class CappedPaginator(Paginator):  # type: ignore[type-arg]
-    """Counts up to COUNT_CAP, so that a page costs the same however many rows there are."""
+    """Stops counting at MAX_COUNTED_ROWS, so that large tables do not slow down the page."""
 
     @cached_property
     def count(self) -> int:
-        """Number of rows, at most COUNT_CAP."""
+        """Number of rows, at most MAX_COUNTED_ROWS."""
         rows: Any = self.object_list
-        return int(rows.order_by()[:COUNT_CAP].count())
+        return int(rows.order_by()[:MAX_COUNTED_ROWS].count())
 
 
 class ConditionFilter(admin.SimpleListFilter):
-    """Filters by one of several conditions; `otherwise` applies when none is chosen."""
+    """Filters by one of several named conditions. `default_condition` applies if none is selected."""
 
     conditions: Mapping[str, Q]
-    otherwise = Q()
+    default_condition = Q()
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the conditions."""
@@ -125,31 +126,31 @@ class ConditionFilter(admin.SimpleListFilter):
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """Return the rows that meet the chosen condition."""
-        return queryset.filter(self.conditions.get(self.value() or "", self.otherwise))
+        return queryset.filter(self.conditions.get(self.value() or "", self.default_condition))
 
 
 class RecentFilter(admin.SimpleListFilter):
-    """Filters by a column without an index; BoundedChangeList applies it to the newest rows."""
+    """Filters by an unindexed column. BoundedChangeList applies it to the newest rows only."""
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Return all rows: Django filters before it searches, and this filter has to come last."""
+        """Return the queryset unchanged, because this filter must run after the search."""
         return queryset
 
-    def recent(self) -> int:
-        """Return how many of the newest rows to look through."""
-        return RECENT
+    def scan_limit(self) -> int:
+        """Return the maximum number of rows to scan."""
+        return MAX_SCANNED_ROWS
 
     def condition(self) -> Q:
-        """Return what the rows must meet; nothing unless one of the choices is made."""
+        """Return the filter's condition, or an empty Q if no valid choice is selected."""
         known = self.value() in dict(self.lookup_choices)
         return Q(**{str(self.parameter_name): self.value()}) if known else Q()
 
 
-def recent_filter(field: str, choices: Collection[tuple[str, Any]]) -> type[RecentFilter]:
+def make_recent_filter(field: str, choices: Collection[tuple[str, Any]]) -> type[RecentFilter]:
     """Return a RecentFilter class for a column and its choices (pairs of value and label)."""
 
     class FieldFilter(RecentFilter):
-        title = f"{field.replace('_', ' ')} (newest {RECENT:,})"
+        title = f"{field.replace('_', ' ')} (newest {MAX_SCANNED_ROWS:,})"
         parameter_name = field
 
         def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Any]]:
@@ -160,7 +161,10 @@ def recent_filter(field: str, choices: Collection[tuple[str, Any]]) -> type[Rece
 
 
 def make_printable(row: Any) -> Any:
-    """Escape what does not print in a row that is only shown; a direction mark turns texts around."""
+    """Escape unprintable characters, such as bidirectional overrides.
+
+    The row must not be saved afterwards.
+    """
     for field in row._meta.concrete_fields:
         value = row.__dict__.get(field.attname)
         if isinstance(value, str) and not field.primary_key:
@@ -169,44 +173,44 @@ def make_printable(row: Any) -> Any:
 
 
 class BoundedChangeList(ChangeList):
-    """A list that searches by index first, then applies the RecentFilters to the newest rows found.
+    """A changelist that runs the indexed search first, then applies RecentFilters to the newest results.
 
-    `looked_through` is how many, when there are more.
+    `scanned_rows` is the number of rows scanned if the limit was reached, and None otherwise.
     """
 
-    looked_through: int | None = None
+    scanned_rows: int | None = None
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read the rows of the page."""
+        """Load the current page and escape unprintable characters."""
         super().get_results(request)
         self.result_list = [make_printable(row) for row in self.result_list]
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[Any]:
-        """Return the order of the list, whatever the URL asks for: any other would sort the whole table."""
+        """Ignore any ordering in the URL, because it could require sorting the whole table."""
         self.params.pop(ORDER_VAR, None)
         return super().get_ordering(request, queryset)
 
     def get_queryset(self, request: HttpRequest, exclude_parameters: Any = None) -> QuerySet[Any]:
-        """Return the rows that are searched and filtered for."""
+        """Apply the search and the filters."""
         rows = super().get_queryset(request, exclude_parameters)
         condition = Q()
         for each in self.filter_specs:
             condition &= each.condition() if isinstance(each, RecentFilter) else Q()
         if not condition:
             return rows
-        # A range: for a sliced subquery, planners read the whole table.
-        newest = str(rows.query.order_by[0])
-        column = newest.lstrip("-")
-        recent = min(each.recent() for each in self.filter_specs if isinstance(each, RecentFilter))
-        edge = list(rows.order_by(newest).values_list(column, flat=True)[recent - 1 : recent])
-        if edge:
-            self.looked_through = recent
-            condition &= Q(**{f"{column}__gte": edge[0]})
+        # Use a range condition. With a sliced subquery, the query planner scans the whole table.
+        ordering = str(rows.query.order_by[0])
+        column = ordering.lstrip("-")
+        scan_limit = min(each.scan_limit() for each in self.filter_specs if isinstance(each, RecentFilter))
+        boundary = list(rows.order_by(ordering).values_list(column, flat=True)[scan_limit - 1 : scan_limit])
+        if boundary:
+            self.scanned_rows = scan_limit
+            condition &= Q(**{f"{column}__gte": boundary[0]})
         return rows.filter(condition)
 
 
 class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
-    """A model in the delivery database, with any number of rows."""
+    """Base admin for a potentially large table in the delivery database."""
 
     paginator = CappedPaginator
     show_full_result_count = False
@@ -217,26 +221,28 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     list_max_show_all = 0
     # A join would hide rows whose endpoint or event has been pruned.
     list_select_related = ()
-    # Shows the search box; `search` does the searching.
+    # This only makes Django show the search box. `search()` implements the search.
     search_fields = ("pk",)
 
-    # Whether its table is seldom needed: the overview links to it, menus leave it out.
-    is_rare = False
+    # Rarely used models are linked from the overview but left out of the admin's menus.
+    hide_from_menu = False
 
     class Media:
         css = {"all": ["webhooks_app/admin.css"]}
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
-        """Return what the person may do, nothing for a menu that is to leave the table out."""
+        """Return the user's permissions, or an empty dict to hide the model from menus."""
         has_overview = request.user.has_perm(f"{APP}.view_endpoint")
-        return {} if self.is_rare and has_overview else super().get_model_perms(request)
+        return {} if self.hide_from_menu and has_overview else super().get_model_perms(request)
 
     @property
     def urls(self) -> list[URLPattern]:
-        """Return the pages, kept out of ATOMIC_REQUESTS: actions hold their own, short transactions.
+        """Return the URL patterns, exempt from ATOMIC_REQUESTS.
 
-        Some look a host up or send a request, which takes seconds; what they sent is not to be undone.
-        What people type, secret headers among it, is left out of the error reports that Django mails.
+        Actions manage their own short transactions. Some spend seconds on a DNS lookup or a request, and the
+        record of a sent request must not be rolled back.
+
+        Form input can contain secret headers, so it is hidden from Django's error reports.
         """
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
@@ -245,15 +251,15 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
         return patterns
 
     def alias(self, request: HttpRequest) -> str:
-        """Return the database to read."""
+        """Return the alias of the database to read from."""
         return conf.current().DATABASE
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        """Return the rows of that database."""
+        """Return a queryset on the database selected by `alias()`."""
         return super().get_queryset(request).using(self.alias(request))
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
-        """Return the row or None. Raises Http404 for a NUL, which PostgreSQL cannot compare."""
+        """Return the row or None. Raise Http404 if the ID contains NUL, which PostgreSQL rejects."""
         if "\x00" in object_id:
             raise Http404("There is no such object.")
         return super().get_object(request, object_id, from_field)
@@ -263,10 +269,10 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
         return BoundedChangeList
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
-        """Show the list or run an action; selected values that cannot be keys are ignored."""
+        """Show the list or run an action, ignoring selected values that are not valid primary keys."""
         if ACTION_CHECKBOX_NAME in request.POST:
             posted = request.POST.copy()
-            keys = [each for each in posted.getlist(ACTION_CHECKBOX_NAME) if self._is_key(each)]
+            keys = [each for each in posted.getlist(ACTION_CHECKBOX_NAME) if self._is_valid_pk(each)]
             posted.setlist(ACTION_CHECKBOX_NAME, keys)
             request.POST = posted  # type: ignore[assignment]
         title = str(self.opts.verbose_name_plural)
@@ -275,77 +281,80 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     def response_action(  # type: ignore[override]
         self, request: HttpRequest, queryset: QuerySet[Any]
     ) -> HttpResponse | None:
-        """Run an action; whoever pressed its button on another page of this site goes back there."""
+        """Run an action, then redirect to the `next` parameter if it is a URL on this host."""
         response: HttpResponse | None = super().response_action(request, queryset)
-        place, here = request.POST.get("next", ""), {request.get_host()}
-        if response is None or not url_has_allowed_host_and_scheme(place, here, request.is_secure()):
+        next_url, allowed_hosts = request.POST.get("next", ""), {request.get_host()}
+        if response is None or not url_has_allowed_host_and_scheme(
+            next_url, allowed_hosts, request.is_secure()
+        ):
             return response
-        return HttpResponseRedirect(place)
+        return HttpResponseRedirect(next_url)
 
-    def _is_key(self, given: str) -> bool:
+    def _is_valid_pk(self, value: str) -> bool:
         try:
-            self.opts.pk.clean(given, None)
+            self.opts.pk.clean(value, None)
         except ValidationError:
             return False
-        return "\x00" not in given
+        return "\x00" not in value
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
-        """Allow the list's own filters only: others could read whole tables or guess hashes."""
+        """Allow only the declared filters. Other lookups could scan whole tables or reveal hashes."""
         return lookup in {getattr(each, "parameter_name", each) for each in self.list_filter}
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Any], search_term: str
     ) -> tuple[QuerySet[Any], bool]:
-        """Search by `search`, which never finds a row twice."""
+        """Delegate to `search()`, which never returns duplicates."""
         term = trim(search_term)
         return (self.search(queryset, term) if term else queryset), False
 
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
-        """Return the rows that a term finds; every look-up needs an index."""
+        """Return the rows that match the term. Overrides must use indexed lookups."""
         return queryset.filter(public_id=term)
 
 
-class EvidenceAdmin(WebhooksAdmin):
-    """Rows that cannot be added, changed or deleted; some have actions, which take the permission `manage`.
+class ReadOnlyAdmin(WebhooksAdmin):
+    """Base admin for rows that cannot be added, changed or deleted.
 
-    Fields in `payload_fields` reveal payloads, and take the permission to view events.
+    Admin actions require the `manage` permission. Fields in `payload_fields` reveal payloads and require the
+    permission to view events.
     """
 
     payload_fields: ClassVar[Sequence[str]] = ()
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
-        """Return the row, fit to be shown, or None."""
+        """Return the row with unprintable characters escaped, or None."""
         row = super().get_object(request, object_id, from_field)
         return row and make_printable(row)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Return the fields that the person may see; some stand beside others in one line."""
+        """Return the fields that the user can view, keeping their grouping into lines."""
         fields = super().get_fields(request, obj)
         if may_read_events(request):
             return fields
         lines = [(line,) if isinstance(line, str) else line for line in fields]
-        shown = [tuple(name for name in line if name not in self.payload_fields) for line in lines]
-        return [line for line in shown if line]
+        visible = [tuple(name for name in line if name not in self.payload_fields) for line in lines]
+        return [line for line in visible if line]
 
     def has_add_permission(self, request: HttpRequest) -> bool:
-        """Refuse."""
+        """Disallow adding rows."""
         return False
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Refuse."""
+        """Disallow changing rows."""
         return False
 
     def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Refuse."""
+        """Disallow deleting rows."""
         return False
 
     def has_manage_permission(self, request: HttpRequest) -> bool:
-        """Allow it to those who may change endpoints."""
+        """Return whether the user can change endpoints."""
         return request.user.has_perm(f"{APP}.change_endpoint")
 
     @admin.display(description="webhook")
     def endpoint_link(self, row: Any) -> str:
-        """Return a link to the row's endpoint, unless it has none or that has been pruned."""
+        """Return a link to the row's endpoint, or a placeholder if there is none."""
         endpoint = getattr(row, "endpoint", None)
         return (
             display.link(self.admin_site, "endpoint", endpoint.pk, endpoint.public_id)

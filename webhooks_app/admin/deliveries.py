@@ -1,4 +1,4 @@
-"""Deliveries: their state, and ways to send them again or cancel them."""
+"""Admin for deliveries, with actions to resend, replay, retry and cancel them."""
 
 from itertools import groupby
 from typing import Any
@@ -30,75 +30,80 @@ from ..pages.deliveries import ANSWERS
 from ..pages.forms import MomentField, TrimMixin
 from ..tenancy import name_owners
 from . import display
-from .base import EvidenceAdmin, may_read_events, run_for_each, selected, staff_actor
-from .delivery_list import AnswerFilter, PeriodFilter, StateFilter, rows_of, time_column
-from .events import OF_EACH, find_events
-from .pages import Action, action_page
+from .base import ReadOnlyAdmin, get_selected_rows, may_read_events, run_for_each, staff_actor
+from .delivery_list import LastErrorFilter, PeriodFilter, StateFilter, build_delivery_rows, get_time_column
+from .events import MAX_MATCHES_PER_FIELD, find_events
+from .pages import Action, handle_action_page
 
 MAX_REPLAYED = 100
-# Each waits for its response.
+# The limit is low because the view waits for each response.
 MAX_RESENT = 5
-# As the API asks: whoever resends sees what comes back.
-RESEND = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
-# What the bulk retry selects by, in words; "" are those that failed.
-ENDS = {
-    "dead": "Failed or cancelled",
+# The API requires the same permissions, because resending reveals the response.
+RESEND_PERMISSIONS = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
+# Labels for the bulk retry's status filter. An empty status selects failed deliveries.
+STATUS_LABELS = {
+    "dead": "Failed or canceled",
     "failed": "Retrying",
-    "cancelled": "Cancelled",
-    "exhausted": "Failed: no try was left",
-    "failed_permanent": "Failed: refused for good",
-    "window_exceeded": "Failed: out of time",
-    "expired": "Failed: too old to send",
+    "cancelled": "Canceled",
+    "exhausted": "Failed: retries exhausted",
+    "failed_permanent": "Failed: permanent error",
+    "window_exceeded": "Failed: retry window exceeded",
+    "expired": "Failed: event expired",
     "dead_lettered": "Failed: could not be sent",
 }
 
 
 class RetryForm(TrimMixin, forms.Form):
-    """The deliveries to retry; the times are in the time zone that the page names."""
+    """Selects the deliveries to retry. Times are in the current time zone."""
 
     webhook_id = forms.CharField(
         required=False,
         label="Webhook",
         widget=forms.TextInput(attrs={"size": 40}),
-        help_text="Id of a webhook. Empty: all that are enabled.",
+        help_text="A webhook ID. Leave blank for all enabled webhooks.",
     )
     status = forms.ChoiceField(
         required=False,
         label="State",
-        choices=[("", "Failed"), *((name, ENDS[name]) for name in STATUSES)],
+        choices=[("", "Failed"), *((name, STATUS_LABELS[name]) for name in STATUSES)],
     )
     error = forms.ChoiceField(
         required=False,
-        label="Last answer",
+        label="Last response",
         choices=[("", "Any"), *((code, ANSWERS[code]) for code in ANSWERS)],
     )
-    event_type = forms.CharField(required=False, help_text="For example order.paid. Empty: any.")
-    since = MomentField(required=False, help_text="Events that occurred from then on.")
-    until = MomentField(required=False, help_text="Events that occurred before then.")
+    event_type = forms.CharField(
+        required=False, help_text="For example, order.paid. Leave blank for all types."
+    )
+    since = MomentField(required=False, help_text="Events that occurred at or after this time.")
+    until = MomentField(required=False, help_text="Events that occurred before this time.")
 
 
-def _selection(actor: Actor, values: dict[str, Any]) -> dict[str, Any]:
-    """Return a RetryForm's values as the arguments of the action."""
-    chosen = {name: value or None for name, value in values.items()}
-    public_id = chosen.pop("webhook_id")
-    return {**chosen, "endpoint": public_id and get_endpoint(actor, public_id)}
+def _build_retry_arguments(actor: Actor, values: dict[str, Any]) -> dict[str, Any]:
+    """Convert a RetryForm's cleaned data to arguments for `bulk_retry()`."""
+    arguments = {name: value or None for name, value in values.items()}
+    public_id = arguments.pop("webhook_id")
+    return {**arguments, "endpoint": public_id and get_endpoint(actor, public_id)}
 
 
 RETRY = Action(
     title="Retry deliveries",
-    text="Restarts the retry schedule of the selected deliveries, in the background and behind live traffic. "
-    f"Selects at most {MAX_TOTAL:,}. Skips what has expired or is past its retention.",
+    text=(
+        f"Restarts the retry schedule of up to {MAX_TOTAL:,} matching deliveries. The job runs in the "
+        "background at a lower priority than new events. It skips events that have expired or are past "
+        "their retention period."
+    ),
     button="Retry",
     form=RetryForm,
-    count=lambda actor, _, values: retryable(actor, **_selection(actor, values)),
-    run=lambda actor, _, values: bulk_retry(actor, **_selection(actor, values)),
+    count=lambda actor, _, values: retryable(actor, **_build_retry_arguments(actor, values)),
+    run=lambda actor, _, values: bulk_retry(actor, **_build_retry_arguments(actor, values)),
 )
 
 
-class DeliveryAdmin(EvidenceAdmin):
-    """One event for one endpoint."""
+class DeliveryAdmin(ReadOnlyAdmin):
+    """Shows the delivery of each event to each endpoint."""
 
-    list_filter = (StateFilter, PeriodFilter, AnswerFilter)
+    list_filter = (StateFilter, PeriodFilter, LastErrorFilter)
     change_list_template = "admin/webhooks_app/delivery_change_list.html"
     change_form_template = "admin/webhooks_app/delivery_change_form.html"
     search_help_text = "Order, customer or event type"
@@ -113,51 +118,52 @@ class DeliveryAdmin(EvidenceAdmin):
     )
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Delivery]:
-        """Return the rows with their endpoints and events; one query for each."""
+        """Return deliveries with their endpoints and events prefetched."""
         events = Prefetch("event", Event.objects.using(self.alias(request)).defer("body"))
         return super().get_queryset(request).prefetch_related("endpoint", events)
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Delivery], search_term: str
     ) -> tuple[QuerySet[Delivery], bool]:
-        """Search by ids, and by what events are about for those who may see that."""
+        """Search by ID. Users who can view events can also search by type, subject or tenant."""
         term = trim(search_term)
         is_id = parse_delivery_id(term) is not None or parse_id("whk", term) is not None
         if not term or is_id or not may_read_events(request):
             return super().get_search_results(request, queryset, search_term)
         events = find_events(Event.objects.using(self.alias(request)), term)
-        keys = list(events.values_list("pk", flat=True))
-        request.found_events = len(keys)  # type: ignore[attr-defined]
-        return queryset.filter(event_id__in=keys), False
+        event_ids = list(events.values_list("pk", flat=True))
+        request.found_events = len(event_ids)  # type: ignore[attr-defined]
+        return queryset.filter(event_id__in=event_ids), False
 
     def search(self, queryset: QuerySet[Delivery], term: str) -> QuerySet[Delivery]:
-        """Return the delivery with an id, or those of a webhook or of an event."""
+        """Search by delivery, endpoint or event ID."""
         if (pk := parse_delivery_id(term)) is not None:
             return queryset.filter(pk=pk)
         model: Any = Endpoint if parse_id("whk", term) is not None else Event
-        # Looked up first: with a join, planners may choose another index.
+        # Use a separate query, because a join can make the planner choose the wrong index.
         found = model.objects.using(conf.current().DATABASE).filter(public_id=term).first()
         return queryset.filter(**{model._meta.model_name: found}) if found else queryset.none()
 
     def get_ordering(self, request: HttpRequest) -> tuple[str, ...]:
-        """Order as the index that finds them does: those of an endpoint by event, dead ones by their end.
+        """Return the ordering that matches the index in use.
 
-        Django's choice of related rows knows no filters, so none says how it is ordered.
+        An endpoint's deliveries are ordered by event, and failed deliveries by `finished_at`. The
+        autocomplete view applies no filters, so it always orders by primary key.
         """
         if request.resolver_match and request.resolver_match.url_name == "autocomplete":
             return ("-pk",)
         if parse_id("whk", trim(request.GET.get("q", ""))) is not None:
             return ("-event_id", "-pk")
-        return ("-finished_at", "-pk") if time_column(request) == "finished_at" else ("-pk",)
+        return ("-finished_at", "-pk") if get_time_column(request) == "finished_at" else ("-pk",)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Return the list, with what it shows of each delivery, and the webhook that it is about."""
+        """Add display rows to the changelist, and the endpoint if the search term is an endpoint ID."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        changelist.rows = rows_of(request, changelist.result_list)
+        changelist.rows = build_delivery_rows(request, changelist.result_list)
         found = getattr(request, "found_events", 0)
-        if found >= OF_EACH:  # there may be more
-            changelist.looked_through = found
+        if found >= MAX_MATCHES_PER_FIELD:  # The search results may be truncated.
+            changelist.scanned_rows = found
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.about = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
@@ -169,7 +175,7 @@ class DeliveryAdmin(EvidenceAdmin):
         """Return a link to the event."""
         return display.link(self.admin_site, "event", delivery.event_id, str(delivery.event))
 
-    @admin.display(description="evidence")
+    @admin.display(description="attempt log")
     def attempts_link(self, delivery: Delivery) -> str:
         """Return a link to the attempts."""
         return display.search_link(
@@ -179,54 +185,57 @@ class DeliveryAdmin(EvidenceAdmin):
     # --- actions
 
     def get_urls(self) -> list[URLPattern]:
-        """Add the page of the bulk retry."""
+        """Add the bulk retry page."""
         view = self.admin_site.admin_view(self.retry_view)
         return [path("retry/", view, name="webhooks_app_delivery_retry"), *super().get_urls()]
 
     def retry_view(self, request: HttpRequest) -> HttpResponse:
-        """Ask for a bulk retry, which begins with the filters of the list."""
+        """Show the bulk retry form, prefilled from the changelist's filters."""
         if not self.has_manage_permission(request):
             raise PermissionDenied
-        return action_page(self, request, RETRY, initial=_retry_filters(request))
+        return handle_action_page(self, request, RETRY, initial=_get_retry_initial(request))
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
         """Show the list, with a link to the bulk retry."""
-        more = {"may_retry": self.has_manage_permission(request), **(extra_context or {})}
-        return super().changelist_view(request, more)
+        context = {"may_retry": self.has_manage_permission(request), **(extra_context or {})}
+        return super().changelist_view(request, context)
 
-    @admin.action(description="Replay: all tries again", permissions=["manage"])
+    @admin.action(description="Replay (restart the retry schedule)", permissions=["manage"])
     def send_again(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
-        """Queue the events of the selected deliveries again, with the same ids and bodies."""
-        rows = sorted(selected(request, queryset, MAX_REPLAYED), key=lambda row: row.endpoint_id)
-        kept = [row for row in rows if hasattr(row, "endpoint") and hasattr(row, "event")]
-        for endpoint, group in groupby(kept, key=lambda row: row.endpoint):
+        """Replay the selected deliveries."""
+        rows = sorted(get_selected_rows(request, queryset, MAX_REPLAYED), key=lambda row: row.endpoint_id)
+        replayable = [row for row in rows if hasattr(row, "endpoint") and hasattr(row, "event")]
+        for endpoint, group in groupby(replayable, key=lambda row: row.endpoint):
             event_ids = [row.event.public_id for row in group]
             try:
-                done = replay(staff_actor(request), endpoint, event_ids=event_ids)
+                result = replay(staff_actor(request), endpoint, event_ids=event_ids)
             except ActionError as error:
                 messages.error(request, f"{texts.called(endpoint)}: {error.told}")
             else:
-                skipped = "".join(f" {each.event_id} was skipped: {each.reason}." for each in done.skipped)
-                messages.success(request, f"{texts.called(endpoint)}: {done.queued} queued.{skipped}")
+                skipped = "".join(f" {each.event_id} was skipped: {each.reason}." for each in result.skipped)
+                messages.success(request, f"{texts.called(endpoint)}: {result.queued} queued.{skipped}")
 
     def has_resend_permission(self, request: HttpRequest) -> bool:
-        """Allow it to those who may see what is sent and what comes back."""
-        return not missing(staff_actor(request), RESEND)
+        """Return whether the user can change endpoints and view requests and responses."""
+        return not missing(staff_actor(request), RESEND_PERMISSIONS)
 
-    @admin.action(description="Resend: once, now", permissions=["resend"])
+    @admin.action(description="Resend (one attempt now)", permissions=["resend"])
     def send_once(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
-        """Make one attempt for each of a few deliveries; their schedules do not change."""
-        rows = selected(request, queryset, MAX_RESENT)
+        """Make one attempt for each selected delivery without changing its retry schedule."""
+        rows = get_selected_rows(request, queryset, MAX_RESENT)
         run_for_each(request, rows, resend)
 
     @admin.action(description="Cancel", permissions=["manage"])
     def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:
-        """Cancel the selected deliveries that are open."""
-        run_for_each(request, selected(request, queryset, MAX_REPLAYED), cancel)
+        """Cancel the selected deliveries that are still pending."""
+        run_for_each(request, get_selected_rows(request, queryset, MAX_REPLAYED), cancel)
 
 
-def _retry_filters(request: HttpRequest) -> dict[str, Any]:
-    """Return the list's filters for a RetryForm; warn of those that it lacks, lest too much be retried."""
+def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
+    """Convert the changelist's filters to initial data for a RetryForm.
+
+    Warn about filters that the form does not support, so that the user does not retry more than intended.
+    """
     if request.method == "POST":
         return {}
     query, state = trim(request.GET.get("q", "")), request.GET.get("state", "")
@@ -236,14 +245,16 @@ def _retry_filters(request: HttpRequest) -> dict[str, Any]:
     if parse_id("whk", query) is not None:
         initial["webhook_id"] = query
     elif query:
-        messages.warning(request, "A search for one delivery or event does not apply here. Choose again.")
+        messages.warning(request, "Your search does not apply to a bulk retry. Set the filters below.")
     statuses = {"retrying": "failed", "cancelled": "cancelled"}
     if state in statuses:
         initial["status"] = statuses[state]
     elif state == "delivered":
         messages.warning(request, "Successful deliveries cannot be retried. Replay them from the list.")
     elif state in {"held", "waiting"}:
-        messages.warning(request, "What waits leaves by itself. Choose again.")
+        messages.warning(request, "Pending deliveries are sent automatically. Select another state.")
     if request.GET.get("period"):
-        messages.warning(request, "The period of the list does not apply here. Choose again.")
+        messages.warning(
+            request, "The list's period filter does not apply to a bulk retry. Set the time range below."
+        )
     return initial

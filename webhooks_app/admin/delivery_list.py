@@ -1,4 +1,4 @@
-"""The list of deliveries: what became of each in one word, what came back last, and filters by both."""
+"""Filters and display rows for the delivery changelist."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,21 +14,21 @@ from ..db import transactions
 from ..models import Delivery, Endpoint, Event
 from ..pages.deliveries import ANSWERS, LOOKS, answer_of, condition_of, last_attempts, state_of, why_held
 from ..tenancy import name_owners
-from .base import RecentFilter, may_read_events, named_endpoint
+from .base import RecentFilter, get_visible_endpoint, may_read_events
 
-# These have indexes of their own, so that few are found among very many that were delivered.
-_DEAD = {"failed", "cancelled"}
-# Each of them lies in another page of the table.
-_RECENT_DEAD = 5_000
+# These states have their own indexes, so they are fast to find among many successful deliveries.
+_DEAD_STATES = {"failed", "cancelled"}
+# The scan limit is lower because failed deliveries are scattered across the table's pages.
+_MAX_SCANNED_DEAD_ROWS = 5_000
 
 
-def time_column(request: HttpRequest) -> str:
-    """Return the column that the list shows and goes by: when a delivery ended without success, or began."""
-    return "finished_at" if request.GET.get("state") in _DEAD else "created_at"
+def get_time_column(request: HttpRequest) -> str:
+    """Return the timestamp column to display and filter by, which depends on the state filter."""
+    return "finished_at" if request.GET.get("state") in _DEAD_STATES else "created_at"
 
 
 class StateFilter(RecentFilter):
-    """Filters by what became of deliveries."""
+    """Filters deliveries by their displayed state."""
 
     title = "state"
     parameter_name = "state"
@@ -36,23 +36,27 @@ class StateFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the states."""
-        return [(name, name) for name in LOOKS]
+        return [(name, "canceled" if name == "cancelled" else name) for name in LOOKS]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        """Leave out what the index leaves out; the newest of the rest are then filtered."""
-        return queryset.filter(state__in=sorted(DEAD)) if self.value() in _DEAD else queryset
+        """Apply the partial index's condition. `condition()` then filters the newest matches."""
+        return queryset.filter(state__in=sorted(DEAD)) if self.value() in _DEAD_STATES else queryset
 
-    def recent(self) -> int:
-        """Return how many of the newest rows to look through."""
-        return min(super().recent(), _RECENT_DEAD) if self.value() in _DEAD else super().recent()
+    def scan_limit(self) -> int:
+        """Return the maximum number of rows to scan."""
+        return (
+            min(super().scan_limit(), _MAX_SCANNED_DEAD_ROWS)
+            if self.value() in _DEAD_STATES
+            else super().scan_limit()
+        )
 
     def condition(self) -> Q:
-        """Return what deliveries of the chosen state have in common, as `state_of` tells them apart."""
+        """Return the condition for the selected state."""
         return condition_of(self.value() or "")
 
 
 class PeriodFilter(RecentFilter):
-    """Filters by when deliveries began, or ended without success."""
+    """Filters by creation time, or by finish time when listing failed or canceled deliveries."""
 
     title = "period"
     parameter_name = "period"
@@ -69,23 +73,24 @@ class PeriodFilter(RecentFilter):
         return [(key, name) for key, (name, _) in self.spans.items()]
 
     def choices(self, changelist: Any) -> Any:
-        """Return them, with a name for all that differs from that of all states."""
+        """Rename the "All" choice to distinguish it from the one in the state filter."""
         first, *others = super().choices(changelist)
         return [{**first, "display": "any time"}, *others]
 
     def condition(self) -> Q:
-        """Return since when."""
-        chosen = self.spans.get(self.value() or "")
-        if chosen is None:
+        """Return the condition for the selected period."""
+        period = self.spans.get(self.value() or "")
+        if period is None:
             return Q()
-        since = transactions.db_now(conf.current().DATABASE) - chosen[1]
-        return Q(**{f"{time_column(self.request)}__gte": since})
+        _, duration = period
+        since = transactions.db_now(conf.current().DATABASE) - duration
+        return Q(**{f"{get_time_column(self.request)}__gte": since})
 
 
-class AnswerFilter(RecentFilter):
-    """Filters by what came back last."""
+class LastErrorFilter(RecentFilter):
+    """Filters deliveries by their last error code."""
 
-    title = "answer"
+    title = "response"
     parameter_name = "last_error"
     template = "admin/webhooks_app/folded.html"
 
@@ -95,10 +100,11 @@ class AnswerFilter(RecentFilter):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """A delivery of the list; `endpoint` and `event` are None when they are not to be seen.
+class DeliveryRow:
+    """Display data for one delivery.
 
-    `about` is the event's subject, or its id for who may not read events.
+    `endpoint` and `event` are None if they were pruned or are hidden from the user. `about` is the event's
+    subject, or its ID if there is no subject or the user cannot view events.
     """
 
     delivery: Delivery
@@ -110,24 +116,29 @@ class Row:
     at: datetime
 
     @property
+    def state_label(self) -> str:
+        """The text of the state badge."""
+        return "Canceled" if self.state == "cancelled" else self.state.capitalize()
+
+    @property
     def look(self) -> str:
-        """How the pill of its state looks."""
+        """The CSS class suffix of the state badge."""
         return LOOKS[self.state]
 
 
-def rows_of(request: HttpRequest, deliveries: Sequence[Delivery]) -> list[Row]:
-    """Return what the list shows of deliveries that come with their events and endpoints."""
+def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
+    """Build display rows from deliveries whose events and endpoints are prefetched."""
     prefetch_related_objects(deliveries, "endpoint__state")
     name_owners({row.endpoint for row in deliveries if hasattr(row, "endpoint")})
     may_see_attempts = request.user.has_perm("webhooks_app.view_attempt")
     last = last_attempts(deliveries) if may_see_attempts else {}
-    may_read, column = may_read_events(request), time_column(request)
-    found = []
+    may_read, column = may_read_events(request), get_time_column(request)
+    rows = []
     for row in deliveries:
-        endpoint, event = named_endpoint(request, row), getattr(row, "event", None)
+        endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
         about = event and ((may_read and event.subject) or event.public_id)
         state = state_of(row)
         answer = why_held(row.endpoint.state) if state == "held" else answer_of(row, last.get(row.pk))
         at = getattr(row, column) or row.created_at
-        found.append(Row(row, endpoint, event, about or "", state, answer, at))
-    return found
+        rows.append(DeliveryRow(row, endpoint, event, about or "", state, answer, at))
+    return rows

@@ -1,4 +1,4 @@
-"""Links from one page of the admin to others, and attempts in a line."""
+"""Helpers that build admin links and format attempt results."""
 
 from datetime import datetime, timedelta
 from typing import Any
@@ -30,25 +30,25 @@ def admin_url(site: AdminSite, name: str, *args: Any) -> str:
 
 
 def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime) -> str:
-    """Return where to recover what a webhook has missed in the last day, since it was made at most."""
+    """Return the recovery page's URL, prefilled with the last 24 hours of the endpoint's lifetime."""
     since = texts.moment(max(now - timedelta(days=1), endpoint.created_at), seconds=True)
     url = admin_url(site, "endpoint_verb", endpoint.pk, "recover")
     return f"{url}?{urlencode({'since': since})}"
 
 
 def link(site: AdminSite, name: str, pk: Any, text: str) -> SafeString:
-    """Return a link to the page of an object; `name` is the model's."""
+    """Return a link to an object's page. `name` is the model name."""
     return format_html('<a href="{}">{}</a>', admin_url(site, f"{name}_change", pk), text)
 
 
 def search_link(site: AdminSite, name: str, term: str, text: str) -> SafeString:
-    """Return a link to the list of a model, searched for `term`."""
+    """Return a link to a model's changelist with `term` as the search query."""
     url = admin_url(site, f"{name}_changelist")
     return format_html('<a href="{}?{}">{}</a>', url, urlencode({"q": term}), text)
 
 
 def outcome(attempt: Attempt) -> str:
     """Describe the result of an attempt in one line."""
-    answer = f"HTTP status {attempt.http_status}" if attempt.http_status else "no response"
+    response = f"HTTP status {attempt.http_status}" if attempt.http_status else "no response"
     error = f" ({attempt.error})" if attempt.error else ""
-    return f"{attempt.status}: {answer} after {attempt.duration_ms} ms{error}"
+    return f"{attempt.status}: {response} after {attempt.duration_ms} ms{error}"

@@ -1,4 +1,4 @@
-"""Pages of one endpoint: tests, secrets, and recovery of what it missed."""
+"""Action pages for one endpoint, such as testing it, rotating its secret and recovering events."""
 
 from datetime import datetime, timedelta
 from typing import Any
@@ -27,35 +27,40 @@ from ..pages.forms import MomentField, TrimMixin, refuse
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .forms import SigningField
-from .pages import Action, Offer, render
+from .pages import Action, Preset, render
 
 
 class RotateForm(TrimMixin, forms.Form):
-    """When the present secret ends."""
+    """Options for rotating a signing secret."""
 
     overlap_hours = forms.IntegerField(
         min_value=0,
         max_value=168,
         initial=24,
-        help_text="Hours for which the present secret also signs. 0: it ends now, for one that leaked.",
+        help_text=(
+            "How long requests are also signed with the current secret. Enter 0 to revoke a leaked secret "
+            "immediately."
+        ),
     )
-    signing = SigningField("The signature schemes from now on. None chosen: the present ones.")
+    signing = SigningField("Leave unselected to keep the current signature schemes.")
 
 
 class RecoverForm(TrimMixin, forms.Form):
-    """A window of events; its times are in the time zone that the page names."""
+    """Selects events by time range. Times are in the current time zone."""
 
-    since = MomentField(help_text="Events that occurred from then on.")
-    until = MomentField(required=False, help_text="Events that occurred before then.")
+    since = MomentField(help_text="Events that occurred at or after this time.")
+    until = MomentField(required=False, help_text="Events that occurred before this time.")
 
 
 class ReplayForm(RecoverForm):
-    """The events to send again."""
+    """Selects the events to replay."""
 
     status = forms.ChoiceField(
         required=False,
         choices=[("", "any"), *((name, name) for name in STATUSES)],
-        help_text="dead: ended, never delivered; failed: open, last attempt failed; succeeded: delivered.",
+        help_text=(
+            "dead: finished without being delivered. failed: waiting for a retry. succeeded: delivered."
+        ),
     )
 
 
@@ -64,141 +69,156 @@ def _replay(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     return f"Queued deliveries: {replay(actor, endpoint, **window).queued}."
 
 
-def _offers(actor: Actor, endpoint: Endpoint) -> list[Offer]:
-    """Count what is missing since the trouble began, and for the usual spans; nothing while none can go."""
-    now, began = transactions.db_now(conf.current().DATABASE), endpoint.state.first_failure_at
-    # An event is older than the request that failed, and that by less than a minute while all was well.
-    began = began and began - timedelta(minutes=1)
-    moments = {
-        "Since it began failing": began,
+def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
+    """Return preset time ranges with their counts, or an empty list if recovery is not possible."""
+    now, failing_since = transactions.db_now(conf.current().DATABASE), endpoint.state.first_failure_at
+    # The first failed event occurred shortly before its request, normally by less than a minute.
+    failing_since = failing_since and failing_since - timedelta(minutes=1)
+    start_times = {
+        "Since the first failure": failing_since,
         "The last hour": now - timedelta(hours=1),
         "The last 24 hours": now - timedelta(days=1),
     }
-    # What is older was never meant for it; whoever wants that chooses it.
+    # Presets exclude events older than the endpoint. A custom range can include them.
     spans: dict[datetime, str] = {}
-    for name, since in moments.items():
+    for name, since in start_times.items():
         if since is not None:
-            is_cut = since < endpoint.created_at and since != began
-            spans.setdefault(max(since, endpoint.created_at), "Since it was made" if is_cut else name)
-    offers = []
+            is_clamped = since < endpoint.created_at and since != failing_since
+            spans.setdefault(
+                max(since, endpoint.created_at), "Since the webhook was created" if is_clamped else name
+            )
+    presets = []
     for since, name in spans.items():
         try:
             total = recoverable(actor, endpoint, since=since)
-        except ActionError:  # the form says why
+        except ActionError:  # Submitting the form shows the error.
             return []
-        offers.append(Offer(name, {"since": texts.moment(since, seconds=True)}, total))
-    return offers
+        presets.append(Preset(name, {"since": texts.moment(since, seconds=True)}, total))
+    return presets
 
 
-def _cancel_open(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
-    done = cancel_open(actor, endpoint)
-    return f"Cancelled deliveries: {done.count}.{'' if done.finished else ' More are open: repeat this.'}"
+def _cancel_pending(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
+    result = cancel_open(actor, endpoint)
+    hint = "" if result.finished else " More are pending. Run this action again to cancel them."
+    return f"Canceled deliveries: {result.count}.{hint}"
 
 
 def _enable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     enable(actor, endpoint)
-    return "The webhook is on."
+    return "The webhook is enabled."
 
 
 def _disable(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     disable(actor, endpoint)
-    return "The webhook is off."
+    return "The webhook is disabled."
 
 
 def _pause(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     pause(actor, endpoint)
-    return "The webhook is paused. Its events are held until somebody resumes it."
+    return "The webhook is paused. Its events are held until you resume it."
 
 
 def _resume(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     resume(actor, endpoint)
-    return "The webhook receives events again, and those that were held."
+    return "The webhook was resumed. Held events and new events will be sent."
 
 
-def _show(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
+def _stop_ignoring(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     ignore(actor, endpoint, on=False)
-    return f"{texts.called(endpoint)} is on the overview again while it fails."
+    return f"{texts.called(endpoint)} will appear on the overview while it is failing."
 
 
 def _ignore(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     ignore(actor, endpoint)
-    return f"{texts.called(endpoint)} is ignored until it has worked and fails again."
+    return f"{texts.called(endpoint)} is ignored until it succeeds and then fails again."
 
 
 ACTIONS = {
     "enable": Action(
-        title="Turn on",
-        text="Events are sent to this webhook again.",
-        button="Turn on",
+        title="Enable",
+        text="Starts sending events to this webhook again.",
+        button="Enable",
         run=_enable,
         suggests_recovery=True,
     ),
     "disable": Action(
-        title="Turn off",
-        text="No event is sent to this webhook until somebody turns it on. What it missed can be recovered "
-        "then. To hold its events for a while, pause it instead.",
-        button="Turn off",
+        title="Disable",
+        text=(
+            "Stops sending events to this webhook. You can recover missed events after you enable it "
+            "again. To hold events temporarily, pause the webhook instead."
+        ),
+        button="Disable",
         run=_disable,
     ),
     "pause": Action(
         title="Pause",
-        text="Holds the events of this webhook until somebody resumes it.",
+        text="Holds the events of this webhook until you resume it.",
         button="Pause",
         run=_pause,
     ),
     "resume": Action(
-        title="Resume", text="Sends what was held, and new events again.", button="Resume", run=_resume
+        title="Resume",
+        text="Sends the held events and resumes normal delivery.",
+        button="Resume",
+        run=_resume,
     ),
     "test": Action(
         title="Send a test",
-        text="Sends one event of type webhook.test now. What waits for a retry keeps its time. If the "
-        "webhook is disabled because its URL changed, a successful test enables it.",
+        text=(
+            "Sends a webhook.test event now. Scheduled retries are not affected. If the webhook was "
+            "disabled because its URL changed, a successful test enables it."
+        ),
         button="Send",
         run=lambda actor, endpoint, values: send_test(actor, endpoint),
     ),
     "ignore": Action(
-        title="Ignore what failed",
-        text="Takes this webhook off the overview until it has worked and fails again. Deliveries go on.",
+        title="Ignore failures",
+        text=(
+            "Hides this webhook from the overview until it succeeds and then fails again. Deliveries "
+            "continue."
+        ),
         button="Ignore",
         run=_ignore,
-        leads_to_overview=True,
+        redirects_to_overview=True,
     ),
     "show": Action(
         title="Stop ignoring",
-        text="Shows this webhook on the overview again while it fails.",
+        text="Shows this webhook on the overview again while it is failing.",
         button="Stop ignoring",
-        run=_show,
+        run=_stop_ignoring,
     ),
     "rotate-secret": Action(
-        title="Renew the secret",
-        text="Creates a new secret and shows it once. Give it to the consumer before the present one ends.",
-        button="Renew",
+        title="Rotate secret",
+        text="Creates a new secret and shows it once. Update the receiver before the current secret expires.",
+        button="Rotate",
         form=RotateForm,
         run=lambda actor, endpoint, values: rotate_secret(actor, endpoint, **values).keys,
     ),
     "replay": Action(
         title="Replay events",
-        text="Sends up to 1,000 past events to this webhook again, each with the same id and body.",
+        text="Sends up to 1,000 past events to this webhook again, each with the same ID and body.",
         button="Replay",
         form=ReplayForm,
         run=_replay,
     ),
     "recover": Action(
         title="Recover events",
-        text="Sends what failed, what waits for a retry, and what was never sent to this webhook. What has "
-        "arrived is left alone.",
+        text=(
+            "Sends events that failed, are waiting for a retry or were never sent to this webhook. Events "
+            "that were already delivered are skipped."
+        ),
         button="Recover",
         form=RecoverForm,
         count=lambda actor, endpoint, values: recoverable(actor, endpoint, **values),
-        offers=_offers,
+        presets=_build_recovery_presets,
         run=lambda actor, endpoint, values: recover(actor, endpoint, **values),
     ),
     "cancel-open": Action(
-        title="Cancel open deliveries",
-        text="Cancels all deliveries that wait for this webhook, except those that are being sent. You can "
+        title="Cancel pending deliveries",
+        text="Cancels all pending deliveries to this webhook, except those that are being sent. You can "
         "replay them later.",
         button="Cancel deliveries",
-        run=_cancel_open,
+        run=_cancel_pending,
     ),
 }
 
@@ -207,18 +227,18 @@ PAGE_SIZE = 50
 
 
 class MissedForm(RecoverForm):
-    """The window of missed events to list."""
+    """Selects the time range of the missed events to list."""
 
-    since = MomentField(required=False, help_text="Empty: as far back as events are kept.")
+    since = MomentField(required=False, help_text="Leave blank to include all stored events.")
 
 
-def missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:
-    """List the events that the endpoint missed, the newest first; the caller has checked the permission."""
-    form, found = MissedForm(request.GET), MissedPage((), None)
+def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:
+    """List the endpoint's missed events, newest first. The caller must check permissions."""
+    form, missed_events = MissedForm(request.GET), MissedPage((), None)
     if form.is_valid():
         cursor = request.GET.get("cursor") or None
         try:
-            found = missed(
+            missed_events = missed(
                 staff_actor(request), endpoint, **form.cleaned_data, cursor=cursor, limit=PAGE_SIZE
             )
         except ActionError as error:
@@ -234,7 +254,7 @@ def missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -
             and display.link(page.admin_site, "delivery", each.delivery.pk, "Failed"),
             "answer": ANSWERS.get(each.delivery.last_error, "") if each.delivery else "",
         }
-        for each in found.rows
+        for each in missed_events.rows
     ]
     return render(
         page,
@@ -244,7 +264,7 @@ def missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -
         title="Missed events",
         form=form,
         rows=rows,
-        following=found.cursor and urlencode({**window, "cursor": found.cursor}),
+        following=missed_events.cursor and urlencode({**window, "cursor": missed_events.cursor}),
         is_first="cursor" not in request.GET,
         window=urlencode(window),
         may_recover=page.has_change_permission(request, endpoint),

@@ -1,6 +1,6 @@
-"""What lists and pages show of an endpoint and its health; of secrets, only that they exist.
+"""Read-only fields that show an endpoint's configuration and health, but never its secrets.
 
-The methods read `health`, which `attach_health` sets on the endpoint. Lists show only what costs no query.
+Call `attach_health()` first, because the methods read `endpoint.health`.
 """
 
 from collections.abc import Iterable
@@ -17,32 +17,32 @@ from ..ops.health import Health
 from ..pages import texts
 from . import display
 
-HEALTH = (
+HEALTH_FIELDS = (
     "ever_matched",
     "breaker",
     "warned",
     "state__consecutive_failures",
-    "moments",
+    "attempt_times",
     "disable_progress",
     "success_rate",
     "latency",
     "recent_errors",
-    "window",
+    "concurrency_limit",
     "limited_by",
 )
-# What stands for a field where it cannot be changed.
-READ_ONLY = {"headers": "headers_shown", "fields": "fields_shown"}
-WORK = ("node", "lag", "counts", "last_error")
-RATE_LIMITS = {
-    "webhook": "the webhook's",
-    "tenant": "the tenant's (TENANT_RATE_LIMIT)",
-    "host": "the host's (HOST_RATE_LIMIT)",
-    "unproven": "that of URLs that have never succeeded (UNPROVEN_RATE_LIMIT)",
+# Display methods that replace form fields on the read-only page.
+READ_ONLY_REPLACEMENTS = {"headers": "headers_display", "fields": "fields_display"}
+DELIVERY_FIELDS = ("node", "lag", "counts", "last_error")
+RATE_LIMIT_LABELS = {
+    "webhook": "webhook limit",
+    "tenant": "tenant limit (TENANT_RATE_LIMIT)",
+    "host": "host limit (HOST_RATE_LIMIT)",
+    "unproven": "limit for URLs that have never succeeded (UNPROVEN_RATE_LIMIT)",
 }
 
 
 def attach_health(endpoints: Iterable[Any]) -> None:
-    """Attach to endpoints what their columns show."""
+    """Set the `health` attribute on each endpoint."""
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     for endpoint in endpoints:
@@ -56,7 +56,7 @@ class EndpointColumns:
 
     @admin.display(description="status")
     def situation(self, endpoint: Any) -> str:
-        """Return whether it receives events, and if not, why and since when."""
+        """Return the endpoint's status, with the reason and time if it is not receiving events."""
         if endpoint.deleted_at:
             return f"deleted {texts.moment(endpoint.deleted_at)}"
         state, parts = endpoint.state, []
@@ -66,16 +66,18 @@ class EndpointColumns:
         if state.paused_at:
             parts.append(f"paused {texts.moment(state.paused_at)}")
         if endpoint.health.hold_until:
-            parts.append(f"silent as its receiver asked until {texts.moment(endpoint.health.hold_until)}")
+            parts.append(
+                f"on hold at the receiver's request until {texts.moment(endpoint.health.hold_until)}"
+            )
         if parts:
             return ", ".join(parts)
         if state.is_failing:
             return f"failing since {texts.moment(state.first_failure_at)}"
         return "working" if state.last_success_at or state.tested_at else "new"
 
-    @admin.display(description="see")
+    @admin.display(description="related")
     def links(self, endpoint: Endpoint) -> str:
-        """Return links to what belongs to the endpoint."""
+        """Return links to the endpoint's deliveries, attempts, audit log and missed events."""
         names = {"delivery": "deliveries", "attempt": "attempts", "auditentry": "audit"}
         links = [
             display.search_link(self.admin_site, name, endpoint.public_id, text)
@@ -87,22 +89,22 @@ class EndpointColumns:
         return format_html_join(" · ", "{}", ((each,) for each in links))
 
     @admin.display(description="headers")
-    def headers_shown(self, endpoint: Endpoint) -> str:
+    def headers_display(self, endpoint: Endpoint) -> str:
         """Return the custom headers without secret values."""
         return texts.pre_json(readable(endpoint.headers))
 
     @admin.display(description="fields")
-    def fields_shown(self, endpoint: Endpoint) -> str:
-        """Return what a snapshot consists of; Django takes `fields` for an option of the page."""
+    def fields_display(self, endpoint: Endpoint) -> str:
+        """Return the snapshot's field paths. The name `fields` is reserved by ModelAdmin."""
         return ", ".join(endpoint.fields) or texts.NOTHING
 
     @admin.display(description="versions")
-    def secrets_shown(self, endpoint: Endpoint) -> str:
+    def secrets_display(self, endpoint: Endpoint) -> str:
         """Return the versions and dates of the secrets."""
         return texts.pre(
             "\n".join(
                 f"{row.version} ({row.scheme.replace(' ', ', ')}): since {texts.moment(row.created_at)}"
-                + (f", ends {texts.moment(row.expires_at)}" if row.expires_at else "")
+                + (f", expires {texts.moment(row.expires_at)}" if row.expires_at else "")
                 + (f", last used {texts.moment(row.last_used_at)}" if row.last_used_at else "")
                 + (f"\n   public key {row.public_key}" if row.public_key else "")
                 for row in endpoint.secrets.defer("sealed").order_by("-version")
@@ -113,12 +115,17 @@ class EndpointColumns:
 
     @admin.display(description="matching events")
     def ever_matched(self, endpoint: Any) -> str:
-        """Return whether any event has ever matched: a misspelt event type or tenant looks healthy."""
-        return "yes" if endpoint.health.ever_matched else "none yet: check its events and its owner"
+        """Return whether any event has matched.
 
-    @admin.display(description="breaker")
+        An endpoint with a misspelled filter otherwise looks healthy.
+        """
+        return (
+            "yes" if endpoint.health.ever_matched else "none yet: check the event types, tenant and partner"
+        )
+
+    @admin.display(description="circuit breaker")
     def breaker(self, endpoint: Endpoint) -> str:
-        """Return the breaker's state; while it is not closed also why, since when, and how it goes on."""
+        """Return the circuit breaker's state, with the cause and next probe time unless it is closed."""
         state = endpoint.state
         if state.breaker == EndpointState.Breaker.CLOSED:
             return state.breaker
@@ -128,32 +135,32 @@ class EndpointColumns:
         ]
         if state.probe_at:
             parts.append(f"next probe {texts.moment(state.probe_at, seconds=True)}")
-        parts.append(f"successes in a row: {state.breaker_successes}")
+        parts.append(f"consecutive successes: {state.breaker_successes}")
         return format_html_join("", '<div class="wh-line">{}</div>', ((part,) for part in parts))
 
     @admin.display(description="warnings")
     def warned(self, endpoint: Endpoint) -> str:
-        """Return how many warnings the present failures caused, and the error code to look at."""
+        """Return the number of warnings for the current outage, and the health warning's error code."""
         state = endpoint.state
         times = f"{state.warnings}× failing" if state.warnings else ""
         return ", ".join(part for part in (times, state.health_warning) if part) or texts.NOTHING
 
     @admin.display(description="last success / last failure / failing since")
-    def moments(self, endpoint: Endpoint) -> str:
-        """Return when attempts last succeeded and failed, and when the present failures began."""
+    def attempt_times(self, endpoint: Endpoint) -> str:
+        """Return the times of the last success, the last failure and the start of the current outage."""
         state = endpoint.state
         times = (state.last_success_at, state.last_failure_at, state.first_failure_at)
         return " / ".join(texts.moment(at) for at in times)
 
-    @admin.display(description="progress to being disabled")
+    @admin.display(description="progress toward automatic disabling")
     def disable_progress(self, endpoint: Any) -> str:
-        """Return how close continued failure is to disabling the endpoint."""
+        """Return the progress toward disabling the endpoint automatically."""
         found = endpoint.health.disable_progress
-        return "its policy never disables" if found is None else f"{found:.0%}"
+        return "not applicable under this policy" if found is None else f"{found:.0%}"
 
     @admin.display(description="success rate")
     def success_rate(self, endpoint: Any) -> str:
-        """Return the share of successful attempts, and how many were looked at."""
+        """Return the percentage of successful attempts and the sample size."""
         found = endpoint.health.sample
         if found.success_rate is None or found.since is None:
             return texts.NOTHING
@@ -174,40 +181,40 @@ class EndpointColumns:
 
     @admin.display(description="recent errors")
     def recent_errors(self, endpoint: Any) -> str:
-        """Return error codes, how often they occurred, and when last."""
+        """Return each recent error code with its count and latest occurrence."""
         errors = endpoint.health.sample.errors
         return texts.pre(
             "\n".join(f"{each.count:,}× {each.code}, {texts.moment(each.last_at)}" for each in errors)
         )
 
-    @admin.display(description="concurrent requests")
-    def window(self, endpoint: Any) -> int:
-        """Return how many requests the endpoint may have open now."""
+    @admin.display(description="concurrency limit")
+    def concurrency_limit(self, endpoint: Any) -> int:
+        """Return the endpoint's current concurrency limit."""
         return int(endpoint.health.window)
 
-    @admin.display(description="waiting for a rate limit")
+    @admin.display(description="rate limited by")
     def limited_by(self, endpoint: Any) -> str:
-        """Return the rate limit that due deliveries wait for."""
-        return RATE_LIMITS.get(endpoint.health.limited_by, texts.NOTHING)
+        """Return the rate limit that is delaying deliveries."""
+        return RATE_LIMIT_LABELS.get(endpoint.health.limited_by, texts.NOTHING)
 
     # --- deliveries
 
     @admin.display(description="sent by")
     def node(self, endpoint: Any) -> str:
-        """Return the node that sends to the endpoint now."""
-        unnamed = "several or unknown" if endpoint.health.delivering else texts.NOTHING
-        return endpoint.health.owner or unnamed
+        """Return the node that is currently sending to the endpoint."""
+        fallback = "several or unknown" if endpoint.health.delivering else texts.NOTHING
+        return endpoint.health.owner or fallback
 
-    @admin.display(description="open deliveries")
+    @admin.display(description="pending deliveries")
     def lag(self, endpoint: Any) -> str:
-        """Return how many are open, and how long the oldest due one has waited."""
+        """Return the number of pending deliveries and how long the oldest has been due."""
         found = endpoint.health.lag
         wait = f", due for {found.seconds:,.0f} s" if found.seconds else ""
         return f"{found.deliveries:,}{' or more' if found.more else ''}{wait}"
 
     @admin.display(description="delivered / retried / failed / dead")
     def counts(self, endpoint: Endpoint) -> str:
-        """Return how many deliveries and attempts ended how."""
+        """Return the endpoint's delivery and attempt counters."""
         state = endpoint.state
         return f"{state.delivered:,} / {state.retried:,} / {state.failed:,} / {state.dead_lettered:,}"
 

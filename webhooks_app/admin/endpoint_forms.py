@@ -1,4 +1,4 @@
-"""Forms that register and change endpoints. They never contain a secret, not even in a hidden field."""
+"""Forms that create and update endpoints. They never render a stored secret, even in a hidden field."""
 
 from typing import Any
 
@@ -11,63 +11,72 @@ from ..models import Endpoint
 from ..pages.forms import MomentField
 from .forms import ActionForm, JsonField, LinesField, SigningField, TenantInput
 
-OWNER = ("tenant_id", "partner_id", "environment")
-TARGET = (
+OWNER_FIELDS = ("tenant_id", "partner_id", "environment")
+TARGET_FIELDS = (
     *("url", "method", "description", "events", "identity_ids"),
     *("headers", "authentication", "expires_at", "dead_letter_to"),
 )
-CONTENT = ("format", "source", "payload_mode", "fields", "receipts")
-LIMITS = ("policy", "policy_overrides", "ordering", "max_in_flight", "rate_limit")
+PAYLOAD_FIELDS = ("format", "source", "payload_mode", "fields", "receipts")
+LIMIT_FIELDS = ("policy", "policy_overrides", "ordering", "max_in_flight", "rate_limit")
 ORDERINGS = {
-    "none": "none: no order",
-    "fifo": "fifo: one after another",
-    "subject": "subject: one after another for each subject",
+    "none": "none: no ordering guarantee",
+    "fifo": "fifo: one at a time, in order",
+    "subject": "subject: in order within each subject",
 }
 
 
 FORMATS = {
-    "envelope": "envelope: the event with its id, type and time around it",
+    "envelope": "envelope: the data wrapped with the event's ID, type and time",
     "cloudevents": "cloudevents: one CloudEvents object",
     "cloudevents-binary": "cloudevents-binary: the data, with CloudEvents headers",
-    "raw": "raw: the data alone",
+    "raw": "raw: the data only",
     "a2a": "a2a: the data, as a push notification to an A2A client",
-    "mcp": "mcp: the event, as MCP clients subscribe to it",
+    "mcp": "mcp: the event format for MCP subscriptions",
 }
 PAYLOADS = {
-    "thin": "thin: all but personal fields",
-    "fat": "fat: all, with the personal fields acknowledged below",
-    "snapshot": "snapshot: the fields below alone",
+    "thin": "thin: all fields except personal fields",
+    "fat": "fat: all fields, including the personal fields acknowledged below",
+    "snapshot": "snapshot: only the fields listed below",
 }
 
 
 class EndpointForm(ActionForm):
-    """The fields that registering and changing have in common."""
+    """Fields shared by the add and change forms."""
 
     url = forms.CharField(label="URL", max_length=2048, widget=forms.TextInput(attrs={"size": 80}))
     events = LinesField(
         required=False,
-        help_text="One per line: a type, order.* or *. Empty: no events are sent. With *, it also receives "
-        "all types that are added later.",
+        help_text=(
+            "One event type or pattern, such as order.* or *, per line. * includes types that are added "
+            "later. If this is blank, no events are sent."
+        ),
     )
     identity_ids = JsonField(
-        required=False, help_text="A list of identities. Empty: all events; []: no events are sent."
+        required=False,
+        help_text="A JSON list of identity IDs. Leave blank for all events. With [], no events are sent.",
     )
     headers = JsonField(
         required=False,
-        help_text='[{"name": "X-Team", "value": "…", "secret": true}]. A secret without a value keeps its '
-        "present one, unless the URL changes to another host.",
+        help_text=(
+            '[{"name": "X-Team", "value": "…", "secret": true}]. Omit the value of a secret header to '
+            "keep the stored value, unless you change the host in the URL."
+        ),
     )
     authentication = JsonField(
         required=False,
-        help_text='For brokers: {"login": {"username": "…", "password": "…"}}. Also client_certificate, '
-        "ca_certificates and oauth. A secret that is left out stays as it is.",
+        help_text=(
+            'For brokers: {"login": {"username": "…", "password": "…"}}. Other keys are '
+            "client_certificate, ca_certificates and oauth. Omit a secret to keep the stored value."
+        ),
     )
     dead_letter_to = forms.CharField(
         required=False,
-        label="Dead letters to",
+        label="Dead-letter webhook",
         max_length=30,
         empty_value=None,
-        help_text="The ID of another webhook of its owner, which gets the events that are given up here.",
+        help_text=(
+            "The ID of another webhook with the same owner. It receives the events that fail permanently."
+        ),
     )
     method = forms.ChoiceField(choices=[(each.value, each.value) for each in Endpoint.Method])
     format = forms.ChoiceField(choices=list(FORMATS.items()), help_text="Applies to new events.")
@@ -75,43 +84,52 @@ class EndpointForm(ActionForm):
         required=False,
         empty_value=None,
         max_length=500,
-        help_text="The source of CloudEvents, a URI or path. Empty: the one of the settings.",
+        help_text="The CloudEvents source, as a URI or path. Leave blank to use the project's default.",
     )
     payload_mode = forms.ChoiceField(
         label="Data", choices=list(PAYLOADS.items()), help_text="Applies to new events."
     )
     receipts = forms.BooleanField(
         required=False,
-        help_text="An event counts as delivered only once its receiver has signed for it. Needs a receiver "
-        "that sends receipts.",
+        help_text=(
+            "An event counts as delivered only after the receiver returns a signed receipt. The receiver "
+            "must support receipts."
+        ),
     )
     expires_at = MomentField(
         required=False,
         allow_age=False,
         label="Expires",
-        help_text="The webhook is turned off then, unless this is changed.",
+        help_text="The webhook is disabled automatically at this time.",
     )
     policy = forms.ChoiceField(choices=lambda: [(name, name) for name in conf.policies()])
     policy_overrides = JsonField(
-        required=False, help_text='Values that replace those of the policy: {"waits": [30, 300]}.'
+        required=False, help_text='Overrides for the retry policy, such as {"waits": [30, 300]}.'
     )
     ordering = forms.ChoiceField(choices=list(ORDERINGS.items()), help_text="Applies to new events.")
-    rate_limit = JsonField(required=False, help_text='{"per_second": 5, "burst": 10}. Empty: no limit.')
+    rate_limit = JsonField(
+        required=False, help_text='{"per_second": 5, "burst": 10}. Leave blank for no limit.'
+    )
     description = forms.CharField(required=False, max_length=500, widget=forms.TextInput(attrs={"size": 80}))
 
     class Meta:
         model = Endpoint
-        fields: tuple[str, ...] = (*TARGET, *(name for name in CONTENT if name != "fields"), *LIMITS)
+        fields: tuple[str, ...] = (
+            *TARGET_FIELDS,
+            *(name for name in PAYLOAD_FIELDS if name != "fields"),
+            *LIMIT_FIELDS,
+        )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        # Its name is that of a member of forms.
+        # This field cannot be declared on the class, because `fields` is an attribute of Form.
         self.fields["fields"] = LinesField(
-            required=False, help_text="What a snapshot consists of, one per line, such as customer.name."
+            required=False,
+            help_text="The fields to include in a snapshot, one per line, such as customer.name.",
         )
 
     def values(self) -> dict[str, Any]:
-        """Return the arguments of the action; JSON left empty means the default."""
+        """Return the action's arguments, with defaults for blank JSON fields."""
         empty: dict[str, Any] = {"headers": [], "policy_overrides": {}}
         return {
             name: empty.get(name) if value is None else value for name, value in self.cleaned_data.items()
@@ -119,17 +137,17 @@ class EndpointForm(ActionForm):
 
 
 class RegisterForm(EndpointForm):
-    """A new endpoint."""
+    """Form for a new endpoint."""
 
     format = forms.TypedChoiceField(
         required=False, empty_value=None, choices=[("", "the policy's default"), *FORMATS.items()]
     )
-    signing = SigningField("The signature schemes. None chosen: the policy's default.")
+    signing = SigningField("The signature schemes. Leave unselected to use the policy's default.")
     ordering = forms.TypedChoiceField(
         required=False, empty_value=None, choices=[("", "the policy's default"), *ORDERINGS.items()]
     )
     max_in_flight = forms.IntegerField(
-        required=False, help_text="Empty: 1 if the ordering is fifo, else the policy's default."
+        required=False, help_text="Defaults to 1 with fifo ordering, and to the policy's limit otherwise."
     )
     tenant_id = forms.CharField(
         required=False, label="Tenant", max_length=128, empty_value=None, widget=TenantInput
@@ -142,7 +160,7 @@ class RegisterForm(EndpointForm):
     )
 
     class Meta(EndpointForm.Meta):
-        fields = (*OWNER, *EndpointForm.Meta.fields)
+        fields = (*OWNER_FIELDS, *EndpointForm.Meta.fields)
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -151,17 +169,19 @@ class RegisterForm(EndpointForm):
 
 
 class UpdateForm(EndpointForm):
-    """Changes to an endpoint; hidden fields remember what was shown, so that only changes are sent on."""
+    """Form for an existing endpoint. Hidden initial values identify the fields that the user changed."""
 
     enabled = forms.BooleanField(required=False)
     acknowledged_fields = LinesField(
         required=False,
         label="Personal fields",
-        help_text="Those that it may receive, one per line, each after its event type: "
-        "order.paid:customer.email.",
+        help_text=(
+            "The personal fields that this webhook may receive, one per line, prefixed with the event "
+            "type. Example: order.paid:customer.email."
+        ),
     )
     retarget_pending = forms.BooleanField(
-        required=False, help_text="With a new URL: send the deliveries that are still open there, too."
+        required=False, help_text="If you change the URL, also send pending deliveries to the new URL."
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -171,25 +191,27 @@ class UpdateForm(EndpointForm):
             self.initial[name] = getattr(self.instance, name)
         self.initial["headers"] = readable(self.instance.headers)
         self.initial["authentication"] = authentication.readable(self.instance.authentication)
-        # A policy that the settings no longer have must not silently become another one.
+        # Keep a policy that was removed from the settings, so that saving does not silently replace it.
         names = {self.instance.policy, *conf.policies()}
         self.fields["policy"].choices = [(name, name) for name in sorted(names)]  # type: ignore[attr-defined]
         for name, each in self.fields.items():
             each.show_hidden_initial = name != "retarget_pending"
 
     def clean(self) -> dict[str, Any]:
-        """Refuse a change of a field that somebody else has changed since the page was opened."""
+        """Reject changes to fields that another user modified after the page was loaded."""
         for name in self.changes().keys() - {"retarget_pending"}:
             seen = self.data.get(self.add_initial_prefix(name))
             field = self.fields[name]
             stored = self.get_initial_for_field(field, name)
             # The field strips `seen`, so a stored value with outer whitespace would always look changed.
             if stored != seen and field.has_changed(stored, seen):
-                self.add_error(name, "Somebody changed this after you opened the page. Reload it first.")
+                self.add_error(
+                    name, "This field was changed after you opened the page. Reload the page and try again."
+                )
         return self.cleaned_data
 
     def changes(self) -> dict[str, Any]:
-        """Return the fields that the person changed."""
+        """Return the fields that the user changed."""
         values = self.values()
         changed = {name: values[name] for name in self.changed_data if name in values}
         if "url" not in changed:

@@ -1,4 +1,4 @@
-"""Endpoints: registered, changed and switched through `actions`, never by saving a row."""
+"""Admin for endpoints. All changes go through `actions` instead of `Model.save()`."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -28,59 +28,86 @@ from ..pages import texts
 from ..pages.forms import refuse
 from ..pages.webhook import rows_of
 from ..tenancy import find_tenants, name_owners
-from .base import COUNT_CAP, ConditionFilter, WebhooksAdmin, run_for_each, selected, staff_actor
-from .endpoint_actions import ACTIONS, missed_page
-from .endpoint_columns import HEALTH, READ_ONLY, WORK, EndpointColumns, attach_health
-from .endpoint_forms import CONTENT, LIMITS, OWNER, TARGET, RegisterForm, UpdateForm
-from .pages import action_page, change_form, keys_page, render
+from .base import (
+    MAX_COUNTED_ROWS,
+    ConditionFilter,
+    WebhooksAdmin,
+    get_selected_rows,
+    run_for_each,
+    staff_actor,
+)
+from .endpoint_actions import ACTIONS, render_missed_page
+from .endpoint_columns import (
+    DELIVERY_FIELDS,
+    HEALTH_FIELDS,
+    READ_ONLY_REPLACEMENTS,
+    EndpointColumns,
+    attach_health,
+)
+from .endpoint_forms import (
+    LIMIT_FIELDS,
+    OWNER_FIELDS,
+    PAYLOAD_FIELDS,
+    TARGET_FIELDS,
+    RegisterForm,
+    UpdateForm,
+)
+from .pages import change_form, handle_action_page, render, render_keys_page
 
-MAX_SWITCHED = 100
-# Whose names fit what somebody searches for.
-MOST_TENANTS = 50
-# Each waits for its response.
+MAX_SELECTED = 100
+# Maximum number of tenants that a name search can match.
+MAX_MATCHED_TENANTS = 50
+# The limit is low because the view waits for each response.
 MAX_TESTED = 5
 
 
-_ALIVE = Q(deleted_at__isnull=True)
-_ON = _ALIVE & Q(state__enabled=True, state__paused_at__isnull=True)
+_NOT_DELETED = Q(deleted_at__isnull=True)
+_ACTIVE = _NOT_DELETED & Q(state__enabled=True, state__paused_at__isnull=True)
 
 
-class SituationFilter(ConditionFilter):
-    """Filters by how webhooks do; deleted ones are only listed on request."""
+class StatusFilter(ConditionFilter):
+    """Filters endpoints by status. Deleted endpoints are hidden by default."""
 
     title = "state"
     parameter_name = "state"
     template = "admin/webhooks_app/chips.html"
-    otherwise = _ALIVE
+    default_condition = _NOT_DELETED
     conditions = {
-        "failing": _ON & FAILING,
-        "working": _ON
+        "failing": _ACTIVE & FAILING,
+        "working": _ACTIVE
         & ~FAILING
         & (Q(state__last_success_at__isnull=False) | Q(state__tested_at__isnull=False)),
-        "paused": _ALIVE & Q(state__enabled=True, state__paused_at__isnull=False),
-        "off": _ALIVE & Q(state__enabled=False),
+        "paused": _NOT_DELETED & Q(state__enabled=True, state__paused_at__isnull=False),
+        "off": _NOT_DELETED & Q(state__enabled=False),
         "deleted": Q(deleted_at__isnull=False),
     }
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        """Return the statuses and their labels."""
+        return [(name, "disabled" if name == "off" else name) for name in self.conditions]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """Apply the filter. The overview links to the additional value "attention"."""
         if self.value() == "attention":
-            return queryset.filter(_ALIVE, needs_attention(queryset.db))
+            return queryset.filter(_NOT_DELETED, needs_attention(queryset.db))
         return super().queryset(request, queryset)
 
     def choices(self, changelist: Any) -> Iterator[Any]:
-        """Return the choices, each with how many of the webhooks searched for are like that.
+        """Yield the choices, each with its number of matching endpoints.
 
-        Deleted ones are counted apart: there may be very many, and few may be alive.
+        Deleted endpoints are counted separately, so that they cannot use up the count limit.
         """
         found = changelist.get_queryset(self.request, exclude_parameters=self.expected_parameters())
-        conditions = {"all": _ALIVE, **self.conditions}
-        gone = found.filter(conditions.pop("deleted")).order_by()[:COUNT_CAP].count()
+        conditions = {"all": _NOT_DELETED, **self.conditions}
+        deleted_count = found.filter(conditions.pop("deleted")).order_by()[:MAX_COUNTED_ROWS].count()
         counts = {name: Count("pk", filter=condition) for name, condition in conditions.items()}
-        numbers = {**found.filter(_ALIVE).order_by()[:COUNT_CAP].aggregate(**counts), "deleted": gone}
+        numbers = {
+            **found.filter(_NOT_DELETED).order_by()[:MAX_COUNTED_ROWS].aggregate(**counts),
+            "deleted": deleted_count,
+        }
         for choice, (name, number) in zip(super().choices(changelist), numbers.items(), strict=True):
-            counted = gone if name == "deleted" else numbers["all"]
-            yield {**choice, "count": f"{number:,}{'+' if counted == COUNT_CAP else ''}"}
+            counted = deleted_count if name == "deleted" else numbers["all"]
+            yield {**choice, "count": f"{number:,}{'+' if counted == MAX_COUNTED_ROWS else ''}"}
         if self.value() == "attention":
             yield {
                 "selected": True,
@@ -90,29 +117,29 @@ class SituationFilter(ConditionFilter):
             }
 
 
-def _misspelt(endpoint: Endpoint) -> list[str]:
-    """Doubt a tenant of whose id others differ by upper and lower case alone."""
+def _check_tenant_case(endpoint: Endpoint) -> list[str]:
+    """Return a warning if another endpoint's tenant ID differs only in case."""
     others = Endpoint.objects.using(conf.current().DATABASE).exclude(tenant_id=endpoint.tenant_id)
-    near = (
+    similar_id = (
         others.filter(tenant_id__iexact=endpoint.tenant_id or "").values_list("tenant_id", flat=True).first()
     )
-    return [f'Other webhooks belong to "{near}". Upper and lower case count.'] if near else []
+    return [f'Other webhooks belong to "{similar_id}". Tenant IDs are case-sensitive.'] if similar_id else []
 
 
-def switch(description: str, verb: Callable[[Actor, Endpoint], object]) -> Any:
-    """Return an admin action that runs `verb` on the selected endpoints."""
+def make_bulk_action(description: str, action: Callable[[Actor, Endpoint], object]) -> Any:
+    """Return an admin action that runs `action` on the selected endpoints."""
 
     @admin.action(description=description, permissions=["change"])
     def run(page: Any, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
-        run_for_each(request, selected(request, queryset, MAX_SWITCHED), verb)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), action)
 
     return run
 
 
 class EndpointAdmin(EndpointColumns, WebhooksAdmin):
-    """Where consumers receive events."""
+    """Lists and manages endpoints, which the UI calls webhooks."""
 
-    list_filter = (SituationFilter,)
+    list_filter = (StatusFilter,)
     list_per_page = 25
     search_help_text = "Customer, or part of the URL"
     actions = ("enable_selected", "disable_selected", "pause_selected", "resume_selected", "test_selected")
@@ -120,33 +147,35 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     change_form_template = "admin/webhooks_app/endpoint_change_form.html"
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Endpoint]:
-        """Return endpoints with their states, including deleted ones, which evidence links to."""
+        """Return endpoints with their states. Deleted ones are included because deliveries link to them."""
         return super().get_queryset(request).select_related("state")
 
     def get_ordering(self, request: HttpRequest) -> tuple[Any, ...]:
-        """Return those in trouble first, then the newest."""
-        return (Case(When(SituationFilter.conditions["failing"], then=0), default=1), "-pk")
+        """Order failing endpoints first, then newest first."""
+        return (Case(When(StatusFilter.conditions["failing"], then=0), default=1), "-pk")
 
     def search(self, queryset: QuerySet[Endpoint], term: str) -> QuerySet[Endpoint]:
-        """Return the endpoint with an id, or those of an owner or with a URL."""
+        """Search by endpoint ID, tenant, partner, URL or description."""
         if parse_id("whk", term) is not None:
             return queryset.filter(public_id=term)
-        owned = Q(tenant_id__in=[term, *find_tenants(queryset.db, term, MOST_TENANTS)]) | Q(partner_id=term)
+        owned = Q(tenant_id__in=[term, *find_tenants(queryset.db, term, MAX_MATCHED_TENANTS)]) | Q(
+            partner_id=term
+        )
         return queryset.filter(owned | Q(url__icontains=term) | Q(description__icontains=term))
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Return the list, with how the webhooks on the page do."""
+        """Add the status of each listed endpoint to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
         changelist.rows = rows_of(changelist.result_list, changelist.now)
         return changelist
 
     def has_change_permission(self, request: HttpRequest, obj: Endpoint | None = None) -> bool:
-        """Refuse to change a deleted endpoint."""
+        """Disallow changing a deleted endpoint."""
         return super().has_change_permission(request, obj) and not (obj and obj.deleted_at)
 
     def has_delete_permission(self, request: HttpRequest, obj: Endpoint | None = None) -> bool:
-        """Refuse to delete an endpoint twice."""
+        """Disallow deleting an endpoint that is already deleted."""
         return super().has_delete_permission(request, obj) and not (obj and obj.deleted_at)
 
     # --- registering and changing
@@ -156,7 +185,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         if not self.has_add_permission(request):
             raise PermissionDenied
         form = RegisterForm(request.POST if request.method == "POST" else None)
-        if not self.has_view_permission(request):  # who are your customers?
+        if not self.has_view_permission(request):  # The suggestions would reveal tenant names.
             form.fields["tenant_id"].widget = forms.TextInput()
         if form.is_valid():
             try:
@@ -169,21 +198,21 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                 if registered.same_url:
                     same = ", ".join(registered.same_url)
                     messages.warning(request, f"Other webhooks of this owner have the same URL: {same}")
-                for warning in (*registered.warnings, *_misspelt(endpoint)):
+                for warning in (*registered.warnings, *_check_tenant_case(endpoint)):
                     messages.warning(request, warning)
-                return keys_page(self, request, endpoint, registered.keys)
+                return render_keys_page(self, request, endpoint, registered.keys)
         fieldsets = (
-            (None, {"fields": (*OWNER, *TARGET)}),
-            ("Payload and signature", {"fields": (*CONTENT, "signing")}),
-            ("Retries and limits", {"fields": LIMITS}),
+            (None, {"fields": (*OWNER_FIELDS, *TARGET_FIELDS)}),
+            ("Payload and signature", {"fields": (*PAYLOAD_FIELDS, "signing")}),
+            ("Retries and limits", {"fields": LIMIT_FIELDS}),
         )
         return change_form(self, request, form, fieldsets)
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> HttpResponse:
-        """Show how an endpoint does, or its settings; update those that were changed."""
-        endpoint = self._endpoint(request, object_id)
+        """Show the endpoint's overview or settings, or save the changed settings."""
+        endpoint = self._get_endpoint_or_404(request, object_id)
         editable = self.has_change_permission(request, endpoint)
         if not editable and (request.method == "POST" or not self.has_view_permission(request, endpoint)):
             raise PermissionDenied
@@ -204,28 +233,28 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                 messages.success(request, "The webhook was changed." if changes else "Nothing was changed.")
                 return self.response_post_save_change(request, endpoint)
         attach_health([endpoint])
-        facts = (
+        summary_fields = (
             ("public_id", "situation"),
             ("tenant_id", "environment"),
             ("partner_id", "chosen_by_partner"),
             ("created_at", "updated_at"),
             "links",
         )
-        target = ("enabled", "url", "retarget_pending", *TARGET[1:]) if editable else TARGET
-        content = (*CONTENT, "acknowledged_fields")
-        shown = {} if editable else READ_ONLY
+        target = ("enabled", "url", "retarget_pending", *TARGET_FIELDS[1:]) if editable else TARGET_FIELDS
+        content = (*PAYLOAD_FIELDS, "acknowledged_fields")
+        replacements = {} if editable else READ_ONLY_REPLACEMENTS
         fieldsets = (
-            (None, {"fields": facts}),
-            ("Events", {"fields": [shown.get(name, name) for name in target]}),
-            ("Payload", {"fields": [shown.get(name, name) for name in content]}),
-            ("Retries and limits", {"fields": LIMITS}),
-            ("Health", {"fields": HEALTH}),
-            ("Deliveries", {"fields": WORK}),
-            ("Secrets", {"fields": ("secrets_shown",)}),
+            (None, {"fields": summary_fields}),
+            ("Events", {"fields": [replacements.get(name, name) for name in target]}),
+            ("Payload", {"fields": [replacements.get(name, name) for name in content]}),
+            ("Retries and limits", {"fields": LIMIT_FIELDS}),
+            ("Health", {"fields": HEALTH_FIELDS}),
+            ("Deliveries", {"fields": DELIVERY_FIELDS}),
+            ("Secrets", {"fields": ("secrets_display",)}),
         )
         return change_form(self, request, form, fieldsets, editable=editable)
 
-    def _endpoint(self, request: HttpRequest, object_id: str) -> Endpoint:
+    def _get_endpoint_or_404(self, request: HttpRequest, object_id: str) -> Endpoint:
         found: Endpoint | None = self.get_object(request, object_id)
         if found is None:
             raise Http404("There is no such endpoint.")
@@ -236,7 +265,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
-        """Return the endpoints alone: what belongs to them stays as evidence."""
+        """List only the endpoints, because their deliveries and attempts are kept."""
         rows = list(objs)
         name_owners(rows)
         names = [f"{texts.called(each)} ({each})" for each in rows]
@@ -254,39 +283,39 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     # --- actions
 
     def get_urls(self) -> list[URLPattern]:
-        """Add the pages of ACTIONS and of missed events."""
+        """Add the action pages and the missed events page."""
         view = self.admin_site.admin_view
-        own = [
+        patterns = [
             path("<int:object_id>/do/<slug:verb>/", view(self.verb_view), name="webhooks_app_endpoint_verb"),
             path("<int:object_id>/missed/", view(self.missed_view), name="webhooks_app_endpoint_missed"),
         ]
-        return [*own, *super().get_urls()]
+        return [*patterns, *super().get_urls()]
 
     def verb_view(self, request: HttpRequest, object_id: int, verb: str) -> HttpResponse:
         """Show or run one of ACTIONS."""
-        endpoint = self._endpoint(request, str(object_id))
+        endpoint = self._get_endpoint_or_404(request, str(object_id))
         if verb not in ACTIONS:
             raise Http404("There is no such page.")
         if not self.has_change_permission(request, endpoint):
             raise PermissionDenied
-        # A link may say since when to recover, and nothing that destroys.
+        # Only the recovery form can be prefilled. A link must not preset destructive options.
         initial = request.GET.dict() if verb == "recover" else {}
-        return action_page(self, request, ACTIONS[verb], obj=endpoint, initial=initial)
+        return handle_action_page(self, request, ACTIONS[verb], obj=endpoint, initial=initial)
 
     def missed_view(self, request: HttpRequest, object_id: int) -> HttpResponse:
         """List missed events."""
-        endpoint = self._endpoint(request, str(object_id))
+        endpoint = self._get_endpoint_or_404(request, str(object_id))
         if not self.has_view_permission(request, endpoint):
             raise PermissionDenied
-        return missed_page(self, request, endpoint)
+        return render_missed_page(self, request, endpoint)
 
-    enable_selected = switch("Enable", enable)
-    disable_selected = switch("Disable", disable)
-    pause_selected = switch("Pause", pause)
-    resume_selected = switch("Resume", resume)
+    enable_selected = make_bulk_action("Enable", enable)
+    disable_selected = make_bulk_action("Disable", disable)
+    pause_selected = make_bulk_action("Pause", pause)
+    resume_selected = make_bulk_action("Resume", resume)
 
     @admin.action(description="Send a test", permissions=["change"])
     def test_selected(self, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
-        """Send a test to each of a few endpoints; the page waits for their responses."""
-        rows = selected(request, queryset, MAX_TESTED)
+        """Send a test event to each selected endpoint and wait for the responses."""
+        rows = get_selected_rows(request, queryset, MAX_TESTED)
         run_for_each(request, rows, send_test)

@@ -1,4 +1,4 @@
-"""Events, and the outbox entries that become events."""
+"""Admin for events and outbox entries."""
 
 from typing import Any
 from urllib.parse import parse_qs
@@ -18,16 +18,16 @@ from ..pages import texts
 from ..pipeline.send import read_payloads
 from ..tenancy import find_tenants, names_of
 from . import display
-from .base import RECENT, ConditionFilter, EvidenceAdmin, staff_actor, starting_with
+from .base import MAX_SCANNED_ROWS, ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
 
-OWNERS = {"tenant:": "tenant_id", "partner:": "partner_id"}
+COLUMNS_BY_PREFIX = {"tenant:": "tenant_id", "partner:": "partner_id"}
 MAX_RELEASED = 1_000
 MAX_SEARCHED_TYPES = 100
-# Customers that a name finds, and events that a search finds in each of its ways.
-MOST_TENANTS, OF_EACH = 10, 250
+# Limits on the tenants that a name can match and the events returned per searched field.
+MAX_MATCHED_TENANTS, MAX_MATCHES_PER_FIELD = 10, 250
 
 
-def _matching_types(term: str) -> Q:
+def _match_types(term: str) -> Q:
     """Match an event type, a pattern such as `order.*`, or a comma-separated list of them."""
     condition = Q()
     for name in map(trim, term.split(",", MAX_SEARCHED_TYPES)):
@@ -36,30 +36,38 @@ def _matching_types(term: str) -> Q:
 
 
 def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
-    """Find events by what people say on the phone: a recent type, an id, an order, a customer.
+    """Search events by type, ID, subject or tenant. Types are matched among recent events only.
 
-    The newest of each kind together: customers choose types and subjects, and one that is called like another
-    customer or order must not hide it. "Order 4711" finds the subject 4711 as well.
+    The newest matches for each field are combined. Customers choose types and subjects, so a match in one
+    field must not hide matches in another. The term's last word is also tried as a subject: "Order 4711"
+    finds the subject "4711".
     """
-    edge = next(iter(rows.order_by("-pk").values_list("pk", flat=True)[RECENT - 1 : RECENT]), 0)
-    typed = rows.filter(_matching_types(term), pk__gte=edge).order_by("-pk")
-    called = rows.filter(starting_with("public_id", term)).order_by("-public_id")  # as their index has them
-    found = {pk for kind in (typed, called) for pk in kind.values_list("pk", flat=True)[:OF_EACH]}
-    # Of each label the exact one first: an id that begins alike may be a busier customer's.
+    min_pk = next(
+        iter(rows.order_by("-pk").values_list("pk", flat=True)[MAX_SCANNED_ROWS - 1 : MAX_SCANNED_ROWS]), 0
+    )
+    by_type = rows.filter(_match_types(term), pk__gte=min_pk).order_by("-pk")
+    # This ordering matches the index.
+    by_id = rows.filter(match_prefix("public_id", term)).order_by("-public_id")
+    found = {
+        pk for kind in (by_type, by_id) for pk in kind.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]
+    }
+    # Try the exact value first, so that a busier tenant with a similar ID cannot crowd it out.
     for key, column, choices in (
         ("id", "subject", ([term], [term.rpartition(" ")[2]])),
-        ("occurred_at", "tenant_id", ([term], find_tenants(rows.db, term, MOST_TENANTS))),
+        ("occurred_at", "tenant_id", ([term], find_tenants(rows.db, term, MAX_MATCHED_TENANTS))),
     ):
         for values in choices:
-            newest, _ = newest_of_each(rows.db, Event, {column: values}, key=key, last=None, count=OF_EACH)
-            found |= {pk for _, pk in newest[:OF_EACH]}
+            newest, _ = newest_of_each(
+                rows.db, Event, {column: values}, key=key, last=None, count=MAX_MATCHES_PER_FIELD
+            )
+            found |= {pk for _, pk in newest[:MAX_MATCHES_PER_FIELD]}
             if newest:
                 break
     return rows.filter(pk__in=found)
 
 
-class EventAdmin(EvidenceAdmin):
-    """One event, with the body that every attempt sends."""
+class EventAdmin(ReadOnlyAdmin):
+    """Shows events and their payloads."""
 
     change_list_template = "admin/webhooks_app/event_change_list.html"
     search_help_text = "Order, customer or event type"
@@ -69,29 +77,31 @@ class EventAdmin(EvidenceAdmin):
         ("owner", "sequence"),
         ("occurred_at", "recorded_at", "expires_at", "fanned_out_at"),
         ("original_link", "deliveries_link"),
-        "body_shown",
+        "body_display",
     )
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Event]:
-        """Return the rows without their bodies, which `body_shown` reads."""
+        """Return the rows without their bodies, which `body_display` reads."""
         return super().get_queryset(request).defer("body")
 
     def search(self, queryset: QuerySet[Event], term: str) -> QuerySet[Event]:
-        """Return the events of a tenant or partner, or those that a term finds."""
-        for prefix, column in OWNERS.items():
+        """Search by `tenant:ID` or `partner:ID`, or fall back to `find_events()`."""
+        for prefix, column in COLUMNS_BY_PREFIX.items():
             if term.startswith(prefix):
                 found = queryset.filter(**{column: term.removeprefix(prefix)})
-                # As the index that finds them does.
+                # This ordering matches the index.
                 return found.order_by("-occurred_at", "-pk")
         return find_events(queryset, term)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Return the list, with what people call the customer of each event."""
+        """Add each event's customer name to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        is_searched = changelist.query and not changelist.query.startswith(tuple(OWNERS))
-        if is_searched and changelist.result_count >= OF_EACH:  # there may be more
-            changelist.looked_through = changelist.result_count
+        is_searched = changelist.query and not changelist.query.startswith(tuple(COLUMNS_BY_PREFIX))
+        if (
+            is_searched and changelist.result_count >= MAX_MATCHES_PER_FIELD
+        ):  # The search results may be truncated.
+            changelist.scanned_rows = changelist.result_count
         events = changelist.result_list
         names = names_of({each.tenant_id for each in events if each.tenant_id is not None})
         customers = [names.get(each.tenant_id) or each.tenant_id or each.partner_id or "" for each in events]
@@ -103,12 +113,12 @@ class EventAdmin(EvidenceAdmin):
 
     @admin.display(description="owner")
     def owner(self, event: Event) -> str:
-        """Return kind and id of the owner whose events are numbered."""
+        """Return the kind and ID of the sequence owner."""
         return f"{event.owner_kind}/{event.owner_id}" if event.owner_id is not None else texts.NOTHING
 
-    @admin.display(description="copy of")
+    @admin.display(description="replay of")
     def original_link(self, event: Event) -> str:
-        """Return a link to the event that it copies, unless that has been pruned."""
+        """Return a link to the original of a replayed event, unless it has been pruned."""
         events = Event.objects.using(conf.current().DATABASE).only("public_id")
         original = events.filter(pk=event.replay_of).first() if event.replay_of else None
         return (
@@ -123,8 +133,8 @@ class EventAdmin(EvidenceAdmin):
         return display.search_link(self.admin_site, "delivery", event.public_id, "deliveries of this event")
 
     @admin.display(description="body")
-    def body_shown(self, event: Event) -> str:
-        """Return the body, unless its outbox no longer has it."""
+    def body_display(self, event: Event) -> str:
+        """Return the body if it is still stored."""
         payload = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
         return texts.pre(payload.body if payload else None)
 
@@ -145,7 +155,7 @@ class DatabaseFilter(admin.SimpleListFilter):
 
 
 class ProgressFilter(ConditionFilter):
-    """Filters by progress. Dispatched entries are no choice: they have no index."""
+    """Filters outbox entries by state. Dispatched entries are not offered because they are not indexed."""
 
     title = "progress"
     parameter_name = "progress"
@@ -154,11 +164,15 @@ class ProgressFilter(ConditionFilter):
         "set_aside": Q(set_aside_at__isnull=False),
     }
 
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        """Return the states and their labels."""
+        return [("waiting", "waiting"), ("set_aside", "quarantined")]
 
-class OutboxEntryAdmin(EvidenceAdmin):
-    """One emitted event that waits for the fan-out, has been dispatched, or was set aside after failures."""
 
-    is_rare = True
+class OutboxEntryAdmin(ReadOnlyAdmin):
+    """Shows emitted events that are waiting for fan-out, dispatched or quarantined."""
+
+    hide_from_menu = True
     list_display = (
         "event_id",
         "type",
@@ -170,40 +184,40 @@ class OutboxEntryAdmin(EvidenceAdmin):
     )
     list_filter = (ProgressFilter, DatabaseFilter)
     actions = ("release_selected",)
-    search_help_text = "Id of an event or its beginning."
+    search_help_text = "Search by event ID or ID prefix."
     fields = (
         ("event_id", "type", "subject"),
         ("tenant_id", "identity_id", "environment"),
         ("owner_kind", "owner_id", "sequence"),
         ("occurred_at", "recorded_at", "expires_at"),
         ("dispatched_at", "failures", "set_aside_at"),
-        "body_shown",
+        "body_display",
     )
-    payload_fields = ("body_shown", "subject", "identity_id", "owner_kind", "owner_id")
+    payload_fields = ("body_display", "subject", "identity_id", "owner_kind", "owner_id")
 
     def alias(self, request: HttpRequest) -> str:
-        """Return the database that was chosen in the list, also for a row's page."""
-        carried = parse_qs(request.GET.get("_changelist_filters", "")).get("database", [""])[0]
-        wanted = request.GET.get("database", carried)
-        known = conf.current().OUTBOX_DATABASES
-        return wanted if wanted in known else known[0]
+        """Return the database selected in the changelist filter, which the detail page preserves."""
+        preserved = parse_qs(request.GET.get("_changelist_filters", "")).get("database", [""])[0]
+        requested = request.GET.get("database", preserved)
+        aliases = conf.current().OUTBOX_DATABASES
+        return requested if requested in aliases else aliases[0]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[OutboxEntry]:
-        """Return the rows without their bodies, which only a row's page reads."""
+        """Defer the body, which only the detail page needs."""
         return super().get_queryset(request).defer("body")
 
     def search(self, queryset: QuerySet[OutboxEntry], term: str) -> QuerySet[OutboxEntry]:
-        """Return the entries whose event id starts with the term."""
-        return queryset.filter(starting_with("event_id", term))
+        """Search by event ID prefix."""
+        return queryset.filter(match_prefix("event_id", term))
 
     @admin.display(description="body")
-    def body_shown(self, entry: OutboxEntry) -> str:
+    def body_display(self, entry: OutboxEntry) -> str:
         """Return the body that every attempt sends."""
         return texts.pre(entry.body)
 
-    @admin.action(description="Retry the fan-out of entries that were set aside", permissions=["manage"])
+    @admin.action(description="Retry fan-out of quarantined entries", permissions=["manage"])
     def release_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Let the selected entries that were set aside wait for the fan-out again."""
+        """Release the selected entries from quarantine so that fan-out is retried."""
         ids = list(queryset.order_by("pk").values_list("pk", flat=True)[:MAX_RELEASED])
         released = release_entries(staff_actor(request), outbox_alias=self.alias(request), ids=ids)
-        messages.success(request, f"Entries that wait for the fan-out again: {released} of {len(ids)}.")
+        messages.success(request, f"Entries queued for fan-out: {released} of {len(ids)}.")

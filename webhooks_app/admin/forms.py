@@ -1,4 +1,4 @@
-"""Fields and forms whose values go to an action, which validates them and names the fields it refuses."""
+"""Forms and fields that pass their values to an action, which validates and saves them."""
 
 import re
 from collections.abc import Callable
@@ -15,28 +15,28 @@ from ..core.trimming import trim
 from ..pages.forms import TrimMixin
 from ..tenancy import find_tenants, names_of
 
-# Browsers offer those that fit what one types; of more, one types the id.
-MOST_OFFERED = 500
+# Maximum number of tenants offered for autocompletion. Users can enter any other tenant by ID.
+MAX_SUGGESTED_TENANTS = 500
 
 
 class ActionForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """Shows the fields of a model, and leaves saving them to an action."""
+    """A ModelForm whose data is saved by an action."""
 
     def _post_clean(self) -> None:
-        """Leave the instance alone: the action writes the row, and only what was changed."""
+        """Do not update the instance. The action writes only the changed fields."""
 
 
 class TenantInput(forms.TextInput):
-    """An input that offers tenants by their names; whoever types an id may do so, too."""
+    """A tenant ID input that suggests tenants by name."""
 
     template_name = "admin/webhooks_app/tenant_input.html"
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        """Return what the template shows: the tenants that come first."""
+        """Add the suggested tenants to the context."""
         context: dict[str, Any] = super().get_context(name, value, {**(attrs or {}), "list": f"{name}-list"})
-        found = find_tenants(conf.current().DATABASE, "", MOST_OFFERED)
-        names = names_of(found)
-        return {**context, "tenants": [(each, names.get(each, "")) for each in found]}
+        tenant_ids = find_tenants(conf.current().DATABASE, "", MAX_SUGGESTED_TENANTS)
+        names = names_of(tenant_ids)
+        return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 
 
 SIGNING = {
@@ -49,7 +49,7 @@ SIGNING = {
 
 
 class SigningField(forms.TypedMultipleChoiceField):
-    """Signature schemes; none chosen means the default."""
+    """Selects signature schemes. An empty selection means the default."""
 
     widget = forms.CheckboxSelectMultiple
 
@@ -58,7 +58,7 @@ class SigningField(forms.TypedMultipleChoiceField):
 
 
 class LinesField(forms.CharField):
-    """A list of texts, one per line."""
+    """A list of strings, entered one per line."""
 
     widget = forms.Textarea(attrs={"rows": 4, "cols": 60})
 
@@ -68,7 +68,7 @@ class LinesField(forms.CharField):
         return [trim(line) for line in lines if trim(line)]
 
     def prepare_value(self, value: Any) -> Any:
-        """Return the lines as one text."""
+        """Join the lines for display."""
         return "\n".join(value) if isinstance(value, list) else value
 
     def has_changed(self, initial: Any, data: Any) -> bool:
@@ -79,63 +79,63 @@ class LinesField(forms.CharField):
         """Accept an empty list."""
 
     def run_validators(self, value: Any) -> None:
-        """Leave the lines to the action."""
+        """Skip the validators, because the action validates each line."""
 
 
 class JsonField(forms.JSONField):
-    """A JSON value that the API would accept, or a form error; an empty text means no value."""
+    """A JSON field with the same rules as the API. Blank input means no value."""
 
     widget = forms.Textarea(attrs={"rows": 4, "cols": 60, "class": "vLargeTextField"})
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._fault: Callable[[str], str | None] = _json_fault
+        self._find_error: Callable[[str], str | None] = _find_json_error
 
     def __deepcopy__(self, memo: Any) -> Any:
-        """Return the field of a form. Django asks for its value again and again: a text is judged once."""
+        """Give each form its own validation cache, because Django reads a field's value repeatedly."""
         field = super().__deepcopy__(memo)
-        field._fault = cache(_json_fault)
+        field._find_error = cache(_find_json_error)
         return field
 
     def to_python(self, value: Any) -> Any:
-        """Return the value. Raises ValidationError saying what is wrong."""
-        if fault := self._fault_of(value):
-            raise ValidationError(fault, code="invalid")
+        """Return the parsed value, or raise ValidationError."""
+        if error := self._get_error(value):
+            raise ValidationError(error, code="invalid")
         return super().to_python(value)
 
     def bound_data(self, data: Any, initial: Any) -> Any:
-        """Return what the form shows again: refused text as it was typed."""
-        return InvalidJSONInput(data) if self._fault_of(data) else super().bound_data(data, initial)
+        """Return the value to redisplay. Invalid JSON is kept as it was entered."""
+        return InvalidJSONInput(data) if self._get_error(data) else super().bound_data(data, initial)
 
-    def _fault_of(self, value: Any) -> str | None:
-        return self._fault(value) if isinstance(value, str) and value else None
+    def _get_error(self, value: Any) -> str | None:
+        return self._find_error(value) if isinstance(value, str) and value else None
 
     def prepare_value(self, value: Any) -> Any:
         """Return the text to show."""
         return "" if value is None else super().prepare_value(value)
 
 
-# As many as a body of the API may have.
-MAX_TEXT = 256 * 1024
-# Above the 100 levels that are allowed, whose error says more, and far below the parser's own limit.
+# This matches the API's request body limit.
+MAX_JSON_LENGTH = 256 * 1024
+# Above the payload limit of 100 levels, which has a more specific error, and far below the recursion limit.
 MAX_NESTING = 200
-# An unclosed string takes the rest of the text, so that no character is read twice.
+# An unterminated string matches the rest of the input, which keeps matching linear.
 _STRINGS = re.compile(r'"(?:[^"\\]|\\.)*+"?', re.DOTALL)
 _BRACKETS = re.compile(r"[\[\]{}]")
 
 
-def _json_fault(text: str) -> str | None:
-    """Return what is wrong with a typed text, if anything."""
-    if len(text) > MAX_TEXT:
-        return f"Must have at most {MAX_TEXT:,} characters."
-    # Counted before parsing: at the parser's own limit, whatever runs next may fail too.
+def _find_json_error(text: str) -> str | None:
+    """Return an error message if the text is not acceptable JSON, and None otherwise."""
+    if len(text) > MAX_JSON_LENGTH:
+        return f"Must have at most {MAX_JSON_LENGTH:,} characters."
+    # Check the depth before parsing. Input near the recursion limit can parse and then crash later code.
     depth = 0
     for bracket in _BRACKETS.findall(_STRINGS.sub("", text)):
         depth += 1 if bracket in "[{" else -1
         if depth > MAX_NESTING:
             return "Nested too deeply."
     try:
-        # What can be parsed may still be too deep or too large to be written again.
+        # A value that parses can still be too deep or too large to encode.
         encode(loads(text))
     except PayloadError as error:
         return f"{error.path.lstrip('/')}: {error.message}" if error.path else error.message

@@ -1,4 +1,4 @@
-"""Jobs: recovery in the background, and its progress."""
+"""Admin for background jobs, such as recoveries and bulk retries."""
 
 from typing import Any
 
@@ -11,15 +11,15 @@ from ..models import Job
 from ..ops.recovered import recovered
 from ..pages import texts
 from ..tenancy import name_owners
-from .base import EvidenceAdmin, named_endpoint, recent_filter, run_for_each, selected
+from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 
 MAX_CANCELLED = 100
 
 
-class JobAdmin(EvidenceAdmin):
-    """One piece of background work."""
+class JobAdmin(ReadOnlyAdmin):
+    """Shows jobs and their progress."""
 
-    is_rare = True
+    hide_from_menu = True
     change_form_template = "admin/webhooks_app/job_change_form.html"
     list_display = (
         "public_id",
@@ -31,8 +31,11 @@ class JobAdmin(EvidenceAdmin):
         "created_at",
         "endpoint_link",
     )
-    list_filter = (recent_filter("state", Job.State.choices), recent_filter("kind", Job.Kind.choices))
-    search_help_text = "Id of a job."
+    list_filter = (
+        make_recent_filter("state", Job.State.choices),
+        make_recent_filter("kind", Job.Kind.choices),
+    )
+    search_help_text = "Search by job ID."
     actions = ("cancel_selected",)
     fields = (
         ("public_id", "kind", "state"),
@@ -46,7 +49,7 @@ class JobAdmin(EvidenceAdmin):
         ("cancel_requested_at", "finished_at"),
     )
 
-    # An erasure's say whose events it removes.
+    # The parameters of an erasure job identify whose events it removes.
     payload_fields = ("params",)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Job]:
@@ -56,20 +59,20 @@ class JobAdmin(EvidenceAdmin):
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
-        """Name what it does and for whom, and add what became of the events of a recovery."""
+        """Add the job's kind, its endpoint and the results of a recovery to the context."""
         job = context["original"]
         context |= {"title": job.get_kind_display(), "subtitle": None}
-        if endpoint := named_endpoint(request, job):
+        if endpoint := get_visible_endpoint(request, job):
             name_owners([endpoint])
             context["subtitle"] = texts.called(endpoint)
         context["recovered"] = recovered(self.alias(request), job)
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Return its columns, folded."""
+        """Put all fields in one collapsed fieldset."""
         return [("Details", {"fields": self.get_fields(request, obj), "classes": ["collapse"]})]
 
     @admin.action(description="Cancel", permissions=["manage"])
     def cancel_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Cancel the selected jobs."""
-        run_for_each(request, selected(request, queryset, MAX_CANCELLED), cancel_job)
+        run_for_each(request, get_selected_rows(request, queryset, MAX_CANCELLED), cancel_job)

@@ -1,6 +1,6 @@
-"""What the admin shows at a glance: all webhooks on the app's own page, and how each of a list does.
+"""Template context for the overview, which replaces the app's index page in the admin.
 
-Django looks the template of an app's page up by the app's name.
+Django finds the `app_index.html` template by the app label.
 """
 
 from typing import Any
@@ -17,27 +17,27 @@ from ..pages.webhook import OUTCOMES, chart_of_day, delivered_percentage
 from . import display
 
 
-def at_all(context: RequestContext) -> dict[str, Any]:
-    """Return what the overview shows: what is broken, how the last day went, what is under way."""
+def build_overview_context(context: RequestContext) -> dict[str, Any]:
+    """Return the overview's context: current problems, metrics for the last 24 hours and running jobs."""
     site = display.current_site(context["request"])
-    found = overview(conf.current().DATABASE)
+    summary = overview(conf.current().DATABASE)
     return {
-        **_shared(context, found),
-        "overview": found,
+        **_build_metrics_context(context, summary),
+        "overview": summary,
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
-        "tables": _tables(site, context["request"]),
-        "search": _search(site, context["request"]),
+        "tables": _get_changelist_links(site, context["request"]),
+        "search": _get_search_url(site, context["request"]),
     }
 
 
-def _search(site: AdminSite, request: HttpRequest) -> str:
-    """Return the list that finds what customers say on the phone, "" for those who may not see it."""
+def _get_search_url(site: AdminSite, request: HttpRequest) -> str:
+    """Return the delivery search URL, or an empty string if the user cannot view deliveries."""
     url = display.admin_url(site, "delivery_changelist")
     return url if request.user.has_perm("webhooks_app.view_delivery") else ""
 
 
-def _tables(site: AdminSite, request: HttpRequest) -> list[tuple[str, str]]:
-    """Return names and URLs of all lists that the person may see, also of those that no menu shows."""
+def _get_changelist_links(site: AdminSite, request: HttpRequest) -> list[tuple[str, str]]:
+    """Return the name and URL of each changelist the user can view, including those hidden from menus."""
     models = [
         model for model in apps.get_app_config("webhooks_app").get_models() if site.is_registered(model)
     ]
@@ -51,18 +51,18 @@ def _tables(site: AdminSite, request: HttpRequest) -> list[tuple[str, str]]:
     ]
 
 
-def _shared(context: RequestContext, found: Overview) -> dict[str, Any]:
-    """Return what the page shows: the figures of a day, and what their buttons need."""
-    delivered, retried, failed = (found.day.outcomes[each] for each in OUTCOMES)
+def _build_metrics_context(context: RequestContext, summary: Overview) -> dict[str, Any]:
+    """Return the context for the metrics, the chart and the action buttons."""
+    delivered, retried, failed = (summary.day.outcomes[each] for each in OUTCOMES)
     return {
-        "now": found.now,
+        "now": summary.now,
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "recovered": found.recovered,
+        "recovered": summary.recovered,
         "share": delivered_percentage(delivered, failed),
-        "latency": found.day.latency,
-        "chart": chart_of_day(found, found.now),
+        "latency": summary.day.latency,
+        "chart": chart_of_day(summary, summary.now),
         "may_change": context["request"].user.has_perm("webhooks_app.change_endpoint"),
         "csrf_token": context.get("csrf_token"),
         "zone": get_current_timezone_name(),

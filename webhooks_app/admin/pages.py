@@ -1,4 +1,4 @@
-"""Pages around actions, in the look of Django's own."""
+"""Views that confirm and run actions, styled like Django's admin pages."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -23,16 +23,16 @@ from ..models import Attempt, Endpoint, Job
 from ..pages import texts
 from ..pages.forms import refuse
 from . import display
-from .base import WebhooksAdmin, staff_actor, tell_attempt
+from .base import WebhooksAdmin, report_attempt, staff_actor
 from .forms import ActionForm
 
-# The hidden field of a form whose count was confirmed.
+# Name of the hidden field that is submitted when the user confirms the count.
 CONFIRMED = "confirmed"
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
-    """Values that many choose: one press confirms them, for so many deliveries."""
+class Preset:
+    """Common form values that the user can submit with one click. `total` is the number of matches."""
 
     name: str
     values: dict[str, str]
@@ -41,12 +41,14 @@ class Offer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Action:
-    """A page that explains an action and asks for its values, and the function that runs it.
+    """Describes an action page.
 
-    `run` takes the actor, the object and the form's values, and returns the message to show, the job that it
-    began, the attempt that it made, or the new keys to show. With `count`, the page first shows how many
-    deliveries are selected, and with `offers` the counts of what many choose. Afterwards one is back at the
-    object, or at the overview if the action `leads_to_overview`.
+    Attributes:
+        run: Called with the actor, the object and the form's cleaned data. Returns a success message, a job,
+            an attempt or new keys.
+        count: If set, the page shows the number of matching deliveries and asks for confirmation.
+        presets: Returns one-click choices to show above the form.
+        redirects_to_overview: Whether to redirect to the overview instead of the object afterwards.
     """
 
     title: str
@@ -55,13 +57,13 @@ class Action:
     run: Callable[[Actor, Any, dict[str, Any]], str | Job | Attempt | NewKeys]
     form: type[forms.Form] = forms.Form
     count: Callable[[Actor, Any, dict[str, Any]], int] | None = None
-    offers: Callable[[Actor, Any], list[Offer]] | None = None
-    leads_to_overview: bool = False
+    presets: Callable[[Actor, Any], list[Preset]] | None = None
+    redirects_to_overview: bool = False
     # Whether the success message links to the endpoint's recovery page.
     suggests_recovery: bool = False
 
 
-def action_page(
+def handle_action_page(
     page: WebhooksAdmin,
     request: HttpRequest,
     action: Action,
@@ -69,16 +71,16 @@ def action_page(
     obj: Any = None,
     initial: dict[str, Any] | None = None,
 ) -> HttpResponse:
-    """Show an action's form (GET) or run it (POST); the caller has checked the permission.
+    """Show an action's form on GET and run the action on POST. The caller must check permissions.
 
     Args:
-        obj: what the action is about; None: rows that its form selects.
-        initial: values of the form.
+        obj: The object to act on, or None if the form selects the rows.
+        initial: The form's initial data.
     """
-    place, keys = ("changelist", []) if obj is None else ("change", [obj.pk])
-    back = display.admin_url(page.admin_site, f"{page.opts.model_name}_{place}", *keys)
-    if action.leads_to_overview:
-        back = reverse("admin:app_list", args=[page.opts.app_label], current_app=page.admin_site.name)
+    view_name, keys = ("changelist", []) if obj is None else ("change", [obj.pk])
+    return_url = display.admin_url(page.admin_site, f"{page.opts.model_name}_{view_name}", *keys)
+    if action.redirects_to_overview:
+        return_url = reverse("admin:app_list", args=[page.opts.app_label], current_app=page.admin_site.name)
     form = action.form(request.POST if request.method == "POST" else None, initial=initial)
     text, button, counted = action.text, action.button, False
     if action.count:
@@ -88,67 +90,70 @@ def action_page(
         try:
             if action.count and CONFIRMED not in request.POST:
                 total = action.count(actor, obj, values)
-                text = f"Selected deliveries: {total:,}." if total else "No delivery is selected."
+                text = f"Selected deliveries: {total:,}." if total else "No deliveries match your selection."
                 button, counted = action.button if total else "", True
             else:
                 result = action.run(actor, obj, values)
                 if obj is not None:
                     page.log_change(request, obj, action.title)
                 if isinstance(result, NewKeys):
-                    return keys_page(page, request, obj, result)
-                result = _with_recovery_link(page, obj, result) if action.suggests_recovery else result
-                return redirect(_tell(page, request, result) or back)
+                    return render_keys_page(page, request, obj, result)
+                result = _add_recovery_link(page, obj, result) if action.suggests_recovery else result
+                return redirect(_report_result(page, request, result) or return_url)
         except ActionError as error:
             refuse(form, error)
-    offers = action.offers(staff_actor(request), obj) if action.offers and request.method == "GET" else []
-    words = {
+    presets = action.presets(staff_actor(request), obj) if action.presets and request.method == "GET" else []
+    context = {
         "title": action.title,
         "action_name": action.button,
         "text": text,
         "button": button,
         "counted": counted,
-        "back": back,
+        "back": return_url,
     }
-    return render(page, request, "action", obj, form=form, confirmed=CONFIRMED, offers=offers, **words)
+    return render(page, request, "action", obj, form=form, confirmed=CONFIRMED, offers=presets, **context)
 
 
-def _tell(page: WebhooksAdmin, request: HttpRequest, result: str | Job | Attempt) -> str | None:
-    """Say what came of an action; return the URL where one can watch it go on."""
+def _report_result(page: WebhooksAdmin, request: HttpRequest, result: str | Job | Attempt) -> str | None:
+    """Show the action's result as a message. Return the job's URL if there is one that the user can view."""
     if isinstance(result, Job):
-        messages.success(request, "It has begun. You may leave this page, it goes on.")
+        messages.success(request, "The job has started and will continue if you leave this page.")
         may_see = request.user.has_perm("webhooks_app.view_job")
         return display.admin_url(page.admin_site, "job_change", result.pk) if may_see else None
     if isinstance(result, Attempt):
-        tell_attempt(request, "Test", result)
+        report_attempt(request, "Test", result)
     else:
         messages.success(request, result)
     return None
 
 
-def _with_recovery_link(page: WebhooksAdmin, endpoint: Endpoint, message: object) -> str:
+def _add_recovery_link(page: WebhooksAdmin, endpoint: Endpoint, message: object) -> str:
     url = display.recover_url(page.admin_site, endpoint, timezone.now())
-    return format_html('{} You can also <a href="{}">recover what it missed</a>.', message, url)
+    return format_html('{} You can also <a href="{}">recover missed events</a>.', message, url)
 
 
-def keys_page(page: WebhooksAdmin, request: HttpRequest, obj: Any, keys: NewKeys) -> HttpResponse:
-    """Show what the receiver of a webhook needs to verify its requests."""
-    what = "secret" if keys.secret else "public key"
-    return secret_page(page, request, obj, what=what, secret=keys.secret, public_keys=keys.public_keys)
+def render_keys_page(page: WebhooksAdmin, request: HttpRequest, obj: Any, keys: NewKeys) -> HttpResponse:
+    """Show the secret or public keys that the receiver needs to verify requests."""
+    label = "secret" if keys.secret else "public key"
+    return render_secret_page(
+        page, request, obj, label=label, secret=keys.secret, public_keys=keys.public_keys
+    )
 
 
-def secret_page(
+def render_secret_page(
     page: WebhooksAdmin,
     request: HttpRequest,
     obj: Any,
     *,
-    what: str,
+    label: str,
     secret: str | None,
     public_keys: Sequence[str] = (),
 ) -> HttpResponse:
-    """Show a secret in the answer to the request that made it; no cookie, redirect or cache holds it."""
-    shown = {"what": what, "secret": secret, "public_keys": public_keys}
-    response = render(page, request, "shown_once", obj, title=f"New {what}", **shown)
-    response.render()  # here: the report of an error leaves out what the view's own frames know
+    """Show a new secret directly in the response, so that it is never stored in a cookie, URL or cache."""
+    context = {"what": label, "secret": secret, "public_keys": public_keys}
+    response = render(page, request, "shown_once", obj, title=f"New {label}", **context)
+    # Render inside the view, where sensitive_variables() hides the secret from error reports.
+    response.render()
     add_never_cache_headers(response)
     response["Referrer-Policy"] = "no-referrer"
     return response
@@ -157,7 +162,7 @@ def secret_page(
 def render(
     page: WebhooksAdmin, request: HttpRequest, template: str, obj: Any, **context: Any
 ) -> TemplateResponse:
-    """Render a template of this admin about an object, or about several (None)."""
+    """Render one of the app's admin templates. `obj` is None for a bulk action."""
     common = {
         **page.admin_site.each_context(request),
         "opts": page.opts,
@@ -172,7 +177,7 @@ def render(
 def change_form(
     page: WebhooksAdmin, request: HttpRequest, form: ActionForm, fieldsets: Any, *, editable: bool = True
 ) -> HttpResponse:
-    """Render a form as Django's change form; what is not in the form is read-only."""
+    """Render a form with Django's change form template. Fields that are not in the form are read-only."""
     obj = form.instance if form.instance.pk else None
     readonly = [name for name in flatten_fieldsets(fieldsets) if not editable or name not in form.fields]
     admin_form = helpers.AdminForm(form, fieldsets, {}, readonly, model_admin=page)

@@ -1,4 +1,4 @@
-"""Tenants and partners, for hosts that keep them here."""
+"""Admin for the built-in Tenant and Partner models."""
 
 from collections.abc import Collection
 from datetime import datetime
@@ -20,58 +20,59 @@ from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
 from ..pages.forms import SplitMomentField, TrimMixin
 from . import display
-from .base import WebhooksAdmin, may_read_events, staff_actor, starting_with
+from .base import WebhooksAdmin, match_prefix, may_read_events, staff_actor
 
-# Keys, and webhooks, that are named as reasons why a row cannot be deleted.
-MOST_TOLD = 20
+# Maximum number of objects of each model that are listed as preventing a deletion.
+MAX_LISTED_DEPENDENTS = 20
 
 
 class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """A row with a typed id; Django looks for duplicates in the default database only."""
+    """Form with a user-entered primary key. Django's uniqueness check uses only the default database."""
 
     class Meta:
         field_classes = {"suspended_at": SplitMomentField}
 
     def clean_id(self) -> str:
-        """Refuse an id that the delivery database already has."""
-        typed: str = self.cleaned_data["id"]
+        """Reject an ID that already exists in the delivery database."""
+        value: str = self.cleaned_data["id"]
         rows = self._meta.model._default_manager.using(conf.current().DATABASE)
-        if self.instance._state.adding and rows.filter(pk=typed).exists():
-            raise forms.ValidationError("This id already exists.")
-        return typed
+        if self.instance._state.adding and rows.filter(pk=value).exists():
+            raise forms.ValidationError("This ID already exists.")
+        return value
 
 
 class OwnerAdmin(WebhooksAdmin):
-    """Rows that staff add, change and delete in the delivery database, with an audit entry for each."""
+    """Base admin for tenants and partners. Every change is recorded in the audit log."""
 
     form = OwnerForm
 
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
-        """Return the rows whose id starts with the term."""
-        return queryset.filter(starting_with("id", term))
+        """Search by ID prefix."""
+        return queryset.filter(match_prefix("id", term))
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        """Keep the id of an existing row: another id would be another row."""
+        """Make the ID read-only on existing rows, because changing it would create a new row."""
         return ("id",) if obj else ()
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
-        """Save into the delivery database; a new row never replaces another."""
+        """Save to the delivery database. Adding a row never overwrites an existing one."""
         with transaction.atomic(using=self.alias(request)):
             obj.save(using=self.alias(request), force_insert=not change)
-            self._finish(request, [obj], "changed" if change else "added")
+            self._record_change(request, [obj], "changed" if change else "added")
 
     def get_deleted_objects(
         self, objs: Any, request: HttpRequest
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
-        """Refuse to delete a row whose keys and webhooks would go on: without it nothing is suspended.
+        """Protect rows that still have API keys, endpoints or tenants.
 
-        The first few say why; Django would read all of a partner's tenants for that.
+        Those would keep working without the row, even if it was suspended. Only the first few are listed,
+        whereas Django would load all of a partner's tenants.
         """
-        if in_use := self._in_use([row.pk for row in objs]):
-            return [], {}, set(), in_use
+        if dependents := self._list_dependents([row.pk for row in objs]):
+            return [], {}, set(), dependents
         return super().get_deleted_objects(objs, request)
 
-    def _in_use(self, ids: Collection[str]) -> list[str]:
+    def _list_dependents(self, ids: Collection[str]) -> list[str]:
         scope, alias = str(self.opts.model_name), conf.current().DATABASE
         keys = ApiKey.objects.using(alias).filter(scope=scope, scope_id__in=ids, revoked_at=None)
         webhooks = Endpoint.objects.using(alias).filter(**{f"{scope}_id__in": ids}, deleted_at=None)
@@ -79,7 +80,7 @@ class OwnerAdmin(WebhooksAdmin):
         found = [
             (row, f"{row._meta.verbose_name} {row}")
             for rows in (keys, webhooks, tenants)
-            for row in rows[:MOST_TOLD]
+            for row in rows[:MAX_LISTED_DEPENDENTS]
         ]
         return [display.link(self.admin_site, str(row._meta.model_name), row.pk, text) for row, text in found]
 
@@ -92,20 +93,20 @@ class OwnerAdmin(WebhooksAdmin):
         with transaction.atomic(using=self.alias(request)):
             rows = list(queryset)
             super().delete_queryset(request, queryset)
-            self._finish(request, rows, "deleted")
+            self._record_change(request, rows, "deleted")
 
-    def _finish(self, request: HttpRequest, rows: Collection[Any], what: str) -> None:
-        """Write the audit entries, with the last values of the rows, in the same transaction."""
+    def _record_change(self, request: HttpRequest, rows: Collection[Any], action: str) -> None:
+        """Record each row's values in the audit log. Call this in the transaction that changes the rows."""
         for row in rows:
             values = {field.attname: getattr(row, field.attname) for field in self.opts.concrete_fields[1:]}
             details = {
                 name: value.isoformat() if isinstance(value, datetime) else value
                 for name, value in values.items()
             }
-            audit.record(staff_actor(request), f"{self.opts.model_name}.{what}", row, details=details)
+            audit.record(staff_actor(request), f"{self.opts.model_name}.{action}", row, details=details)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        """Return the list, with the storage quotas of the rows on the page."""
+        """Add each listed row's storage quota to the changelist."""
         changelist = super().get_changelist_instance(request)
         found = quotas(str(self.opts.model_name), [row.pk for row in changelist.result_list])
         for row in changelist.result_list:
@@ -114,54 +115,54 @@ class OwnerAdmin(WebhooksAdmin):
 
     @admin.display(description="storage used")
     def storage_used(self, row: Any) -> str:
-        """Return the used share of the storage quota."""
+        """Return the percentage of the storage quota in use."""
         return f"{row.quota.used:.0%} of {filesizeformat(row.quota.limit)}" if row.quota else texts.NOTHING
 
 
 class PartnerAdmin(OwnerAdmin):
-    """Organisations that own tenants."""
+    """Manages partners, the organizations that own tenants."""
 
-    is_rare = True
+    hide_from_menu = True
     list_display = ("id", "suspended_at", "storage_used")
     fields = ("id", "suspended_at")
-    search_help_text = "Id or its beginning (at least six characters)."
+    search_help_text = "Search by ID or ID prefix (at least six characters)."
 
 
 class PartnerWidget(ForeignKeyRawIdWidget):
-    """The typed id of a partner."""
+    """A raw ID input for a partner."""
 
     def value_from_datadict(self, data: Any, files: Any, name: str) -> Any:
-        """Return what was typed, without NULs, which PostgreSQL cannot compare."""
-        typed = super().value_from_datadict(data, files, name)
-        return typed.replace("\x00", "\ufffd") if isinstance(typed, str) else typed
+        """Replace NUL characters in the input, because PostgreSQL rejects them."""
+        value = super().value_from_datadict(data, files, name)
+        return value.replace("\x00", "\ufffd") if isinstance(value, str) else value
 
 
 class TenantAdmin(OwnerAdmin):
-    """Customers of the host."""
+    """Manages tenants, the project's customers."""
 
-    is_rare = True
+    hide_from_menu = True
     list_display = ("id", "partner_id", "retention_days", "suspended_at", "storage_used")
     fields = ("id", "partner", "retention_days", "suspended_at")
     raw_id_fields = ("partner",)
-    search_help_text = "Id or its beginning (at least six characters), or the id of a partner."
+    search_help_text = "Search by ID or ID prefix (at least six characters), or by partner ID."
 
     def search(self, queryset: QuerySet[Tenant], term: str) -> QuerySet[Tenant]:
-        """Return the tenants whose id starts with the term, or those of a partner."""
-        return queryset.filter(starting_with("id", term) | Q(partner_id=term))
+        """Search by tenant ID prefix or partner ID."""
+        return queryset.filter(match_prefix("id", term) | Q(partner_id=term))
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        """Let only those who may read events choose the partner, which may then read the tenant's."""
-        fixed = super().get_readonly_fields(request, obj)
-        return fixed if may_read_events(request) else (*fixed, "partner")
+        """Require permission to view events to set the partner, which gains access to the tenant's events."""
+        readonly = super().get_readonly_fields(request, obj)
+        return readonly if may_read_events(request) else (*readonly, "partner")
 
-    def _finish(self, request: HttpRequest, rows: Collection[Any], what: str) -> None:
-        """Also disable endpoints that a former partner of the tenants chose."""
-        super()._finish(request, rows, what)
+    def _record_change(self, request: HttpRequest, rows: Collection[Any], action: str) -> None:
+        """Also disable endpoints whose URL was set by a tenant's former partner."""
+        super()._record_change(request, rows, action)
         if count := disable_left(staff_actor(request), [row.pk for row in rows]):
             messages.warning(
                 request,
-                f"Disabled webhooks whose URL a former partner chose: {count}. Check URL, headers and "
-                "secret before you enable one again.",
+                f"Webhooks disabled because a former partner set their URL: {count}. Check the URL, "
+                "headers and secret of each before you enable it.",
             )
 
     def formfield_for_foreignkey(self, db_field: Any, request: HttpRequest, **kwargs: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Topics that events are read from: who reads each, how much waits, and what was refused."""
+"""Admin for topic subscriptions and their rejected records."""
 
 from typing import Any
 
@@ -13,28 +13,28 @@ from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
 from ..topics.subscriptions import delete_subscription, pause, resume
 from . import display
-from .base import EvidenceAdmin, run_for_each, selected
+from .base import ReadOnlyAdmin, get_selected_rows, run_for_each
 
 MAX_SELECTED = 100
 
 
-class TopicsAdmin(EvidenceAdmin):
-    """What both tables have in common: they are for those who may view webhooks."""
+class TopicsAdmin(ReadOnlyAdmin):
+    """Base admin for topic models, which use the endpoint permissions."""
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
-        """Return what the person may do; nothing for menus where no topics are read."""
+        """Hide the model from menus unless TOPIC_SOURCES is set."""
         return super().get_model_perms(request) if conf.current().TOPIC_SOURCES else {}
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Allow it to those who may view endpoints."""
+        """Return whether the user can view or change endpoints."""
         return any(request.user.has_perm(f"{APP}.{verb}_endpoint") for verb in ("view", "change"))
 
 
 class TopicSubscriptionAdmin(TopicsAdmin):
-    """One topic."""
+    """Shows each subscription with its consumer and lag."""
 
     list_display = ("public_id", "url", "enabled", "error", "lag", "owner", "last_event_at", "refused")
-    search_help_text = "Id of a subscription."
+    search_help_text = "Search by subscription ID."
     actions = ("pause_selected", "resume_selected", "delete_chosen")
     fields = (
         ("public_id", "url"),
@@ -47,39 +47,39 @@ class TopicSubscriptionAdmin(TopicsAdmin):
         ("created_at", "updated_at"),
     )
 
-    @admin.display(description="refused")
+    @admin.display(description="rejected")
     def refused_link(self, subscription: TopicSubscription) -> str:
-        """Return how many records were refused, with a link to those that are kept."""
-        place = display.admin_url(self.admin_site, "refusedrecord_changelist")
-        return format_html('<a href="{}?q={}">{}</a>', place, subscription.public_id, subscription.refused)
+        """Return the number of rejected records, linked to the stored ones."""
+        url = display.admin_url(self.admin_site, "refusedrecord_changelist")
+        return format_html('<a href="{}?q={}">{}</a>', url, subscription.public_id, subscription.refused)
 
     @admin.action(description="Pause", permissions=["manage"])
     def pause_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Read no more of the selected topics for now."""
-        run_for_each(request, selected(request, queryset, MAX_SELECTED), pause)
+        """Pause the selected subscriptions."""
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), pause)
 
     @admin.action(description="Resume", permissions=["manage"])
     def resume_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Read the selected topics on."""
-        run_for_each(request, selected(request, queryset, MAX_SELECTED), resume)
+        """Resume the selected subscriptions."""
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), resume)
 
     @admin.action(description="Delete", permissions=["manage"])
     def delete_chosen(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        """Delete the selected subscriptions; the topics stay."""
-        run_for_each(request, selected(request, queryset, MAX_SELECTED), delete_subscription)
+        """Delete the selected subscriptions. The topics on the broker are not affected."""
+        run_for_each(request, get_selected_rows(request, queryset, MAX_SELECTED), delete_subscription)
 
 
 class RefusedRecordAdmin(TopicsAdmin):
-    """One record that could not become an event."""
+    """Shows records that could not be converted to events."""
 
-    is_rare = True
+    hide_from_menu = True
     list_display = ("record_id", "subscription", "reason", "size", "refused_at")
-    search_help_text = "Id of a subscription."
-    fields = ("subscription", "record_id", "reason", ("size", "refused_at"), "body_shown")
-    payload_fields = ("body_shown",)
+    search_help_text = "Search by subscription ID."
+    fields = ("subscription", "record_id", "reason", ("size", "refused_at"), "body_display")
+    payload_fields = ("body_display",)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[RefusedRecord]:
-        """Return the rows with their subscriptions, without their bodies, which only a row's page reads."""
+        """Return records with their subscriptions, deferring the body."""
         return super().get_queryset(request).select_related("subscription").defer("body")
 
     def search(self, queryset: QuerySet[RefusedRecord], term: str) -> QuerySet[RefusedRecord]:
@@ -87,6 +87,6 @@ class RefusedRecordAdmin(TopicsAdmin):
         return queryset.filter(subscription__public_id=term)
 
     @admin.display(description="body")
-    def body_shown(self, record: RefusedRecord) -> str:
-        """Return the body, or its beginning."""
+    def body_display(self, record: RefusedRecord) -> str:
+        """Return the stored body, which may be truncated."""
         return texts.pretty(record.body)

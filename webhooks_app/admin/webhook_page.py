@@ -1,6 +1,6 @@
-"""What the admin shows of one webhook: how it does, why, and what to press.
+"""Template context for an endpoint's page: its status, failure cause and available actions.
 
-Its page has tabs, each a link: the settings are a form, deliveries and changes are lists that exist anyway.
+The tabs are links to the settings form and to the filtered delivery and audit changelists.
 """
 
 from typing import Any
@@ -22,12 +22,12 @@ from ..pages.webhook import WHY_OFF, about, answers, figures, why_waiting
 from ..tenancy import name_owners
 from . import display
 from .base import staff_actor
-from .deliveries import RESEND
-from .delivery_list import rows_of
+from .deliveries import RESEND_PERMISSIONS
+from .delivery_list import build_delivery_rows
 
 
-def at_heading(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
-    """Return what stands on top in every tab: whose webhook it is, how it does, and the tabs."""
+def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
+    """Return the context for the heading on every tab: the owner, the status and the tab links."""
     name_owners([endpoint])
     owner, name = texts.names(endpoint)
     return {
@@ -35,74 +35,79 @@ def at_heading(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[st
         "owner": owner,
         "name": name,
         "situation": situation_of(endpoint).value,
-        "tabs": _tabs(display.current_site(context["request"]), staff_actor(context["request"]), endpoint),
+        "tabs": _build_tabs(
+            display.current_site(context["request"]), staff_actor(context["request"]), endpoint
+        ),
         "tab": tab,
     }
 
 
-def _tabs(site: AdminSite, actor: Actor, endpoint: Endpoint) -> dict[str, str]:
-    """Return the tabs that the person may open, and their URLs; a deleted webhook does nothing any more."""
+def _build_tabs(site: AdminSite, actor: Actor, endpoint: Endpoint) -> dict[str, str]:
+    """Return the URLs of the tabs that the user can open. A deleted endpoint has no overview."""
     page = display.admin_url(site, "endpoint_change", endpoint.pk)
     tabs = {
         "Overview": page if endpoint.deleted_at is None else "",
-        "Deliveries": _list_url(site, actor, "delivery", endpoint),
+        "Deliveries": _get_changelist_url(site, actor, "delivery", endpoint),
         "Settings": f"{page}?tab=settings",
-        "Changes": _list_url(site, actor, "auditentry", endpoint),
+        "Changes": _get_changelist_url(site, actor, "auditentry", endpoint),
     }
     return {name: url for name, url in tabs.items() if url}
 
 
-def _list_url(site: AdminSite, actor: Actor, model: str, endpoint: Endpoint) -> str:
-    """Return the URL of what a list has of a webhook, "" for those who may not see it."""
+def _get_changelist_url(site: AdminSite, actor: Actor, model: str, endpoint: Endpoint) -> str:
+    """Return a changelist's URL filtered by endpoint, or an empty string if the user cannot view it."""
     url = display.admin_url(site, f"{model}_changelist")
     return "" if missing(actor, [f"view_{model}"]) else f"{url}?{urlencode({'q': endpoint.public_id})}"
 
 
-def at_webhook(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
-    """Return what the overview of a webhook shows."""
+def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
+    """Return the context for an endpoint's overview tab."""
     request, zone = context["request"], get_current_timezone_name()
     actor, site = staff_actor(request), display.current_site(request)
-    heading = at_heading(context, endpoint, "Overview")  # first: it names the owner, whom causes speak of
+    # Build the heading first. It loads the owner's name, which failure messages include.
+    heading = build_heading_context(context, endpoint, "Overview")
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    found = report(conf.current().DATABASE, endpoint, period)
-    deliveries = _list_url(site, actor, "delivery", endpoint)
+    summary = report(conf.current().DATABASE, endpoint, period)
+    deliveries = _get_changelist_url(site, actor, "delivery", endpoint)
     return {
         **heading,
-        **figures(found, period),
-        "report": found,
-        "now": found.now,
+        **figures(summary, period),
+        "report": summary,
+        "now": summary.now,
         "state": endpoint.state,
         "why_off": WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
-        "why_waiting": why_waiting(endpoint, found),
+        "why_waiting": why_waiting(endpoint, summary),
         "periods": PERIODS,
         "period": period,
-        "answers": answers(found.answers),
-        "note": _note(endpoint, found, zone),
-        "about": about(endpoint, found.now),
+        "answers": answers(summary.answers),
+        "note": _draft_owner_message(endpoint, summary, zone),
+        "about": about(endpoint, summary.now),
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries,
-        "undelivered": rows_of(request, found.undelivered) if deliveries else [],
-        "recover": display.recover_url(site, endpoint, found.now),
+        "undelivered": build_delivery_rows(request, summary.undelivered) if deliveries else [],
+        "recover": display.recover_url(site, endpoint, summary.now),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
-        "may_resend": not missing(actor, RESEND),
+        "may_resend": not missing(actor, RESEND_PERMISSIONS),
         "here": request.get_full_path(),
         "csrf_token": context.get("csrf_token"),
         "zone": zone,
     }
 
 
-def _note(endpoint: Endpoint, found: Report, zone: str) -> str:
-    """Return what to write to the owner of a webhook that fails; "" when it is not theirs to mend.
+def _draft_owner_message(endpoint: Endpoint, summary: Report, zone: str) -> str:
+    """Draft a message to a failing endpoint's owner, or return "" if the owner cannot fix the failure.
 
-    The URL's path may hold a secret, and notes are forwarded.
+    The message omits the URL's path, which can contain a secret, because it may be forwarded.
     """
-    since, told = endpoint.state.first_failure_at, found.told
-    if since is None or told is None or told.fixed_by is not FixedBy.RECEIVER:
+    since, cause = endpoint.state.first_failure_at, summary.told
+    if since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
         return ""
     local, host = localtime(since), printable(texts.host(endpoint.url))
-    lost = f"Failed so far: {found.missing:,}. They" if found.missing else "We go on trying; events that fail"
+    status = (
+        f"Failed deliveries so far: {summary.missing:,}." if summary.missing else "We are still retrying."
+    )
     return (
-        f"Since {local.day} {local:%b %H:%M} ({zone}) our webhooks to {host} fail. "
-        f"{printable(told.message)} {told.fix} {lost} can be sent again once it works. "
+        f"Our webhooks to {host} have been failing since {local.day} {local:%b %H:%M} ({zone}). "
+        f"{printable(cause.message)} {cause.fix} {status} Failed events can be resent once this is fixed. "
         f"Webhook: {endpoint.public_id}"
     )

@@ -1,4 +1,4 @@
-"""What commands share: errors as people read them, times as options, and running a job."""
+"""Shared code for management commands: error reporting, time options and running jobs."""
 
 import time
 from datetime import datetime
@@ -19,10 +19,10 @@ from ..worker.jobs import take_turn
 
 
 class DatabaseCommand(BaseCommand):
-    """A command that reads our tables, and tells what it cannot do in a line instead of a traceback."""
+    """Base class for commands that use the database. It reports expected errors without a traceback."""
 
     def execute(self, *args: Any, **options: Any) -> str | None:
-        """Run it. Raises CommandError for what an action refuses, and for missing settings and tables."""
+        """Run the command, converting action, configuration and missing-table errors to CommandError."""
         try:
             return super().execute(*args, **options)
         except ActionError as error:
@@ -35,11 +35,11 @@ class DatabaseCommand(BaseCommand):
             raise
 
 
-MOMENT = "a time with its zone (2026-01-31T10:00Z), or how long ago (30m, 12h, 7d)"
+TIME_OPTION_HELP = "a timestamp with a time zone (2026-01-31T10:00Z) or an age (30m, 12h, 7d)"
 
 
-def moment(name: str, text: str | None) -> datetime | None:
-    """Return the time that the option `name` gives. Raises CommandError unless it has the form of MOMENT."""
+def parse_time_option(name: str, text: str | None) -> datetime | None:
+    """Parse a timestamp or an age for the option `name`. Raise CommandError if it is invalid."""
     if text is None:
         return None
     try:
@@ -48,17 +48,17 @@ def moment(name: str, text: str | None) -> datetime | None:
         raise CommandError(f"--{name}: {fault.message}") from None
 
 
-# Seconds between two looks at a job that another worker has taken.
-PAUSE = 0.5
+# How often to poll a job that another worker has claimed.
+JOB_POLL_SECONDS = 0.5
 
 
-def work_on(job: Job) -> Job:
-    """Work on a job, beside any workers, until it has ended. Raises CommandError unless it succeeded."""
+def run_job(job: Job) -> Job:
+    """Process a job alongside any workers until it finishes. Raise CommandError unless it succeeds."""
     alias = conf.current().DATABASE
     while job.state in OPEN:
         if not take_turn(alias, job.pk):
-            time.sleep(PAUSE)
+            time.sleep(JOB_POLL_SECONDS)
         job.refresh_from_db(using=alias)
     if job.state != Job.State.SUCCEEDED:
-        raise CommandError(f"the job {job.public_id} {job.state}: {job.error}")
+        raise CommandError(f"Job {job.public_id} {job.state}: {job.error}")
     return job

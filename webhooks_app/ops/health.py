@@ -1,4 +1,4 @@
-"""How an endpoint does: what its newest attempts and its backlog add to its state row."""
+"""Derive an endpoint's health from its state row, recent attempts and backlog."""
 
 from datetime import datetime
 from enum import StrEnum
@@ -14,12 +14,12 @@ from ..pipeline.scheduling import live_claims
 from .backlog import Backlog, backlog, backlog_seconds, limited_by
 from .sample import Sample, latest_failure, sample
 
-# Seconds from which on a due delivery waits for something, and not just for its turn.
-LATE = 1.0
+# A delay shorter than this is normal scheduling latency.
+NORMAL_DELAY_SECONDS = 1.0
 
 
 class Situation(StrEnum):
-    """How a webhook does, in one word; being enabled is a setting, and says nothing of it."""
+    """An endpoint's overall status, which combines its settings and recent results."""
 
     DELETED = "Deleted"
     OFF = "Off"
@@ -30,25 +30,25 @@ class Situation(StrEnum):
 
 
 def situation_of(endpoint: Endpoint) -> Situation:
-    """Return how an endpoint does; what keeps everything back goes before how requests end."""
+    """Return an endpoint's status. States that stop delivery take precedence over recent results."""
     state = endpoint.state
-    found = {
+    conditions = {
         Situation.DELETED: endpoint.deleted_at is not None,
         Situation.OFF: not state.enabled,
         Situation.PAUSED: state.paused_at is not None,
         Situation.FAILING: state.is_failing,
         Situation.WORKING: (state.last_success_at or state.tested_at) is not None,
     }
-    return next((situation for situation, is_so in found.items() if is_so), Situation.NEW)
+    return next((situation for situation, applies in conditions.items() if applies), Situation.NEW)
 
 
 def whose(endpoint: Endpoint) -> str:
-    """Return how a sentence about an endpoint's receiver begins, once `name_owners` has named its owner."""
+    """Return the possessive that starts a failure message, such as "Acme's". Load the owner's name first."""
     return f"{printable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
 
 def why_it_fails(alias: str, endpoint: Endpoint, whose: str = "The receiver's") -> Cause | None:
-    """Return why an endpoint fails now, None while it works; one query, when it fails."""
+    """Return why an endpoint is failing, or None. This runs one query for a failing endpoint."""
     if not endpoint.state.is_failing:
         return None
     host = urlsplit(endpoint.url).hostname or ""
@@ -56,9 +56,9 @@ def why_it_fails(alias: str, endpoint: Endpoint, whose: str = "The receiver's") 
 
 
 class Health:
-    """What is not simply a column of an endpoint that comes with its state.
+    """Computed health data for an endpoint that was loaded with its state.
 
-    A property asks the database only if it says so, once, and for a bounded part of an index.
+    Only the cached properties query the database. Each reads a bounded part of an index.
     """
 
     def __init__(self, alias: str, endpoint: Endpoint, now: datetime) -> None:
@@ -67,38 +67,38 @@ class Health:
 
     @property
     def disable_progress(self) -> float | None:
-        """How near lasting failure has brought it to being disabled: 0 to 1; None: its policy never does."""
+        """Progress toward automatic disabling, from 0 to 1, or None if the policy never disables."""
         rule = policy_of(self.endpoint).auto_disable
         return None if rule is None else min(1.0, progress(rule, self.endpoint.state.health, self._now))
 
     @property
     def window(self) -> int:
-        """How many requests it may have open now."""
+        """The current concurrency limit."""
         return min(self.endpoint.state.window, self.endpoint.max_in_flight)
 
     @property
     def hold_until(self) -> datetime | None:
-        """Until when its receiver asked for silence; None when that is over."""
+        """The end of a delay that the receiver requested, or None if there is no such delay."""
         until = self.endpoint.state.hold_until
         return until if until and until > self._now else None
 
     @property
     def delivering(self) -> bool:
-        """Whether requests to it are under way: a claim that its row knows has not lapsed."""
+        """Whether a worker holds an unexpired claim, which means that requests are in flight."""
         return bool(live_claims(self.endpoint.state, self._now))
 
     @property
     def owner(self) -> str | None:
-        """The node that an ordered endpoint belongs to, while its claim lasts or requests are open."""
+        """The node that owns an ordered endpoint, while its claim is valid or requests are in flight."""
         state = self.endpoint.state
         owned = self.delivering or (state.owner_until is not None and state.owner_until > self._now)
         return state.owner if owned and state.owner else None
 
     @cached_property
     def ever_matched(self) -> bool:
-        """Whether there has been any event for it; one query at most.
+        """Whether any event has matched the endpoint. This runs at most one query.
 
-        An endpoint whose event type or tenant is misspelt looks healthy for ever.
+        An endpoint with a misspelled event type or tenant ID would otherwise always look healthy.
         """
         state = self.endpoint.state
         has_counts = any((state.delivered, state.retried, state.failed, state.dead_lettered))
@@ -106,26 +106,26 @@ class Health:
 
     @cached_property
     def cause(self) -> Cause | None:
-        """Why it fails now, and who can mend it; None while it works. One query, when it fails."""
+        """The cause of the current failure and who can fix it, or None if the endpoint is not failing."""
         return why_it_fails(self._alias, self.endpoint)
 
     @cached_property
     def sample(self) -> Sample:
-        """Its newest attempts; one query."""
+        """A summary of recent attempts. This runs one query."""
         return sample(self._alias, self.endpoint.pk, self._now)
 
     @cached_property
     def backlog_seconds(self) -> float:
-        """How long the delivery that has been due longest waits; one query."""
+        """How long the oldest due delivery has been due. This runs one query."""
         return backlog_seconds(self._alias, self.endpoint.pk, self._now)
 
     @cached_property
     def limited_by(self) -> str | None:
-        """The rate limit that due deliveries wait for; None while the receiver's silence holds them."""
-        limited = self.backlog_seconds > LATE and self.hold_until is None
+        """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
+        limited = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
         return limited_by(self._alias, self.endpoint, self._now) if limited else None
 
     @cached_property
     def lag(self) -> Backlog:
-        """Its open deliveries; two queries."""
+        """The pending deliveries. This runs two queries."""
         return backlog(self._alias, self.endpoint.pk, self._now)

@@ -1,6 +1,6 @@
-"""Metrics for Prometheus, read from the tables when it asks: whichever process answers, they are the same.
+"""Prometheus metrics. They are read from the database on each scrape, so all processes agree.
 
-Needs the package prometheus-client. No label says whose webhook, event or tenant something is about.
+This module requires prometheus-client. No label identifies an endpoint, event or tenant.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,166 +22,166 @@ from ..db.transactions import db_now
 from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
 from ..pipeline.fan_out.entries import waiting_since
 from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, FINAL_STATES, Totals, totals
-from .backlog import longest_due
+from .backlog import find_oldest_due
 
-# Whatever waits is counted up to here: how long it waits says more.
+# Backlog gauges stop counting here. For larger backlogs, the age gauges are more useful.
 MAX_COUNTED = 10_000
-# So many webhooks are asked for what is due there.
-MAX_ASKED = 100
-# So many failures in a row, and a webhook counts as failing.
-FAILING = 10
-# The upper ends of the histogram, as steps of `core.histogram`: from 9 ms to 39 s, each twice the last.
+# Maximum number of endpoints that are checked for overdue deliveries.
+MAX_CHECKED_ENDPOINTS = 100
+# An endpoint counts as failing after this many consecutive failures.
+MIN_CONSECUTIVE_FAILURES = 10
+# Upper bounds of the buckets, as `core.histogram` steps. They double from 9 ms to 39 s.
 BUCKETS = range(6, 31, 2)
 
 
 def exposition(accept: str) -> tuple[bytes, str]:
-    """Return the metrics as text, and its media type; `accept` is what the request says of them."""
+    """Return the encoded metrics and their content type. `accept` is the request's Accept header."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(Tables())
+    registry.register(DatabaseCollector())
     encode, media_type = choose_encoder(accept)
     return encode(registry), media_type
 
 
-class Tables(Collector):
-    """What the tables tell; a dozen queries, each of which reads a bounded part of them."""
+class DatabaseCollector(Collector):
+    """Collects all metrics with about a dozen bounded queries."""
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric."""
         alias = current().DATABASE
         now = db_now(alias)
-        yield from _since_the_beginning(totals(alias))
-        yield from _deliveries(alias, now)
-        yield from _outboxes()
-        yield _endpoints(alias)
-        yield from _workers(alias, now)
+        yield from _collect_counters(totals(alias))
+        yield from _collect_deliveries(alias, now)
+        yield from _collect_outboxes()
+        yield _collect_endpoints(alias)
+        yield from _collect_workers(alias, now)
 
 
-def _since_the_beginning(found: Totals) -> Iterator[Metric]:
-    attempts = CounterMetricFamily(
-        "webhook_attempts", "Requests to webhooks, by what became of them.", labels=["result"]
-    )
-    for error in _labels(found, ATTEMPTS, {"", *ERRORS}):
-        attempts.add_metric([error or "succeeded"], found[ATTEMPTS, error])
+def _collect_counters(counters: Totals) -> Iterator[Metric]:
+    attempts = CounterMetricFamily("webhook_attempts", "Delivery attempts, by result.", labels=["result"])
+    for error in _get_label_values(counters, ATTEMPTS, {"", *ERRORS}):
+        attempts.add_metric([error or "succeeded"], counters[ATTEMPTS, error])
     yield attempts
     # This counter has no labels, because deployed alert rules add it to a series without labels.
-    yield CounterMetricFamily("webhook_dead", "Deliveries that failed permanently.", found[DEAD, ""])
+    yield CounterMetricFamily("webhook_dead", "Deliveries that failed permanently.", counters[DEAD, ""])
     finished = CounterMetricFamily(
         "webhook_deliveries_finished", "Finished deliveries, by final state.", labels=["state"]
     )
-    finished.add_metric([DELIVERED.value], found[ATTEMPTS, ""])
+    finished.add_metric([DELIVERED.value], counters[ATTEMPTS, ""])
     for state in Statistic.STATE_COLUMNS:
-        finished.add_metric([state], found[FINAL_STATES, state])
+        finished.add_metric([state], counters[FINAL_STATES, state])
     yield finished
     disabled = CounterMetricFamily(
-        "webhook_disabled", "Times that a webhook was disabled.", labels=["reason"]
+        "webhook_disabled", "Number of times a webhook was disabled, by reason.", labels=["reason"]
     )
-    for reason in _labels(found, DISABLES, EndpointState.DisabledReason.values):
-        disabled.add_metric([reason], found[DISABLES, reason])
+    for reason in _get_label_values(counters, DISABLES, EndpointState.DisabledReason.values):
+        disabled.add_metric([reason], counters[DISABLES, reason])
     yield disabled
-    steps = {int(label): found[DURATIONS, label] for label in _labels(found, DURATIONS)}
+    steps = {int(label): counters[DURATIONS, label] for label in _get_label_values(counters, DURATIONS)}
     buckets = [
         (str(longest(end) / 1000), float(sum(count for step, count in steps.items() if step <= end)))
         for end in BUCKETS
     ]
-    # Without a sum, and so without a count: the tables keep the step of each time, not the time.
+    # Only bucket counts are stored, so there is no _sum series, and the client then omits _count too.
     yield HistogramMetricFamily(
         "webhook_attempt_duration_seconds",
-        "How long requests to webhooks took.",
+        "Duration of delivery attempts.",
         [*buckets, ("+Inf", float(sum(steps.values())))],
         sum_value=None,
     )
 
 
-def _labels(found: Totals, name: str, known: Iterable[str] = ()) -> list[str]:
-    """Return the labels of a total, those included that nothing has had yet.
+def _get_label_values(counters: Totals, name: str, known: Iterable[str] = ()) -> list[str]:
+    """Return a counter's label values, including those whose count is still zero.
 
-    Of a series that begins with 1, Prometheus would see no increase.
+    Prometheus detects no increase in a series whose first sample is 1.
     """
-    return sorted({*known, *(label for each, label in found if each == name)})
+    return sorted({*known, *(label for each, label in counters if each == name)})
 
 
-def _deliveries(alias: str, now: datetime) -> Iterator[Metric]:
+def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
     waiting = Delivery.objects.using(alias).filter(state=PENDING)
     yield GaugeMetricFamily(
         "webhook_deliveries_open",
-        f"Deliveries that have not ended, retries that wait for their time included; {MAX_COUNTED} at most.",
-        _count(waiting.order_by("endpoint_id", "priority", "due_at", "id")),
+        f"Pending deliveries, including scheduled retries. Capped at {MAX_COUNTED}.",
+        _count_capped(waiting.order_by("endpoint_id", "priority", "due_at", "id")),
     )
-    due = longest_due(alias, now, among=MAX_ASKED)
+    due_at, _ = find_oldest_due(alias, now, among=MAX_CHECKED_ENDPOINTS) or (None, "")
     yield GaugeMetricFamily(
         "webhook_deliveries_due_age_seconds",
-        "How long the delivery that is due for longest has waited; 0 when none is. Pauses do not count.",
-        _age(due and due[0], now),
+        "Time since the oldest due delivery became due, or 0 if none is due. Excludes paused webhooks.",
+        _get_age_seconds(due_at, now),
     )
 
 
-def _outboxes() -> Iterator[Metric]:
+def _collect_outboxes() -> Iterator[Metric]:
     waiting = GaugeMetricFamily(
         "webhook_outbox_undispatched",
-        f"Events that wait for their fan-out; {MAX_COUNTED} at most.",
+        f"Events waiting for fan-out. Capped at {MAX_COUNTED}.",
         labels=["database"],
     )
     age = GaugeMetricFamily(
         "webhook_outbox_undispatched_age_seconds",
-        "How long the oldest of them has waited; 0 when none does.",
+        "Age of the oldest event waiting for fan-out, or 0 if there is none.",
         labels=["database"],
     )
-    aside = GaugeMetricFamily(
+    quarantined = GaugeMetricFamily(
         "webhook_outbox_set_aside",
-        "Events that were set aside because their fan-out failed again and again.",
+        "Events quarantined after repeated fan-out failures.",
         labels=["database"],
     )
     for alias in current().OUTBOX_DATABASES:
         entries = OutboxEntry.objects.using(alias).filter(dispatched_at=None)
         try:
-            waiting.add_metric([alias], _count(entries.filter(set_aside_at=None).order_by("tenant_id", "id")))
-            age.add_metric([alias], _age(waiting_since(alias), db_now(alias)))
-            aside.add_metric([alias], _count(entries.filter(set_aside_at__isnull=False).order_by("id")))
+            waiting.add_metric(
+                [alias], _count_capped(entries.filter(set_aside_at=None).order_by("tenant_id", "id"))
+            )
+            age.add_metric([alias], _get_age_seconds(waiting_since(alias), db_now(alias)))
+            quarantined.add_metric(
+                [alias], _count_capped(entries.filter(set_aside_at__isnull=False).order_by("id"))
+            )
         except Error:
-            # Another database that does not answer hides nothing of this one.
+            # An unavailable outbox database must not prevent the other metrics from being reported.
             if alias == current().DATABASE:
                 raise
-    yield from (waiting, age, aside)
+    yield from (waiting, age, quarantined)
 
 
-def _endpoints(alias: str) -> Metric:
-    """Return how many webhooks there are in each state; the first that fits."""
+def _collect_endpoints(alias: str) -> Metric:
+    """Return the number of endpoints by state. Each is counted under the first state that matches."""
     state = Case(
         When(state__enabled=False, then=Value("off")),
         When(state__paused_at__isnull=False, then=Value("paused")),
-        When(state__consecutive_failures__gte=FAILING, then=Value("failing")),
+        When(state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES, then=Value("failing")),
         default=Value("working"),
     )
     rows = Endpoint.objects.using(alias).filter(deleted_at=None).order_by()
     counts = dict(rows.values_list(state).annotate(Count("pk")))
-    found = GaugeMetricFamily(
+    gauge = GaugeMetricFamily(
         "webhook_endpoints",
-        f"Webhooks by state; failing are those with {FAILING} failures in a row or more.",
+        f"Webhooks by state. Failing means at least {MIN_CONSECUTIVE_FAILURES} consecutive failures.",
         labels=["state"],
     )
     for name in ("working", "failing", "paused", "off"):
-        found.add_metric([name], counts.get(name, 0))
-    return found
+        gauge.add_metric([name], counts.get(name, 0))
+    return gauge
 
 
-def _workers(alias: str, now: datetime) -> Iterator[Metric]:
-    seen = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
-    if seen:
+def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
+    last_run = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
+    if last_run:
         yield GaugeMetricFamily(
             "webhook_tick_age_seconds",
-            "Seconds since a worker last looked after everything, as one does every five.",
-            _age(datetime.fromtimestamp(seen, UTC), now),
+            "Time since the last periodic sweep, which normally runs every 5 seconds.",
+            _get_age_seconds(datetime.fromtimestamp(last_run, UTC), now),
         )
     jobs = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    yield GaugeMetricFamily(
-        "webhook_jobs_open", "Jobs that have not ended, such as recoveries.", jobs.count()
-    )
+    yield GaugeMetricFamily("webhook_jobs_open", "Queued and running jobs, such as recoveries.", jobs.count())
 
 
-def _count(rows: QuerySet[Any]) -> int:
-    """Count rows up to a bound, in the order of their index: no plan reads others for it."""
+def _count_capped(rows: QuerySet[Any]) -> int:
+    """Count up to MAX_COUNTED rows. Order `rows` by their index to avoid a table scan."""
     return rows[:MAX_COUNTED].count()
 
 
-def _age(moment: datetime | None, now: datetime) -> float:
-    return 0.0 if moment is None else max(timedelta(0), now - moment).total_seconds()
+def _get_age_seconds(timestamp: datetime | None, now: datetime) -> float:
+    return 0.0 if timestamp is None else max(timedelta(0), now - timestamp).total_seconds()

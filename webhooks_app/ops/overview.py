@@ -18,21 +18,28 @@ from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.totals import together
 from ..tenancy import name_owners
 from .doctor.finding import Finding, Level, ok, warning
-from .doctor.flow import WAIT_WARNING, check_inbound, check_jobs, check_outbox, check_set_aside, check_tick
+from .doctor.flow import (
+    DELAY_WARNING_THRESHOLD,
+    check_inbound,
+    check_jobs,
+    check_outbox,
+    check_set_aside,
+    check_tick,
+)
 from .failures import UNRESOLVED, count_failures, count_recovered
 from .health import Situation, situation_of, whose, why_it_fails
 from .statistics import Figures, statistics, total
 from .subscriptions import FailingSubscription, failing_subscriptions
 
 DAY: Final = timedelta(days=1)
-MOST_ISSUES: Final = 5
-MOST_JOBS: Final = 3
-# Whoever recovers them is told the exact number first.
+MAX_LISTED_ISSUES: Final = 5
+MAX_LISTED_JOBS: Final = 3
+# Counting stops here. The recovery page shows the exact number before it starts a job.
 MOST_COUNTED: Final = 2_000
 
 _REASON: Final = EndpointState.DisabledReason
-_ON: Final = Q(state__enabled=True)
-_ACTIVE: Final = _ON & Q(state__paused_at=None)
+_ENABLED: Final = Q(state__enabled=True)
+_ACTIVE: Final = _ENABLED & Q(state__paused_at=None)
 # Endpoints that were disabled although neither their owner nor an operator planned it.
 _AUTOMATIC: Final = (_REASON.FAILING, _REASON.GONE, _REASON.CONSUMER, _REASON.PARTNER_CHANGED)
 AUTO_DISABLED: Final = Q(state__enabled=False, state__disabled_reason__in=_AUTOMATIC)
@@ -91,19 +98,19 @@ def overview(alias: str) -> Overview:
     """Collect the overview. The number of queries does not grow with the number of endpoints."""
     now = transactions.db_now(alias)
     since = now - DAY
-    alive = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
-    counts = alive.aggregate(
+    endpoints = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
+    counts = endpoints.aggregate(
         all=Count("pk"),
         failing=Count("pk", filter=REPORTED_FAILING),
         auto_disabled=Count("pk", filter=REPORTED_DISABLED),
         ignored=Count("pk", filter=_ACTIVE & IGNORED),
-        paused=Count("pk", filter=_ON & Q(state__paused_at__isnull=False)),
-        off=Count("pk", filter=~_ON),
-        alarm=Min("state__next_at"),
+        paused=Count("pk", filter=_ENABLED & Q(state__paused_at__isnull=False)),
+        off=Count("pk", filter=~_ENABLED),
+        next_poll_at=Min("state__next_at"),
     )
     hours = count_failures(alias, since, now).apply(statistics(together(alias, since), span="hour"))
-    issues, issue_count = _issues(alive.select_related("state"), since)
-    jobs = _jobs(alias)
+    issues, issue_count = _find_issues(endpoints.select_related("state"), since)
+    jobs = _get_active_jobs(alias)
     return Overview(
         now=now,
         webhooks=counts["all"],
@@ -122,7 +129,7 @@ def overview(alias: str) -> Overview:
             *check_set_aside(),
             *check_inbound(),
             *(check_jobs() if jobs else ()),
-            _check_alarms(counts["alarm"], now),
+            _check_polling(counts["next_poll_at"], now),
         ],
         subscriptions=failing_subscriptions(alias, now),
     )
@@ -144,11 +151,15 @@ def _has_failed_deliveries(alias: str, since: datetime) -> Q:
     return Q(pk__in=failed.values("endpoint_id").distinct()) & ~IGNORED
 
 
-def _issues(alive: QuerySet[Endpoint], since: datetime) -> tuple[list[Issue], int]:
+def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[Issue], int]:
     """Return the first few endpoints that need attention, and their total number."""
-    incomplete = _has_failed_deliveries(alive.db, since) & ~REPORTED_FAILING & ~REPORTED_DISABLED
+    incomplete = _has_failed_deliveries(endpoints.db, since) & ~REPORTED_FAILING & ~REPORTED_DISABLED
     groups = [
-        list(_in_turn(alive.filter(condition), order).annotate(total=Window(Count("pk")))[:MOST_ISSUES])
+        list(
+            _order_round_robin(endpoints.filter(condition), order).annotate(total=Window(Count("pk")))[
+                :MAX_LISTED_ISSUES
+            ]
+        )
         for condition, order in (
             (REPORTED_FAILING, F("state__first_failure_at").asc()),
             (REPORTED_DISABLED, F("state__disabled_at").desc()),
@@ -156,22 +167,22 @@ def _issues(alive: QuerySet[Endpoint], since: datetime) -> tuple[list[Issue], in
         )
     ]
     # The groups share the rows round-robin, so that one kind of problem cannot hide another.
-    chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MOST_ISSUES]
+    chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MAX_LISTED_ISSUES]
     shown = [row for group in groups for row in group if row in chosen]
-    counts = undelivered(alive.db, [row.pk for row in shown], since)
+    counts = undelivered(endpoints.db, [row.pk for row in shown], since)
     name_owners(shown)
-    issues = [_issue(alive.db, row, counts[row.pk]) for row in shown]
+    issues = [_build_issue(endpoints.db, row, counts[row.pk]) for row in shown]
     return issues, sum(group[0].total for group in groups if group)
 
 
-def _in_turn(rows: QuerySet[Endpoint], by: OrderBy) -> QuerySet[Endpoint]:
-    """Let each owner have one before any has two, or one could push all others off the page."""
+def _order_round_robin(rows: QuerySet[Endpoint], by: OrderBy) -> QuerySet[Endpoint]:
+    """Order endpoints round-robin by owner, so that one owner cannot fill the page."""
     owner = [F("tenant_id"), F("partner_id")]
     turn = Window(RowNumber(), partition_by=owner, order_by=[by, F("pk").asc()])
     return rows.annotate(turn=turn).order_by("turn", by, "pk")
 
 
-def _issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
+def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
     state = endpoint.state
     since = state.first_failure_at if state.is_failing else state.last_failure_at
     since = (state.paused_at or since) if state.enabled else state.disabled_at
@@ -180,7 +191,7 @@ def _issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
 
 @dataclass(frozen=True, slots=True)
 class Glance:
-    """One of many webhooks: how it does, how its last day went, and how many deliveries failed for good."""
+    """An endpoint's status, metrics and failed deliveries in the last 24 hours, for use in lists."""
 
     endpoint: Endpoint
     situation: Situation
@@ -199,33 +210,33 @@ def glances(
     include_ignored: bool = False,
 ) -> list[Glance]:
     """Summarize a page of endpoints in a fixed number of queries. Causes come from error codes only."""
-    keys = [endpoint.pk for endpoint in endpoints]
-    counted = Statistic.objects.using(alias).filter(endpoint_id__in=keys, at__gte=now - DAY)
+    endpoint_ids = [endpoint.pk for endpoint in endpoints]
+    counted = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
     hours: dict[str | None, list[Figures]] = {}
-    for each in statistics(counted, span="hour", by=["webhook"]) if keys else []:
+    for each in statistics(counted, span="hour", by=["webhook"]) if endpoint_ids else []:
         hours.setdefault(each.webhook_id, []).append(each)
-    failures = count_failures(alias, now - DAY, now, endpoint_ids=keys)
-    counts = undelivered(alias, keys, now - DAY, include_ignored=include_ignored)
+    failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
+    counts = undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
     name_owners(endpoints)
     found = []
     for endpoint in endpoints:
-        own = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
+        hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
         situation = situation_of(endpoint)
-        fails = situation is Situation.FAILING
-        known = AttemptResult(error=endpoint.state.last_error)
-        cause = cause_of(known, whose=whose) if fails else None
-        found.append(Glance(endpoint, situation, cause, total(own), own, counts[endpoint.pk].missing))
+        is_failing = situation is Situation.FAILING
+        last_result = AttemptResult(error=endpoint.state.last_error)
+        cause = cause_of(last_result, whose=whose) if is_failing else None
+        found.append(Glance(endpoint, situation, cause, total(hourly), hourly, counts[endpoint.pk].missing))
     return found
 
 
 class Undelivered(NamedTuple):
-    """How many deliveries failed for good and nobody ignores, and how many are open."""
+    """The numbers of failed deliveries that need recovery (`missing`) and of pending ones (`waiting`)."""
 
     missing: int
     waiting: int
 
 
-# Of each endpoint on its own, so that nobody's many hide those of others.
+# The limits apply per endpoint, so that one large backlog cannot hide the others.
 _UNDELIVERED: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
  SELECT state, first_delivered_at, finished_at FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state IN ({", ".join(f"'{state}'" for state in sorted(DEAD))})
@@ -252,16 +263,18 @@ def undelivered(
         return {key: Undelivered(*counts) for key, *counts in tx.rows()}
 
 
-def _jobs(alias: str) -> list[Job]:
-    is_open = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    found = list(is_open.order_by("pk").select_related("endpoint")[:MOST_JOBS])
+def _get_active_jobs(alias: str) -> list[Job]:
+    unfinished = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
+    found = list(unfinished.order_by("pk").select_related("endpoint")[:MAX_LISTED_JOBS])
     name_owners(job.endpoint for job in found if job.endpoint is not None)
     return found
 
 
-def _check_alarms(first: datetime | None, now: datetime) -> Finding:
-    """Tell whether workers look where alarms ring; `first` is the earliest that is set."""
-    if first is None or now - first < WAIT_WARNING:
-        return ok("deliveries", "workers are in time")
-    told = f"have been due for {(now - first).total_seconds():.0f} s, and no worker has taken them"
-    return warning("deliveries", told, "Start more workers, or look into their log.")
+def _check_polling(next_poll_at: datetime | None, now: datetime) -> Finding:
+    """Check that workers are polling endpoints on time, given the earliest scheduled poll."""
+    if next_poll_at is None or now - next_poll_at < DELAY_WARNING_THRESHOLD:
+        return ok("deliveries", "workers are keeping up")
+    message = (
+        f"some have been due for {(now - next_poll_at).total_seconds():.0f} s, and no worker has claimed them"
+    )
+    return warning("deliveries", message, "Start more workers, or check their logs.")

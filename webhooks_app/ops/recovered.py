@@ -1,4 +1,4 @@
-"""Recovered: what became of the deliveries that a recovery has queued."""
+"""Count the outcomes of the deliveries that a recovery job queued."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -8,16 +8,18 @@ from django.db.models import Count, Q
 from ..core.states import CANCELLED, DEAD, DELIVERED, PENDING
 from ..models import Delivery, Job
 
-# Of the webhook's deliveries, from the first that was queued on; some tens of milliseconds.
-MOST_READ: Final = 10_000
+# Maximum number of deliveries to read, starting at the first queued one. This takes tens of milliseconds.
+MAX_SCANNED_DELIVERIES: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
-    """How many arrived, are retried, wait for their first request, failed again or were cancelled.
+class RecoveryOutcomes:
+    """The deliveries of a recovery job, counted by state.
 
-    `others` were sent anew since, or are no longer kept. `is_whole`: whether all were counted; else there
-    are at least so many.
+    Attributes:
+        waiting: Deliveries that have not been attempted yet.
+        others: Deliveries that were replayed again later or have been pruned.
+        is_complete: Whether all deliveries were counted. If not, the counts are lower bounds.
     """
 
     delivered: int
@@ -26,19 +28,23 @@ class Recovered:
     failed: int
     cancelled: int
     others: int
-    is_whole: bool
+    is_complete: bool
 
 
-def recovered(alias: str, job: Job) -> Recovered | None:
-    """Return what became of what a recovery queued; None until it has ended, and where it queued nothing."""
-    first = job.params.get("first")
-    if job.kind != Job.Kind.RECOVER or not isinstance(first, int) or job.finished_at is None:
+def recovered(alias: str, job: Job) -> RecoveryOutcomes | None:
+    """Return the outcomes of a recovery job, or None if it is unfinished or queued nothing."""
+    first_event_id = job.params.get("first")
+    if job.kind != Job.Kind.RECOVER or not isinstance(first_event_id, int) or job.finished_at is None:
         return None
-    rows = Delivery.objects.using(alias).filter(endpoint=job.endpoint_id, event_id__gte=first)
-    end = rows.order_by("event_id").values_list("event_id", flat=True)[MOST_READ : MOST_READ + 1].first()
-    if end is not None:
-        rows = rows.filter(event_id__lt=end)
-    # Whatever queues a delivery sets the beginning of its schedule.
+    rows = Delivery.objects.using(alias).filter(endpoint=job.endpoint_id, event_id__gte=first_event_id)
+    end_event_id = (
+        rows.order_by("event_id")
+        .values_list("event_id", flat=True)[MAX_SCANNED_DELIVERIES : MAX_SCANNED_DELIVERIES + 1]
+        .first()
+    )
+    if end_event_id is not None:
+        rows = rows.filter(event_id__lt=end_event_id)
+    # Queuing a delivery always sets `started_at`, which identifies those queued during this job.
     queued = rows.filter(started_at__gte=job.started_at, started_at__lte=job.finished_at)
     untried = Q(step=0, deferrals=0)
     conditions = {
@@ -50,5 +56,5 @@ def recovered(alias: str, job: Job) -> Recovered | None:
     }
     counts = queued.aggregate(**{name: Count("pk", filter=each) for name, each in conditions.items()})
     others = max(0, job.done - sum(counts.values()))
-    is_whole = end is None or not others
-    return Recovered(**counts, others=others if is_whole else 0, is_whole=is_whole)
+    is_complete = end_event_id is None or not others
+    return RecoveryOutcomes(**counts, others=others if is_complete else 0, is_complete=is_complete)

@@ -1,4 +1,4 @@
-"""Report: why one webhook fails, what it lacks, and how its last hour, day, week or month went."""
+"""Data for an endpoint's page: the failure cause, undelivered events and metrics for a period."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,8 +20,8 @@ from .overview import DAY, undelivered
 from .sample import latest_failure
 from .statistics import Figures
 
-MOST_UNDELIVERED: Final = 7
-MOST_ANSWERS: Final = 5
+MAX_LISTED_DELIVERIES: Final = 7
+MAX_LISTED_RESPONSES: Final = 5
 
 _HOUR: Final = timedelta(hours=1)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -29,10 +29,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """The time up to now as so many spans of equal length.
+    """A reporting period that ends now and consists of `spans` intervals of equal `length`.
 
-    `clock` is how a page writes when one begins, `mark` how it does so where there is little room, both as
-    Django's filter `date` has it.
+    `clock` and `mark` are the long and short formats of an interval's start, for Django's `date` filter.
     """
 
     name: str
@@ -42,8 +41,8 @@ class Period:
     mark: str
 
     def moments(self, now: datetime) -> list[datetime]:
-        """Return when the spans begin, the oldest first; days begin at midnight of the present time zone."""
-        # By whole hours: older counts are those of an hour of UTC.
+        """Return each interval's start, oldest first. Days start at midnight in the current time zone."""
+        # Round the offset down to whole hours, because older statistics are aggregated by UTC hour.
         offset = (localtime(now).utcoffset() or timedelta()) // _HOUR * _HOUR
         last = now - (now - _EPOCH + offset) % self.length
         return [last - back * self.length for back in reversed(range(self.spans))]
@@ -59,12 +58,16 @@ PERIODS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """How one webhook does.
+    """An endpoint's status and metrics.
 
-    `cause` and `told` say why it fails, to the operator and to its owner; both are None while it works.
-    `missing` deliveries failed for good within a day, and `waiting` ones are open; `undelivered` are the
-    newest that failed or retry. `spans` are the figures of a period, the oldest first, `answers` those of its
-    most frequent statuses and errors, whatever the outcome.
+    Attributes:
+        cause: Why the endpoint is failing, worded for an operator. None if it is not failing.
+        told: The same cause, worded for the endpoint's owner.
+        missing: The number of deliveries that failed permanently in the last 24 hours.
+        waiting: The number of pending deliveries.
+        undelivered: The newest deliveries that failed or are being retried.
+        spans: Metrics for each interval of the period, oldest first.
+        answers: Counts of the most frequent HTTP statuses and errors.
     """
 
     now: datetime
@@ -88,7 +91,7 @@ def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: b
         cause = cause_of(failure, whose=whose(endpoint), host=host)
         told = cause_of(failure, whose="Your", host=host)
     counts = undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
-    spans, answers = _counted(alias, endpoint.pk, period, now)
+    spans, answers = _read_statistics(alias, endpoint.pk, period, now)
     since = period.moments(now)[0]
     failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])
     return Report(
@@ -97,56 +100,57 @@ def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: b
         told=told,
         missing=counts.missing,
         waiting=counts.waiting,
-        undelivered=_newest(alias, endpoint, now - DAY),
+        undelivered=_get_recent_undelivered(alias, endpoint, now - DAY),
         recovered=count_recovered(alias, since, endpoint.pk),
         spans=failures.apply(spans, endpoint.pk),
         answers=answers,
     )
 
 
-# Two columns at once, as only the key has them: by the time alone, planners read the rows of all endpoints.
-_COUNTED: Final = """FROM webhooks_app_statistic
+# The row comparison forces the composite index. With a time range alone, the planner reads all endpoints'
+# rows.
+_FROM_STATISTICS: Final = """FROM webhooks_app_statistic
 WHERE endpoint_id = %s AND (endpoint_id, at) BETWEEN (%s, %s) AND (%s, %s)"""
-_SPANS: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %s) / %s, outcome, latency,
+_INTERVALS_SQL: Final = f"""SELECT (CAST({{seconds}} AS bigint) - %s) / %s, outcome, latency,
 CAST(sum(CASE WHEN latency = {Statistic.NO_REQUEST} THEN {" + ".join(FAILED_STATES)} ELSE count END)
-AS bigint) {_COUNTED} GROUP BY 1, outcome, latency"""
-_ANSWERS: Final = f"""SELECT http_status, error,
-CAST(sum(count) AS bigint) {_COUNTED} AND count > 0
-GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MOST_ANSWERS}"""
+AS bigint) {_FROM_STATISTICS} GROUP BY 1, outcome, latency"""
+_RESPONSES_SQL: Final = f"""SELECT http_status, error,
+CAST(sum(count) AS bigint) {_FROM_STATISTICS} AND count > 0
+GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MAX_LISTED_RESPONSES}"""
 
 
-def _counted(
+def _read_statistics(
     alias: str, endpoint_id: int, period: Period, now: datetime
 ) -> tuple[list[Figures], list[Figures]]:
-    """Return the figures of each span, and those of the most frequent answers."""
-    spans, answers = [Figures(moment) for moment in period.moments(now)], []
+    """Return the metrics for each interval, and the counts of the most frequent responses."""
+    spans, answers = [Figures(start) for start in period.moments(now)], []
     first = period.moments(now)[0]
     with reading(alias) as tx:
-        # Up to now: a minute that has begun since has no span.
+        # Stop at `now`, because a minute that starts later belongs to no interval.
         begin, end = tx.dialect.time(first), tx.dialect.time(now)
-        within = [endpoint_id, endpoint_id, begin, endpoint_id, end]
-        numbers = [int(first.timestamp()), int(period.length.total_seconds())]
-        tx.execute(_SPANS.format(seconds=tx.dialect.epoch("at")), [*numbers, *within])
-        for place, outcome, latency, count in tx.rows():
-            spans[place].outcomes[outcome] += count
+        range_params = [endpoint_id, endpoint_id, begin, endpoint_id, end]
+        interval_params = [int(first.timestamp()), int(period.length.total_seconds())]
+        tx.execute(_INTERVALS_SQL.format(seconds=tx.dialect.epoch("at")), [*interval_params, *range_params])
+        for index, outcome, latency, count in tx.rows():
+            spans[index].outcomes[outcome] += count
             if latency != Statistic.NO_REQUEST:
-                spans[place].times[latency] += count
-        tx.execute(_ANSWERS, within)
+                spans[index].times[latency] += count
+        tx.execute(_RESPONSES_SQL, range_params)
         for status, error, count in tx.rows():
             answers.append(Figures(None, http_status=status or None, error=error or None))
             answers[-1].outcomes.update({"all": count})
     return spans, answers
 
 
-def _newest(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:
-    """Return what waits for a retry, and what has failed for good; each kind has an index of its own."""
-    own = endpoint.deliveries.using(alias)
+def _get_recent_undelivered(alias: str, endpoint: Endpoint, since: datetime) -> list[Delivery]:
+    """Return the newest retrying and failed deliveries. The union lets each part use its own index."""
+    deliveries = endpoint.deliveries.using(alias)
     rows = Delivery.objects.using(alias).select_related("event").defer("event__body")
-    lost = own.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
-    retrying = own.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
-    ended = rows.filter(pk__in=lost.values("pk")[:MOST_UNDELIVERED])
-    both = ended.union(rows.filter(pk__in=retrying.values("pk")[:MOST_UNDELIVERED]), all=True)
+    failed = deliveries.filter(state__in=FAILED_STATES, first_delivered_at__isnull=True).order_by("-event_id")
+    retrying = deliveries.filter(state=PENDING, priority=Delivery.Priority.RETRY).order_by("-due_at")
+    failed_rows = rows.filter(pk__in=failed.values("pk")[:MAX_LISTED_DELIVERIES])
+    both = failed_rows.union(rows.filter(pk__in=retrying.values("pk")[:MAX_LISTED_DELIVERIES]), all=True)
     found = [row for row in both if row.state == PENDING or (row.finished_at and row.finished_at >= since)]
     for row in found:
         row.endpoint = endpoint
-    return sorted(found, key=lambda each: each.event_id, reverse=True)[:MOST_UNDELIVERED]
+    return sorted(found, key=lambda each: each.event_id, reverse=True)[:MAX_LISTED_DELIVERIES]

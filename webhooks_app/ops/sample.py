@@ -1,4 +1,4 @@
-"""A sample of an endpoint's newest attempts: how many succeed, how fast, and what goes wrong."""
+"""Summarize an endpoint's recent attempts: success rate, latency and errors."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -13,16 +13,16 @@ from ..core.retry import OURS
 from ..core.states import AttemptResult
 from ..models import Attempt, Endpoint
 
-SPAN = timedelta(hours=24)
-AT_LEAST, AT_MOST = 100, 1_000
-# Attempts among which the reply of a failure is looked for.
-RECENT = 20
+SAMPLE_PERIOD = timedelta(hours=24)
+MIN_SAMPLE_SIZE, MAX_SAMPLE_SIZE = 100, 1_000
+# Number of recent attempts to search for a failure's stored response.
+MAX_SEARCHED_ATTEMPTS = 20
 MAX_ERRORS = 10
 
 
 @dataclass(frozen=True, slots=True)
 class ErrorCount:
-    """How often an error code is in the sample, and when it was seen last."""
+    """The number of occurrences of an error code in the sample, and the time of the latest."""
 
     code: str
     count: int
@@ -31,7 +31,7 @@ class ErrorCount:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """Percentiles of the attempts' durations in milliseconds (nearest rank); None without attempts."""
+    """Nearest-rank percentiles of attempt durations in milliseconds. None if there are no attempts."""
 
     p50_ms: int | None = None
     p95_ms: int | None = None
@@ -40,10 +40,12 @@ class Latency:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What AT_MOST of the newest attempts say: those of SPAN, or the newest AT_LEAST when these are fewer.
+    """A summary of up to MAX_SAMPLE_SIZE attempts from the last SAMPLE_PERIOD.
 
-    Tests and pings are none of them. Faults of ours, such as a secret that does not open, are among
-    ``errors``, but in neither ``success_rate`` (0 to 1; None without attempts) nor ``latency``.
+    Older attempts are added if needed to reach MIN_SAMPLE_SIZE. Tests and pings are excluded.
+
+    Internal errors, such as a secret that cannot be decrypted, appear in `errors` but do not affect `latency`
+    or `success_rate`. The rate is between 0 and 1, or None if there are no attempts.
     """
 
     attempts: int = 0
@@ -60,28 +62,33 @@ class _Row(NamedTuple):
     created_at: datetime
 
 
-def _newest(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
-    """Return an endpoint's attempts, newest first, along the index.
+def _get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
+    """Return an endpoint's attempts, newest first.
 
-    A range, ordered by both columns: no other index has this order. With an equality, planners may prefer
-    the key, backwards over everybody's attempts, which takes long where the endpoint has rested.
+    The range condition and the two-column ordering force the (endpoint, id) index. With an equality
+    condition, the planner may scan the primary key backward, which is slow for an idle endpoint.
     """
     rows = Attempt.objects.using(alias).filter(endpoint_id__gte=endpoint_id, endpoint_id__lte=endpoint_id)
     return rows.order_by("-endpoint_id", "-id")
 
 
 def latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
-    """Return what came of the newest attempt that failed; what is not known any more is left out.
+    """Return the result of the latest failed attempt, with the details that are still stored.
 
-    Of most failures in a row the reply is not kept: that of an earlier one of the same kind stands for it.
+    Most repeated failures do not store their response, so the headers can come from an earlier attempt with
+    the same error and status.
     """
     columns = ("error", "http_status", "detail", "duration_ms", "reply_headers")
-    failed = [row for row in _newest(alias, endpoint.pk).only(*columns)[:RECENT] if row.error]
+    failed = [
+        row
+        for row in _get_recent_attempts(alias, endpoint.pk).only(*columns)[:MAX_SEARCHED_ATTEMPTS]
+        if row.error
+    ]
     if not failed:
         return AttemptResult(error=endpoint.state.last_error or "other")
     last = failed[0]
-    alike = (row for row in failed if (row.error, row.http_status) == (last.error, last.http_status))
-    headers: list[list[str]] = next((row.reply_headers for row in alike if row.reply_headers), [])
+    similar = (row for row in failed if (row.error, row.http_status) == (last.error, last.http_status))
+    headers: list[list[str]] = next((row.reply_headers for row in similar if row.reply_headers), [])
     return AttemptResult(
         error=last.error,
         http_status=last.http_status,
@@ -92,41 +99,48 @@ def latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
 
 
 def sample(alias: str, endpoint_id: int, now: datetime) -> Sample:
-    """Return the sample of an endpoint; one query of at most AT_MOST rows."""
-    found = (_Row(*row) for row in _newest(alias, endpoint_id).values_list(*_Row._fields)[:AT_MOST])
-    return summary(_chosen((row for row in found if row.event_type not in NEVER_FANNED_OUT), now))
+    """Summarize an endpoint's recent attempts with one query of at most MAX_SAMPLE_SIZE rows."""
+    found = (
+        _Row(*row)
+        for row in _get_recent_attempts(alias, endpoint_id).values_list(*_Row._fields)[:MAX_SAMPLE_SIZE]
+    )
+    return summary(_select_sample((row for row in found if row.event_type not in NEVER_FANNED_OUT), now))
 
 
-def _chosen(rows: Iterable[_Row], now: datetime) -> list[_Row]:
-    """Return those of the SPAN before `now`, filled up to AT_LEAST; `rows` begin with the newest."""
-    return [row for place, row in enumerate(rows) if place < AT_LEAST or row.created_at > now - SPAN]
+def _select_sample(rows: Iterable[_Row], now: datetime) -> list[_Row]:
+    """Return the rows within SAMPLE_PERIOD, but at least MIN_SAMPLE_SIZE. `rows` must be newest first."""
+    return [
+        row
+        for index, row in enumerate(rows)
+        if index < MIN_SAMPLE_SIZE or row.created_at > now - SAMPLE_PERIOD
+    ]
 
 
 def summary(rows: Sequence[Any]) -> Sample:
-    """Return what rows with error, duration_ms and created_at, the newest first, come to."""
-    theirs = [row for row in rows if row.error not in OURS]
+    """Summarize rows that have `error`, `duration_ms` and `created_at` attributes."""
+    external = [row for row in rows if row.error not in OURS]
     if not rows:
         return Sample()
-    succeeded = sum(not row.error for row in theirs)
+    succeeded = sum(not row.error for row in external)
     return Sample(
         attempts=len(rows),
         since=min(row.created_at for row in rows),
-        success_rate=succeeded / len(theirs) if theirs else None,
-        latency=_latency(sorted(row.duration_ms for row in theirs)),
-        errors=_errors(rows),
+        success_rate=succeeded / len(external) if external else None,
+        latency=_compute_latency(sorted(row.duration_ms for row in external)),
+        errors=_count_errors(rows),
     )
 
 
-def _latency(durations: Sequence[int]) -> Latency:
+def _compute_latency(durations: Sequence[int]) -> Latency:
     if not durations:
         return Latency()
-    return Latency(*(durations[ceil(share * len(durations) / 100) - 1] for share in (50, 95, 99)))
+    return Latency(*(durations[ceil(percent * len(durations) / 100) - 1] for percent in (50, 95, 99)))
 
 
-def _errors(rows: Iterable[Any]) -> tuple[ErrorCount, ...]:
+def _count_errors(rows: Iterable[Any]) -> tuple[ErrorCount, ...]:
     found: dict[str, list[datetime]] = {}
     for row in rows:
         if row.error:
             found.setdefault(row.error, []).append(row.created_at)
-    counts = (ErrorCount(code, len(moments), max(moments)) for code, moments in found.items())
+    counts = (ErrorCount(code, len(times), max(times)) for code, times in found.items())
     return tuple(sorted(counts, key=lambda each: (-each.count, each.code))[:MAX_ERRORS])

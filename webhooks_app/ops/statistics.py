@@ -1,4 +1,4 @@
-"""What became of attempts over time, from the counts that are written with them."""
+"""Aggregate the attempt counters in the Statistic table by time and other dimensions."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -14,7 +14,7 @@ from ..models import Endpoint, Statistic
 from ..models.statistic import statistic_sums
 from .sample import Latency
 
-# By what the figures may be told apart, and the column of each; a tenant is that of the endpoint.
+# The column for each grouping dimension. The tenant is looked up through the endpoint.
 DIMENSIONS: Final = {
     "webhook": "endpoint_id",
     "tenant": "endpoint_id",
@@ -23,19 +23,19 @@ DIMENSIONS: Final = {
     "error": "error",
 }
 SPANS: Final = ("minute", "hour", "day")
-# An answer that nobody reads holds a thread: it has to fit into the buffers of a connection.
+# The response must fit in the socket buffers. Otherwise, a client that stops reading would block a thread.
 MAX_FIGURES: Final = 1_000
-# Several rows make one figure: one for each outcome and response time.
+# Each group is built from several rows, one per outcome and latency bucket.
 MAX_ROWS: Final = 20 * MAX_FIGURES
 
 
 class TooMuch(Exception):
-    """More figures than anybody could look at: choose less time, or fewer dimensions."""
+    """The result has too many groups. Use a shorter time range or fewer dimensions."""
 
 
 @dataclass(slots=True)
 class Figures:
-    """Attempts of one span and one value of each dimension that was asked for; None for the others."""
+    """Attempt metrics for one interval and group. Dimensions that were not requested are None."""
 
     at: datetime | None
     webhook_id: str | None = None
@@ -64,35 +64,37 @@ class Figures:
 def statistics(
     rows: QuerySet[Statistic], *, span: str | None = None, by: Collection[str] = (), bounded: bool = False
 ) -> list[Figures]:
-    """Return the figures of counted attempts, oldest first.
+    """Group and sum attempt counters, oldest first.
 
     Args:
-        rows: the counts of the time and the endpoints in question.
-        span: one of SPANS, into which the time is divided; None: it is not.
-        by: names of DIMENSIONS.
-        bounded: for callers who choose rows and dimensions as they like.
+        rows: The counters, filtered by time range and endpoint.
+        span: The interval to group by, from SPANS, or None for the whole range.
+        by: The DIMENSIONS to group by.
+        bounded: Whether to limit the result's size. Use this if the query comes from a client.
 
     Raises:
-        TooMuch: there would be too many.
+        TooMuch: `bounded` is set and the result is too large.
     """
     columns = sorted({DIMENSIONS[name] for name in by})
     if span is not None:
         rows = rows.annotate(start=Trunc("at", span, tzinfo=UTC))
         columns.insert(0, "start")
     counted = rows.order_by().values(*columns, "outcome", "latency").annotate(**statistic_sums())
-    found = list(counted[: MAX_ROWS + 1] if bounded else counted)
-    if bounded and len(found) > MAX_ROWS:
+    results = list(counted[: MAX_ROWS + 1] if bounded else counted)
+    if bounded and len(results) > MAX_ROWS:
         raise TooMuch
-    figures = _grouped(found, by, _owners(rows.db, found) if {"webhook", "tenant"} & set(by) else {})
+    figures = _group_rows(
+        results, by, _load_owners(rows.db, results) if {"webhook", "tenant"} & set(by) else {}
+    )
     if bounded and len(figures) > MAX_FIGURES:
         raise TooMuch
     return figures
 
 
-def total(found: Iterable[Figures]) -> Figures:
-    """Add figures up."""
+def total(results: Iterable[Figures]) -> Figures:
+    """Return the sum of several groups' metrics."""
     figures = Figures(None)
-    for each in found:
+    for each in results:
         figures.outcomes.update(each.outcomes)
         figures.times.update(each.times)
         figures.final_states.update(each.final_states)
@@ -100,19 +102,21 @@ def total(found: Iterable[Figures]) -> Figures:
     return figures
 
 
-def _owners(alias: str, found: Iterable[dict[str, Any]]) -> dict[int, tuple[str, str | None]]:
-    keys = {row["endpoint_id"] for row in found}
-    rows = Endpoint.objects.using(alias).filter(pk__in=keys).values_list("pk", "public_id", "tenant_id")
+def _load_owners(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tuple[str, str | None]]:
+    endpoint_ids = {row["endpoint_id"] for row in results}
+    rows = (
+        Endpoint.objects.using(alias).filter(pk__in=endpoint_ids).values_list("pk", "public_id", "tenant_id")
+    )
     return {pk: (public_id, tenant_id) for pk, public_id, tenant_id in rows}
 
 
-def _grouped(
-    found: Iterable[dict[str, Any]], by: Collection[str], owners: dict[int, tuple[str, str | None]]
+def _group_rows(
+    results: Iterable[dict[str, Any]], by: Collection[str], owners: dict[int, tuple[str, str | None]]
 ) -> list[Figures]:
     groups: dict[tuple[Any, ...], Figures] = {}
-    for row in found:
+    for row in results:
         webhook_id, tenant_id = owners.get(row.get("endpoint_id", 0), (None, None))
-        place = (
+        key = (
             row.get("start"),
             webhook_id if "webhook" in by else None,
             tenant_id if "tenant" in by else None,
@@ -120,7 +124,7 @@ def _grouped(
             row.get("http_status") or None,
             row.get("error") or None,
         )
-        figures = groups.setdefault(place, Figures(*place))
+        figures = groups.setdefault(key, Figures(*key))
         figures.outcomes[row["outcome"]] += row["total"]
         if row["latency"] == Statistic.NO_REQUEST:
             figures.failed_without_request += row["total"]

@@ -7,7 +7,7 @@ from django.db.models import Q
 
 from ..core.untrusted import printable
 from ..models import TopicSubscription
-from .doctor.flow import WAIT_WARNING
+from .doctor.flow import DELAY_WARNING_THRESHOLD
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class FailingSubscription:
 
 def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription]:
     """Return the enabled subscriptions that have an error or that no worker has claimed."""
-    overdue = now - WAIT_WARNING
+    overdue = now - DELAY_WARNING_THRESHOLD
     rows = TopicSubscription.objects.using(alias).filter(~Q(error="") | Q(next_at__lte=overdue), enabled=True)
     failing = []
     for row in rows.order_by("pk").only("public_id", "error"):

@@ -1,7 +1,6 @@
-"""Tags and filters of this app's pages in Django's admin.
+"""Template tags and filters for the admin and the portal.
 
-Django imports this module for every host's templates, with or without the admin, which the tags therefore
-import when they are used.
+Django loads this module even if the admin is not installed, so the tags import admin code lazily.
 """
 
 from datetime import datetime, timedelta
@@ -26,39 +25,39 @@ register = template.Library()
 
 @register.inclusion_tag("admin/webhooks_app/overview.html", takes_context=True)
 def webhooks_overview(context: RequestContext) -> dict[str, Any]:
-    """Show what is broken, how the last day went, and what is under way."""
-    from ..admin.overview import at_all
+    """Render current problems, metrics for the last 24 hours and running jobs."""
+    from ..admin.overview import build_overview_context
 
-    return at_all(context)
+    return build_overview_context(context)
 
 
 @register.inclusion_tag("admin/webhooks_app/webhook_heading.html", takes_context=True)
 def webhook_heading(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
-    """Show whose webhook it is and how it does, and the tabs of its page."""
-    from ..admin.webhook_page import at_heading
+    """Render an endpoint's owner, status and tabs."""
+    from ..admin.webhook_page import build_heading_context
 
-    return at_heading(context, endpoint, tab)
+    return build_heading_context(context, endpoint, tab)
 
 
 @register.inclusion_tag("admin/webhooks_app/report.html", takes_context=True)
 def webhook_report(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
-    """Show how one webhook does, and what to press."""
-    from ..admin.webhook_page import at_webhook
+    """Render an endpoint's overview tab."""
+    from ..admin.webhook_page import build_webhook_context
 
-    return at_webhook(context, endpoint)
+    return build_webhook_context(context, endpoint)
 
 
 @register.inclusion_tag("admin/webhooks_app/delivery_report.html", takes_context=True)
 def delivery_report(context: RequestContext, delivery: Delivery) -> dict[str, Any]:
-    """Show whether a delivery arrived, and each request with its answer."""
-    from ..admin.delivery_page import at_delivery
+    """Render a delivery's state and its attempts."""
+    from ..admin.delivery_page import build_delivery_context
 
-    return at_delivery(context, delivery)
+    return build_delivery_context(context, delivery)
 
 
 @register.filter
 def count(number: int) -> str:
-    """Return a number with its thousands apart."""
+    """Format a number with thousands separators."""
     from ..pages.texts import amount
 
     return amount(number)
@@ -74,7 +73,7 @@ def capped_count(number: int) -> str:
 
 @register.filter
 def disabled_reason(endpoint: Endpoint) -> str:
-    """Return the phrase that completes "Turned off", or "" if the endpoint was disabled manually."""
+    """Return the phrase that completes "Disabled", or "" if the endpoint was disabled manually."""
     from ..pages.webhook import WHY_OFF
 
     return str(WHY_OFF.get(endpoint.state.disabled_reason or "", ""))
@@ -82,19 +81,19 @@ def disabled_reason(endpoint: Endpoint) -> str:
 
 @register.filter
 def unlocalized(number: float) -> str:
-    """Return a number as SVG and forms read it, whatever the visitor's language."""
+    """Format a number without localization, for SVG attributes and form values."""
     return str(number)
 
 
 @register.filter
 def shown(text: str) -> str:
-    """Return a stranger's text without what does not print, or turns others around."""
+    """Escape unprintable characters and bidirectional overrides in untrusted text."""
     return printable(text)
 
 
 @register.filter
 def called(endpoint: Any) -> str:
-    """Return what people call a webhook; others have an id."""
+    """Return an endpoint's display name, or the ID of any other object."""
     from ..pages import texts
 
     return texts.called(endpoint)
@@ -102,7 +101,7 @@ def called(endpoint: Any) -> str:
 
 @register.filter
 def label(endpoint: Endpoint) -> str:
-    """Return what its owner calls a webhook: its description, or its host."""
+    """Return an endpoint's description, or its host if it has none."""
     from ..pages import texts
 
     return texts.names(endpoint)[1]
@@ -110,7 +109,7 @@ def label(endpoint: Endpoint) -> str:
 
 @register.filter
 def owner(endpoint: Endpoint) -> str:
-    """Return whose a webhook is, for those who see several customers'."""
+    """Return the name of an endpoint's owner."""
     from ..pages import texts
 
     return texts.names(endpoint)[0]
@@ -118,7 +117,7 @@ def owner(endpoint: Endpoint) -> str:
 
 @register.filter
 def receives(events: list[str]) -> str:
-    """Return which event types a webhook gets; of many the first few."""
+    """Summarize an endpoint's event types, truncating a long list."""
     from ..pages.webhook import receives
 
     return receives(events)
@@ -126,7 +125,7 @@ def receives(events: list[str]) -> str:
 
 @register.simple_tag
 def outcomes(delivered: int, retried: int, failed: int) -> str:
-    """Return what became of requests, in words."""
+    """Describe the numbers of delivered, retried and failed requests."""
     from ..pages.charts import outcomes
 
     return outcomes(delivered, retried, failed)
@@ -134,7 +133,7 @@ def outcomes(delivered: int, retried: int, failed: int) -> str:
 
 @register.filter
 def translated(text: str) -> str:
-    """Return one of our sentences in the visitor's language."""
+    """Translate a message into the active language."""
     from ..pages.texts import translated
 
     return translated(text)
@@ -148,7 +147,7 @@ def portal_url(context: template.Context, name: str, *args: Any) -> str:
 
 @register.simple_tag(takes_context=True)
 def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> str:
-    """Return the address of the page that recovers what a webhook has missed in the last day."""
+    """Return the URL of an endpoint's recovery page, prefilled with the last 24 hours."""
     from ..admin.display import current_site, recover_url
 
     return recover_url(current_site(context.request), endpoint, now)
@@ -156,14 +155,14 @@ def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> s
 
 @register.filter
 def why(code: str) -> str:
-    """Return an error code in words."""
+    """Return a readable description of an error code."""
     cause = cause_of(AttemptResult(error=code), whose="Their")
     return cause.message if cause else ""
 
 
 @register.filter
 def host(endpoint: Endpoint) -> str:
-    """Return scheme and host of a webhook's URL; its path often holds a secret of the receiver."""
+    """Return the scheme and host of an endpoint's URL. The path is omitted because it can be secret."""
     from ..pages.texts import host
 
     return printable(host(endpoint.url))
@@ -171,7 +170,7 @@ def host(endpoint: Endpoint) -> str:
 
 @register.filter
 def when(at: datetime, now: datetime) -> str:
-    """Return a moment as people say it: today's by the time alone."""
+    """Format a timestamp in local time, omitting the date if it is today."""
     local, today = localtime(at), localtime(now).date()
     clock = date_format(local, "H:i")
     if local.date() == today:
@@ -183,11 +182,11 @@ def when(at: datetime, now: datetime) -> str:
 
 @register.filter
 def when_exactly(at: datetime, now: datetime) -> str:
-    """Return a moment to the second, for lists with many in a minute."""
+    """Format a timestamp like `when`, with seconds."""
     return f"{when(at, now)}:{localtime(at):%S}"
 
 
 @register.filter
 def moment(at: datetime, now: datetime) -> SafeString:
-    """Return the same as `when`, as HTML that programs can read, too."""
+    """Format a timestamp like `when`, inside a `<time>` element."""
     return format_html('<time datetime="{}">{}</time>', localtime(at).isoformat(), when(at, now))

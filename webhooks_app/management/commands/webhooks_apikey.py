@@ -1,4 +1,4 @@
-"""`webhooks_apikey`: make, list and revoke keys of the REST API."""
+"""`webhooks_apikey`: create, list and revoke REST API keys."""
 
 from datetime import timedelta
 from typing import Any
@@ -18,32 +18,32 @@ ACTOR = operator("command", "webhooks_apikey")
 
 
 class Command(DatabaseCommand):
-    """`create` prints the key alone on stdout, so that a script can take it."""
+    """`create` prints only the key to stdout, so that scripts can capture it."""
 
-    help = "Make, list and revoke keys of the REST API."
+    help = "Create, list and revoke REST API keys."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """One sub-command for each verb."""
-        verbs = parser.add_subparsers(dest="verb", required=True, metavar="create|list|revoke")
-        create = verbs.add_parser("create", help="print a new key; it is shown this once")
-        create.add_argument("--scope", required=True, help="platform, partner:ID or tenant:ID")
+        """Add the create, list and revoke subcommands."""
+        subparsers = parser.add_subparsers(dest="verb", required=True, metavar="create|list|revoke")
+        create = subparsers.add_parser("create", help="Create a key. It is shown only once.")
+        create.add_argument("--scope", required=True, help="One of platform, partner:ID or tenant:ID.")
         create.add_argument(
             "--permission",
             type=trim,
             action="append",
             dest="permissions",
             metavar="NAME",
-            help=f"may be repeated; default: {' '.join(PERMISSIONS)}",
+            help=f"A permission to grant. Can be repeated. Default: {' '.join(PERMISSIONS)}",
         )
-        create.add_argument("--environment", type=trim, default="live", help="live (default) or test")
-        create.add_argument("--name", type=trim, default="", help="what the key is for")
-        create.add_argument("--days", type=int, help="let it expire after so many days")
-        verbs.add_parser("list", help="list all keys, newest first")
-        revoke = verbs.add_parser("revoke", help="revoke a key for good")
-        revoke.add_argument("id", type=trim, help="key_…, as listed")
+        create.add_argument("--environment", type=trim, default="live", help="Either live (default) or test.")
+        create.add_argument("--name", type=trim, default="", help="A name that describes the key's purpose.")
+        create.add_argument("--days", type=int, help="The number of days until the key expires.")
+        subparsers.add_parser("list", help="List all keys, newest first.")
+        revoke = subparsers.add_parser("revoke", help="Revoke a key permanently.")
+        revoke.add_argument("id", type=trim, help="The key ID (key_…), as shown by the list subcommand.")
 
     def handle(self, *args: Any, verb: str, **options: Any) -> None:
-        """Do it."""
+        """Run the subcommand."""
         {"create": self._create, "list": self._list, "revoke": self._revoke}[verb](options)
 
     def _create(self, options: dict[str, Any]) -> None:
@@ -54,7 +54,7 @@ class Command(DatabaseCommand):
         days = options["days"]
         if days is not None and not 1 <= days <= 36_500:
             raise CommandError("--days must be from 1 to 36500")
-        made = create_api_key(
+        created = create_api_key(
             ACTOR,
             scope=scope,
             scope_id=scope_id or None,
@@ -63,19 +63,19 @@ class Command(DatabaseCommand):
             name=options["name"],
             expires_at=None if days is None else timezone.now() + timedelta(days=days),
         )
-        self.stderr.write(f"Made {made.api_key.public_id}. Keep the key: it is not shown again.")
-        self.stdout.write(made.key)
+        self.stderr.write(f"Created {created.api_key.public_id}. Store the key now. It is not shown again.")
+        self.stdout.write(created.key)
 
     def _list(self, options: dict[str, Any]) -> None:
         for row in visible_api_keys(ACTOR).order_by("-pk"):
-            self.stdout.write("\t".join(map(printable, _columns(row))))
+            self.stdout.write("\t".join(map(printable, _format_columns(row))))
 
     def _revoke(self, options: dict[str, Any]) -> None:
         row = revoke_api_key(ACTOR, options["id"])
         self.stderr.write(f"Revoked {row.public_id}.")
 
 
-def _columns(row: ApiKey) -> list[str]:
+def _format_columns(row: ApiKey) -> list[str]:
     state = "revoked" if row.revoked_at else "active"
     if row.expires_at and row.expires_at <= timezone.now():
         state = "expired"

@@ -7,36 +7,38 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.access.actor import operator
 from ...actions.retention.erase import erasable, erase
 from ...exceptions import InvalidRequest
-from ..base import DatabaseCommand, work_on
+from ..base import DatabaseCommand, run_job
 
 ACTOR = operator("command", "webhooks_erase")
 OPTIONS = {"tenant_id": "tenant", "identity_id": "identity", "subject": "subject"}
 
 
 class Command(DatabaseCommand):
-    """Prints how many events' payloads were removed; without --yes, how many would be."""
+    """Prints the number of payloads removed. Without --yes, it only counts them."""
 
-    help = "Remove the payloads of all events that have every given label, for good."
+    help = "Permanently remove the payloads of the events that match all specified filters."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the labels."""
-        parser.add_argument("--tenant", help="the events of this tenant")
-        parser.add_argument("--identity", help="with this identity_id")
-        parser.add_argument("--subject", help="about this subject")
-        parser.add_argument("--yes", action="store_true", help="do it; without it nothing is changed")
+        """Add the filter and confirmation options."""
+        parser.add_argument("--tenant", help="Match events with this tenant ID.")
+        parser.add_argument("--identity", help="Match events with this identity ID.")
+        parser.add_argument("--subject", help="Match events with this subject.")
+        parser.add_argument(
+            "--yes", action="store_true", help="Erase the payloads. The default is a dry run."
+        )
 
     def handle(self, *args: Any, yes: bool, **options: Any) -> None:
-        """Count, or erase and wait for the end."""
-        labels = {label: options[option] for label, option in OPTIONS.items()}
-        if all(value is None for value in labels.values()):
-            raise CommandError("give at least one of --tenant, --identity and --subject")
+        """Count the matching events, or erase them and wait for the job to finish."""
+        filters = {field: options[option] for field, option in OPTIONS.items()}
+        if all(value is None for value in filters.values()):
+            raise CommandError("Specify at least one of --tenant, --identity and --subject.")
         try:
             if not yes:
-                count = erasable(ACTOR, **labels)
+                count = erasable(ACTOR, **filters)
                 self.stdout.write(f"{count} events have payloads; repeat with --yes to remove them")
                 return
-            job = erase(ACTOR, **labels)
+            job = erase(ACTOR, **filters)
         except InvalidRequest as error:
-            told = (f"--{OPTIONS.get(path, path)} {message}" for path, message in error.errors)
-            raise CommandError("; ".join(told)) from error
-        self.stdout.write(f"{work_on(job).done} payloads removed")
+            messages = (f"--{OPTIONS.get(path, path)} {message}" for path, message in error.errors)
+            raise CommandError("; ".join(messages)) from error
+        self.stdout.write(f"{run_job(job).done} payloads removed")

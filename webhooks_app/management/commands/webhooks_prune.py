@@ -1,4 +1,4 @@
-"""`webhooks_prune`: delete what is past its retention."""
+"""`webhooks_prune`: delete data that is past its retention period."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -9,42 +9,48 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.retention.prune import prune
 from ..base import DatabaseCommand
 
-UNFINISHED = 3
+EXIT_UNFINISHED = 3
 
 
 class Command(DatabaseCommand):
-    """Exit code 0 when all is done, 3 when the time was over before the work."""
+    """Exits with status 0 when pruning is complete, or 3 if it reached the time limit first."""
 
-    help = "Delete events, deliveries, attempts and deleted webhooks that are past their retention."
+    help = "Delete events, deliveries, attempts and deleted webhooks that are past their retention period."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the size of the steps and the time to stop."""
-        parser.add_argument("--batch", type=int, default=1000, help="rows of one transaction (default 1000)")
-        parser.add_argument("--max-seconds", type=float, help="stop then; the next run goes on")
+        """Add the batch size and time limit options."""
+        parser.add_argument("--batch", type=int, default=1000, help="Rows per transaction. Default: 1000.")
+        parser.add_argument(
+            "--max-seconds", type=float, help="Stop after this many seconds. The next run continues."
+        )
 
     def handle(self, *args: Any, batch: int, max_seconds: float | None, **options: Any) -> None:
-        """Prune, with a line every few seconds."""
+        """Prune expired data, reporting progress every few seconds."""
         if not 1 <= batch <= 100_000:
             raise CommandError("--batch must be from 1 to 100000")
-        done = prune(batch=batch, max_seconds=max_seconds, tell=_now_and_then(self.stderr.write))
-        counts = {name: getattr(done, name) for name in done.__slots__ if name != "finished"}
-        self.stdout.write(_line(counts))
-        if not done.finished:
-            raise CommandError("the time is over; run it again to go on", returncode=UNFINISHED)
+        result = prune(batch=batch, max_seconds=max_seconds, tell=_make_progress_callback(self.stderr.write))
+        counts = {name: getattr(result, name) for name in result.__slots__ if name != "finished"}
+        self.stdout.write(_format_counts(counts))
+        if not result.finished:
+            raise CommandError(
+                "The time limit was reached. Run the command again to continue.", returncode=EXIT_UNFINISHED
+            )
 
 
-def _line(counts: Mapping[str, int]) -> str:
+def _format_counts(counts: Mapping[str, int]) -> str:
     return "deleted: " + ", ".join(f"{count} {name}" for name, count in counts.items())
 
 
-def _now_and_then(write: Callable[[str], Any], seconds: float = 5.0) -> Callable[[Mapping[str, int]], None]:
-    """Return a function that writes progress, but not more often than every few seconds."""
+def _make_progress_callback(
+    write: Callable[[str], Any], seconds: float = 5.0
+) -> Callable[[Mapping[str, int]], None]:
+    """Return a callback that writes progress at most once per `seconds`."""
     last = time.monotonic()
 
-    def tell(counts: Mapping[str, int]) -> None:
+    def report_progress(counts: Mapping[str, int]) -> None:
         nonlocal last
         if time.monotonic() - last >= seconds:
             last = time.monotonic()
-            write(_line(counts))
+            write(_format_counts(counts))
 
-    return tell
+    return report_progress

@@ -1,4 +1,4 @@
-"""`webhooks_recover`: queue everything a webhook lacks since a moment."""
+"""`webhooks_recover`: queue the events that an endpoint has missed."""
 
 from datetime import datetime
 from typing import Any
@@ -10,35 +10,39 @@ from ...actions.access.visible import get_endpoint
 from ...actions.jobs.recover import recover, replay_from_earliest
 from ...core.trimming import trim
 from ...models import Job
-from ..base import MOMENT, DatabaseCommand, moment, work_on
+from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option, run_job
 
 ACTOR = operator("command", "webhooks_recover")
 
 
 class Command(DatabaseCommand):
-    """Prints on stdout how many deliveries were queued; with --background, the id of the job."""
+    """Prints the number of queued deliveries to stdout, or the job ID with --background."""
 
-    help = "Queue a webhook's dead deliveries and the events it may have and never had."
+    help = "Queue a webhook's failed deliveries and the matching events that were never sent to it."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the webhook and a window."""
-        parser.add_argument("webhook", type=trim, help="whk_…")
-        which = parser.add_mutually_exclusive_group(required=True)
-        which.add_argument("--since", help=f"events from then on: {MOMENT}")
-        which.add_argument("--earliest", action="store_true", help="all that is kept, and may be sent to it")
-        parser.add_argument("--until", help="events before then")
-        parser.add_argument("--background", action="store_true", help="leave the work to the workers")
+        """Add the webhook ID and the time range options."""
+        parser.add_argument("webhook", type=trim, help="The webhook ID (whk_…).")
+        start_options = parser.add_mutually_exclusive_group(required=True)
+        start_options.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
+        start_options.add_argument(
+            "--earliest", action="store_true", help="Include all stored events that the webhook may receive."
+        )
+        parser.add_argument("--until", help="The end of the time range (exclusive).")
+        parser.add_argument(
+            "--background", action="store_true", help="Print the job ID and let the workers run the job."
+        )
 
     def handle(self, *args: Any, background: bool, **options: Any) -> None:
-        """Begin the job, and do it unless it is left to others."""
-        since, until = (moment(name, options[name]) for name in ("since", "until"))
-        job = self._begin(options["webhook"], since, until)
-        self.stdout.write(job.public_id if background else str(work_on(job).done))
+        """Create the job, and run it unless --background is set."""
+        since, until = (parse_time_option(name, options[name]) for name in ("since", "until"))
+        job = self._create_job(options["webhook"], since, until)
+        self.stdout.write(job.public_id if background else str(run_job(job).done))
 
-    def _begin(self, public_id: str, since: datetime | None, until: datetime | None) -> Job:
+    def _create_job(self, public_id: str, since: datetime | None, until: datetime | None) -> Job:
         endpoint = get_endpoint(ACTOR, public_id)
         if since is not None:
             return recover(ACTOR, endpoint, since=since, until=until)
         if until is not None:
-            raise CommandError("--until goes with --since")
+            raise CommandError("--until requires --since.")
         return replay_from_earliest(ACTOR, endpoint)

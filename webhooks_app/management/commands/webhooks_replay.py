@@ -1,4 +1,4 @@
-"""`webhooks_replay`: make events of the past due at an endpoint again."""
+"""`webhooks_replay`: send past events to an endpoint again."""
 
 from typing import Any
 
@@ -9,35 +9,46 @@ from ...actions.access.visible import get_endpoint
 from ...actions.deliveries.replay import replay
 from ...core.trimming import trim
 from ...core.untrusted import printable
-from ..base import MOMENT, DatabaseCommand, moment
+from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option
 
 ACTOR = operator("command", "webhooks_replay")
 
 
 class Command(DatabaseCommand):
-    """Prints how many deliveries were queued, and which of the ids were left out."""
+    """Prints the number of queued deliveries and the IDs of skipped events."""
 
-    help = "Replay events to a webhook, by their ids or by a window of time."
+    help = "Replay events to a webhook, selected by ID or by time range."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the webhook, and ids or a window."""
-        parser.add_argument("webhook", type=trim, help="whk_…")
+        """Add the webhook ID and the event selection options."""
+        parser.add_argument("webhook", type=trim, help="The webhook ID (whk_…).")
         parser.add_argument(
-            "--event", type=trim, action="append", dest="events", metavar="ID", help="may be repeated"
+            "--event",
+            type=trim,
+            action="append",
+            dest="events",
+            metavar="ID",
+            help="An event ID. Can be repeated.",
         )
-        parser.add_argument("--since", help=f"events from then on: {MOMENT}")
-        parser.add_argument("--until", help="events before then")
-        parser.add_argument("--status", type=trim, help="dead, failed or succeeded; default: all")
-        parser.add_argument("--to", type=trim, metavar="WEBHOOK", help="another webhook that gets them")
-        parser.add_argument("--webhook-id", type=trim, help="same or new; default: as the policy says")
+        parser.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
+        parser.add_argument("--until", help="The end of the time range (exclusive).")
+        parser.add_argument("--status", type=trim, help="One of dead, failed or succeeded. Default: all.")
+        parser.add_argument(
+            "--to", type=trim, metavar="WEBHOOK", help="Send the events to this webhook instead."
+        )
+        parser.add_argument(
+            "--webhook-id",
+            type=trim,
+            help="Whether to keep the webhook-id header: same or new. The default depends on the policy.",
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Queue them."""
-        asked = {"event_ids": options["events"], "status": options["status"]}
-        asked |= {name: moment(name, options[name]) for name in ("since", "until")}
+        """Queue the selected events."""
+        selection = {"event_ids": options["events"], "status": options["status"]}
+        selection |= {name: parse_time_option(name, options[name]) for name in ("since", "until")}
         endpoint = get_endpoint(ACTOR, options["webhook"])
         to = None if options["to"] is None else get_endpoint(ACTOR, options["to"])
-        done = replay(ACTOR, endpoint, to=to, webhook_id=options["webhook_id"], **asked)
-        self.stdout.write(f"queued: {done.queued}")
-        for each in done.skipped:
+        result = replay(ACTOR, endpoint, to=to, webhook_id=options["webhook_id"], **selection)
+        self.stdout.write(f"queued: {result.queued}")
+        for each in result.skipped:
             self.stdout.write(f"left out: {printable(each.event_id)} ({each.reason})")

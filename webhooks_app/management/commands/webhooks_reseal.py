@@ -1,4 +1,4 @@
-"""`webhooks_reseal`: move all secrets to the first master key."""
+"""`webhooks_reseal`: re-encrypt all secrets with the first master key."""
 
 from typing import Any
 
@@ -7,22 +7,22 @@ from django.core.management.base import CommandError, CommandParser
 from ...actions.endpoints.secrets import reseal
 from ..base import DatabaseCommand
 
-BROKEN = 1
-UNFINISHED = 3
+EXIT_DECRYPTION_FAILED = 1
+EXIT_UNFINISHED = 3
 
 
 class Command(DatabaseCommand):
-    """Exit code 0 when no other key is needed, 1 when values do not open, 3 when --limit left some."""
+    """Exits with status 0 when complete, 1 if a value cannot be decrypted, or 3 if --limit was reached."""
 
-    help = "Seal every secret with the first of MASTER_KEYS, so that older keys can be taken out."
+    help = "Re-encrypt all secrets with the first key in MASTER_KEYS, so that older keys can be removed."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the size of the steps and a limit."""
-        parser.add_argument("--limit", type=int, help="stop after so many values; the next run goes on")
-        parser.add_argument("--batch", type=int, default=500, help="values between two lines of progress")
+        """Add the limit and batch size options."""
+        parser.add_argument("--limit", type=int, help="Stop after this many values. The next run continues.")
+        parser.add_argument("--batch", type=int, default=500, help="Values per batch. Default: 500.")
 
     def handle(self, *args: Any, limit: int | None, batch: int, **options: Any) -> None:
-        """Reseal, with a line after each batch."""
+        """Re-encrypt the values, reporting progress after each batch."""
         if batch < 1 or (limit is not None and limit < 1):
             raise CommandError("--limit and --batch must be at least 1")
         total = 0
@@ -34,7 +34,13 @@ class Command(DatabaseCommand):
                 break
         self.stdout.write(f"resealed: {total}, remaining: {step.remaining}, do not open: {step.failed}")
         if step.failed:
-            message = "some values do not open with any of MASTER_KEYS; webhooks_doctor names one"
-            raise CommandError(message, returncode=BROKEN)
+            message = (
+                "Some values cannot be decrypted with any key in MASTER_KEYS. Run webhooks_doctor for "
+                "details."
+            )
+            raise CommandError(message, returncode=EXIT_DECRYPTION_FAILED)
         if step.remaining:
-            raise CommandError("values remain; run it again", returncode=UNFINISHED)
+            raise CommandError(
+                "Some values still use an older key. Run the command again to continue.",
+                returncode=EXIT_UNFINISHED,
+            )

@@ -1,4 +1,4 @@
-"""Compare the schemas of the event types with those that receivers were promised."""
+"""`webhooks_schemas`: detect breaking changes to event type schemas."""
 
 from argparse import ArgumentParser
 from json import dumps, loads
@@ -10,33 +10,39 @@ from django.core.management.base import BaseCommand, CommandError
 from ...core.schema_changes import breaking
 from ...event_types import promises
 
-FILE = "webhooks-schemas.json"
-BROKEN = "Receivers would stumble over these changes:"
-FIX = "Undo them, or raise the version of the event type."
+DEFAULT_LOCK_FILE = "webhooks-schemas.json"
+ERROR_HEADING = "These schema changes would break receivers:"
+ERROR_HINT = "Revert them, or increase the version of the event type."
 
 
 class Command(BaseCommand):
-    """`lock` writes the schemas to a file to be committed, `check` fails when they break what it says."""
+    """`lock` writes the schemas to a lock file. `check` fails if they are incompatible with that file."""
 
-    help = "Write the schemas of the event types to a file, or check that they still keep what it promises."
+    help = "Write event type schemas to a lock file, or check them against it for breaking changes."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Add what to do, and the file."""
+        """Add the subcommand and the lock file's path."""
         parser.add_argument("verb", choices=["check", "lock"])
-        parser.add_argument("file", nargs="?", default=FILE, type=Path, help=f"default: {FILE}")
+        parser.add_argument(
+            "file",
+            nargs="?",
+            default=DEFAULT_LOCK_FILE,
+            type=Path,
+            help=f"The lock file. Default: {DEFAULT_LOCK_FILE}.",
+        )
 
     def handle(self, *args: Any, verb: str, file: Path, **options: Any) -> None:
-        """Check or write."""
-        present = loads(dumps(promises()))
+        """Write or check the lock file."""
+        current = loads(dumps(promises()))
         if verb == "lock":
             try:
-                file.write_text(dumps(present, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8")
+                file.write_text(dumps(current, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8")
             except OSError as error:
                 raise CommandError(f"{file} cannot be written: {error.strerror}") from None
-            self.stdout.write(f"Wrote {len(present)} schemas to {file}. Commit it.")
+            self.stdout.write(f"Wrote {len(current)} schemas to {file}. Commit it.")
             return
         try:
-            known = loads(file.read_bytes())
+            locked = loads(file.read_bytes())
         except FileNotFoundError:
             raise CommandError(f"{file} does not exist. Write it with: webhooks_schemas lock") from None
         except OSError as error:
@@ -46,24 +52,24 @@ class Command(BaseCommand):
                 f"{file} is not valid JSON. Write it again with: webhooks_schemas lock"
             ) from None
         try:
-            faults = list(_faults(known, present))
+            changes = list(_find_breaking_changes(locked, current))
         except (AttributeError, KeyError, TypeError):
             raise CommandError(
-                f"{file} holds no schemas. Write it again with: webhooks_schemas lock"
+                f"{file} is not a schema lock file. Write it again with: webhooks_schemas lock"
             ) from None
-        if faults:
-            raise CommandError("\n".join([BROKEN, *(f"  {fault}" for fault in faults), FIX]))
-        self.stdout.write("Nothing that receivers were promised is broken.")
-        if known != present:
-            self.stdout.write("There are new promises. Keep them with: webhooks_schemas lock")
+        if changes:
+            raise CommandError("\n".join([ERROR_HEADING, *(f"  {change}" for change in changes), ERROR_HINT]))
+        self.stdout.write("No breaking changes found.")
+        if locked != current:
+            self.stdout.write("The lock file is out of date. Update it with: webhooks_schemas lock")
 
 
-def _faults(known: dict[str, Any], present: dict[str, Any]) -> Any:
-    for name, old in known.items():
-        new = present.get(name)
+def _find_breaking_changes(locked: dict[str, Any], current: dict[str, Any]) -> Any:
+    for name, old in locked.items():
+        new = current.get(name)
         if new is None:
-            yield f"{name} is gone, or has no schema any more"
+            yield f"{name} was removed or no longer has a schema"
         elif new["version"] < old["version"]:
-            yield f"{name} is of version {new['version']}, which was {old['version']} before"
+            yield f"{name}: the version decreased from {old['version']} to {new['version']}"
         elif new["version"] == old["version"]:
             yield from (f"{name}: {change}" for change in breaking(old["schema"], new["schema"]))

@@ -11,24 +11,24 @@ from ...core.untrusted import printable
 
 
 class Command(BaseCommand):
-    """Fails when anything in the file was changed or taken out."""
+    """Fails if an entry in the file was modified or removed."""
 
-    help = "Check the evidence of an event, as GET /v1/events/{id}/evidence returns it."
+    help = "Verify an event's evidence file, as exported by GET /v1/events/{id}/evidence."
     requires_system_checks: list[str] = []
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Take the file."""
+        """Add the evidence file's path."""
         parser.add_argument("file", type=Path)
 
     def handle(self, *args: Any, file: Path, **options: Any) -> None:
-        """Check it."""
+        """Verify the file's hash chain."""
         try:
             document = loads(file.read_bytes())
-            faults = list(faults_in(document))
+            errors = list(faults_in(document))
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-            raise CommandError(f"{file} is no evidence: {type(error).__name__}") from None
-        if faults:
-            raise CommandError("\n".join(printable(fault) for fault in faults))
+            raise CommandError(f"{file} is not a valid evidence file: {type(error).__name__}") from None
+        if errors:
+            raise CommandError("\n".join(printable(message) for message in errors))
         if not document["hops"]:
-            raise CommandError(f"{file} holds no entries: nothing is proven.")
-        self.stdout.write(f"{len(document['hops'])} entries follow from each other, unchanged.")
+            raise CommandError(f"{file} contains no entries to verify.")
+        self.stdout.write(f"{len(document['hops'])} entries verified. The hash chain is intact.")

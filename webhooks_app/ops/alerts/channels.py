@@ -1,4 +1,4 @@
-"""Where operators are told something: by mail and in their chat. Neither waits for longer than seconds."""
+"""The email and chat channels for alerts. Both use short timeouts so that they cannot block a worker."""
 
 from collections.abc import Collection
 from contextlib import closing, suppress
@@ -16,25 +16,25 @@ from ...destinations.network import net_options
 from ...net.request import Request
 from ...net.transport import build_transport
 
-SECONDS: Final = 10.0
+TIMEOUT_SECONDS: Final = 10.0
 
 
-class Tell(Protocol):
+class Channel(Protocol):
     """An alert channel."""
 
     def __call__(self, subject: str, text: str, links: Collection[str] = ()) -> None:
         """Send a message, or raise an exception. `links` are the lines of `text` that are trusted URLs."""
 
 
-class NotTaken(Exception):
-    """The chat did not take a message."""
+class ChatDeliveryError(Exception):
+    """The chat service did not accept a message."""
 
 
-def places() -> dict[str, Tell]:
-    """Return where people want to be told, by name."""
+def get_channels() -> dict[str, Channel]:
+    """Return the configured alert channels by name."""
     settings = current()
-    chat: dict[str, Tell] = {"chat": _chat} if settings.ALERT_SECRET_URL else {}
-    return {**chat, "mail": _mail} if settings.ALERT_EMAILS else chat
+    chat: dict[str, Channel] = {"chat": _send_chat} if settings.ALERT_SECRET_URL else {}
+    return {**chat, "mail": _send_email} if settings.ALERT_EMAILS else chat
 
 
 def admin_url(name: str, *args: Any) -> str:
@@ -49,21 +49,23 @@ def admin_url(name: str, *args: Any) -> str:
     return ""
 
 
-def _link() -> str:
+def _format_overview_link() -> str:
     url = admin_url("app_list", "webhooks_app")
     return f"\n\n{url}" if url else ""
 
 
-def _mail(subject: str, text: str, links: Collection[str] = ()) -> None:
-    # From Django 6.1 on, which deprecates what was before.
+def _send_email(subject: str, text: str, links: Collection[str] = ()) -> None:
+    # Django 6.1 adds `mailers` and deprecates `get_connection()`.
     mailer: Any = mail.mailers.default if hasattr(mail, "mailers") else mail.get_connection()
-    if getattr(mailer, "timeout", SECONDS) is None:
-        mailer.timeout = SECONDS  # without EMAIL_TIMEOUT, Django waits for ever
-    mailer.send_messages([mail.EmailMessage(subject, text + _link(), to=list(current().ALERT_EMAILS))])
+    if getattr(mailer, "timeout", TIMEOUT_SECONDS) is None:
+        mailer.timeout = TIMEOUT_SECONDS  # Without EMAIL_TIMEOUT, Django waits indefinitely.
+    mailer.send_messages(
+        [mail.EmailMessage(subject, text + _format_overview_link(), to=list(current().ALERT_EMAILS))]
+    )
 
 
-def _chat(subject: str, text: str, links: Collection[str] = ()) -> None:
-    for part in split_for_chat(for_chat(text, links) + _link()):
+def _send_chat(subject: str, text: str, links: Collection[str] = ()) -> None:
+    for part in split_for_chat(for_chat(text, links) + _format_overview_link()):
         _post_to_chat(part)
 
 
@@ -73,15 +75,15 @@ def _post_to_chat(text: str) -> None:
         url=url,
         headers=(("Content-Type", "application/json"),),
         body=dumps({"text": text}).encode(),
-        connect_timeout=SECONDS / 2,
-        total_timeout=SECONDS,
+        connect_timeout=TIMEOUT_SECONDS / 2,
+        total_timeout=TIMEOUT_SECONDS,
         reply_bytes=0,
     )
     options = net_options()
-    # The operator's own address may be private, which is no reason to open it to customers.
+    # The chat server may have a private address. Allow it for this request only, not for endpoints.
     host = urlsplit(url).hostname or ""
     rules = replace(options.rules, ports=range(1, 65_536), allow_hosts=(host,), deny_hosts=())
     with closing(build_transport(replace(options, rules=rules))) as transport:
         result = transport.post(request)
     if not result.ok:
-        raise NotTaken(f"{result.error} {result.http_status or ''}".strip())
+        raise ChatDeliveryError(f"{result.error} {result.http_status or ''}".strip())

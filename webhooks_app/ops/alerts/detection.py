@@ -18,9 +18,9 @@ from ...core.untrusted import shown
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
 from ...tenancy import names_of
+from ..doctor.environment import check_master_keys
 from ..doctor.finding import Level
 from ..doctor.flow import check_outbox, check_set_aside, check_tick
-from ..doctor.surroundings import check_master_keys
 from ..failures import UNRESOLVED
 from ..health import Situation, situation_of
 from ..overview import (
@@ -36,63 +36,67 @@ from ..sample import latest_failure
 from ..subscriptions import failing_subscriptions
 from .channels import admin_url
 
-# One request that failed says little of a webhook.
-FAILURES: Final = 3
-# Longer than any wait between two attempts: what failed before rests, and nobody knows how it does.
-LATELY: Final = 2 * DAY
-MOST_WEBHOOKS: Final = 1_000
+# A single failed request is not enough to cause an alert.
+MIN_CONSECUTIVE_FAILURES: Final = 3
+# This is longer than any retry delay. An endpoint whose last failure is older is idle, and its health is
+# unknown.
+MAX_FAILURE_AGE: Final = 2 * DAY
+MAX_LISTED_ENDPOINTS: Final = 1_000
 # A transaction that finishes a delivery has committed after this long.
-SETTLED: Final = timedelta(minutes=1)
+COMMIT_GRACE_PERIOD: Final = timedelta(minutes=1)
 
-# Whose webhooks (tenant, partner), and the kind of their failure; or a check of ours and its subject.
-Seen = dict[tuple[str | None, str | None, str], Alert]
+# Alerts by (tenant ID, partner ID, cause). The cause is a kind of failure, or a doctor check and its subject.
+DetectedAlerts = dict[tuple[str | None, str | None, str], Alert]
 
 
-def look(alias: str, now: datetime, first: datetime, until: datetime) -> Seen:
-    """Return what fails now, and the events that were given up from `first` to `until`: unsaved alerts."""
-    seen: Seen = {}
+def detect_alerts(alias: str, now: datetime, start: datetime, until: datetime) -> DetectedAlerts:
+    """Return unsaved alerts for current problems and for deliveries that failed in the time range."""
+    detected: DetectedAlerts = {}
 
-    def note(tenant_id: str | None, partner_id: str | None, cause: str, since: datetime) -> Alert:
+    def record(tenant_id: str | None, partner_id: str | None, cause: str, since: datetime) -> Alert:
         new = Alert(tenant_id=tenant_id, partner_id=partner_id, cause=cause, since=since)
-        alert = seen.setdefault((tenant_id, partner_id, cause), new)
+        alert = detected.setdefault((tenant_id, partner_id, cause), new)
         alert.since = min(alert.since, since)
         return alert
 
-    groups = _failing(alias, now).values_list("tenant_id", "partner_id", "state__last_error")
+    groups = _get_failing_endpoints(alias, now).values_list("tenant_id", "partner_id", "state__last_error")
     for tenant_id, partner_id, error, since in groups.annotate(Min("state__first_failure_at")):
-        note(tenant_id, partner_id, alerts.kind_of(error), since).failing_at = now
-    for tenant_id, partner_id, error, state, since, count in _lost(alias, first, until):
-        note(tenant_id, partner_id, alerts.kind_of(error, state), since).lost += count
-    for cause in _internal_faults(alias, now):
-        note(None, None, cause, now).failing_at = now
-    return seen
+        record(tenant_id, partner_id, alerts.kind_of(error), since).failing_at = now
+    for tenant_id, partner_id, error, state, since, count in _count_failed_deliveries(alias, start, until):
+        record(tenant_id, partner_id, alerts.kind_of(error, state), since).lost += count
+    for cause in _find_internal_problems(alias, now):
+        record(None, None, cause, now).failing_at = now
+    return detected
 
 
-def _alive(alias: str) -> QuerySet[Endpoint]:
-    """Return the webhooks that count: neither test events nor what somebody has ignored wakes anybody."""
+def _get_monitored_endpoints(alias: str) -> QuerySet[Endpoint]:
+    """Return the endpoints that can cause alerts, excluding deleted, ignored and test endpoints."""
     rows = Endpoint.objects.using(alias).filter(deleted_at=None, environment=Endpoint.Environment.LIVE)
     return rows.exclude(IGNORED)
 
 
-def _failing(alias: str, now: datetime) -> QuerySet[Endpoint]:
-    return _alive(alias).filter(
+def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
+    return _get_monitored_endpoints(alias).filter(
         REPORTED_FAILING,
-        state__consecutive_failures__gte=FAILURES,
+        state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
         state__first_failure_at__lte=now - AFTER,
-        state__last_failure_at__gt=now - LATELY,
+        state__last_failure_at__gt=now - MAX_FAILURE_AGE,
     )
 
 
-def _lost(alias: str, first: datetime, until: datetime) -> QuerySet[Delivery, tuple[Any, ...]]:
-    rows = Delivery.objects.using(alias).filter(UNRESOLVED, endpoint__in=_alive(alias))
-    rows = rows.filter(finished_at__gt=first, finished_at__lte=until)
+def _count_failed_deliveries(
+    alias: str, start: datetime, until: datetime
+) -> QuerySet[Delivery, tuple[Any, ...]]:
+    rows = Delivery.objects.using(alias).filter(UNRESOLVED, endpoint__in=_get_monitored_endpoints(alias))
+    rows = rows.filter(finished_at__gt=start, finished_at__lte=until)
     groups = rows.values_list("endpoint__tenant_id", "endpoint__partner_id", "last_error", "state")
     return groups.annotate(Min("finished_at"), Count("pk"))
 
 
-def _internal_faults(alias: str, now: datetime) -> dict[str, Story]:
+def _find_internal_problems(alias: str, now: datetime) -> dict[str, Story]:
     """Return the problems on the sending side that a running worker can detect, by alert cause."""
-    faults = {
+    # Check names and subjects are stored in `Alert.cause`, so they must not change.
+    problems = {
         f"{check.__name__} {finding.subject}": Story(
             f"{capfirst(finding.subject)}: {finding.message}.", finding.fix
         )
@@ -110,15 +114,15 @@ def _internal_faults(alias: str, now: datetime) -> dict[str, Story]:
             for each in subscriptions
         ]
         headline = f"Topic subscriptions: {len(affected):,} failing."
-        faults["check_topics topic subscriptions"] = Story(headline, subscriptions[0].fix, affected)
-    return faults
+        problems["check_topics topic subscriptions"] = Story(headline, subscriptions[0].fix, affected)
+    return problems
 
 
-def describe(alias: str, alert: Alert, news: News, now: datetime) -> list[Story]:
+def describe_alert(alias: str, alert: Alert, news: News, now: datetime) -> list[Story]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
     if alert.cause.startswith("check_"):
-        resolved = Story(f"{capfirst(alert.cause.partition(' ')[2])}: well again.")
-        return [_internal_faults(alias, now).get(alert.cause, resolved)]
+        resolved = Story(f"{capfirst(alert.cause.partition(' ')[2])}: resolved.")
+        return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
     description = _Description(alias, alert, now)
     if news is News.OVER:
         description.add_working()
@@ -136,29 +140,36 @@ class _Description:
 
     def __init__(self, alias: str, alert: Alert, now: datetime) -> None:
         self.alias, self.alert, self.now = alias, alert, now
-        known_as = names_of({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
-        self.owner = shown(known_as or alert.tenant_id or alert.partner_id or "")
+        tenant_name = names_of({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
+        self.owner = shown(tenant_name or alert.tenant_id or alert.partner_id or "")
         self.name = self.owner or "Platform"
-        self.remaining = _alive(alias).filter(tenant_id=alert.tenant_id, partner_id=alert.partner_id)
+        self.remaining = _get_monitored_endpoints(alias).filter(
+            tenant_id=alert.tenant_id, partner_id=alert.partner_id
+        )
         self.stories: list[Story] = []
 
     def add_failing(self) -> None:
         """Describe the endpoints that are failing with this cause now."""
         alert = self.alert
         if endpoints := self._select(REPORTED_FAILING, state__last_error__in=alerts.errors_of(alert.cause)):
-            count = _count(self.alias, [each.pk for each in endpoints], alert.since)
-            counts = f"{_capped(count.waiting)} waiting, {_capped(count.missing)} given up"
-            cause = _why(self.alias, alert.cause, self.owner, endpoints[0])
-            story = alerts.fails(self.name, cause, _when(alert.since), webhooks=len(endpoints), counts=counts)
+            count = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since)
+            counts = (
+                f"{_format_capped_count(count.waiting)} waiting, {_format_capped_count(count.missing)} "
+                "failed permanently"
+            )
+            cause = _get_cause(self.alias, alert.cause, self.owner, endpoints[0])
+            story = alerts.fails(
+                self.name, cause, _format_time(alert.since), webhooks=len(endpoints), counts=counts
+            )
             self._add(story, endpoints)
 
     def add_working(self) -> None:
         """Describe the endpoints that failed during the alert and work again."""
         alert = self.alert
         if endpoints := self._select(~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since):
-            missing = _count(self.alias, [each.pk for each in endpoints], alert.since).missing
+            missing = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since).missing
             story = alerts.works_again(
-                self.name, _when(alert.failing_at), _capped(missing) if missing else ""
+                self.name, _format_time(alert.failing_at), _format_capped_count(missing) if missing else ""
             )
             if failing := self.remaining.filter(REPORTED_FAILING).count():
                 story = replace(
@@ -177,8 +188,8 @@ class _Description:
     def add_failed_deliveries(self) -> None:
         """Describe the deliveries that failed with this cause, unless they were reported or recovered."""
         alert = self.alert
-        since = alert.told_at - SETTLED if alert.told_at else alert.since
-        window = since.replace(microsecond=0), (self.now - SETTLED).replace(microsecond=0)
+        since = alert.told_at - COMMIT_GRACE_PERIOD if alert.told_at else alert.since
+        window = since.replace(microsecond=0), (self.now - COMMIT_GRACE_PERIOD).replace(microsecond=0)
         rows = Delivery.objects.using(self.alias).filter(
             UNRESOLVED, endpoint__in=self.remaining, finished_at__range=window
         )
@@ -191,20 +202,24 @@ class _Description:
             if alerts.kind_of(error, state) == alert.cause:
                 counts[endpoint_id] += count
                 latest[endpoint_id] = max(finished_at, latest.get(endpoint_id, finished_at))
-        if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MOST_WEBHOOKS)]):
+        if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MAX_LISTED_ENDPOINTS)]):
             unfixed = [each for each in endpoints if not _has_worked_since(each, latest[each.pk])]
-            cause = _why(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
+            cause = _get_cause(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
             story = alerts.gives_up(
-                self.name, cause, _when(since), _events(counts.total()), is_fixed=not unfixed
+                self.name,
+                cause,
+                _format_time(since),
+                _format_event_count(counts.total()),
+                is_fixed=not unfixed,
             )
             self._add(story, endpoints)
 
     def _select(self, *conditions: Q, **lookups: Any) -> list[Endpoint]:
         rows = self.remaining.filter(*conditions, **lookups).select_related("state")
-        return list(rows.order_by("-state__last_failure_at", "pk")[:MOST_WEBHOOKS])
+        return list(rows.order_by("-state__last_failure_at", "pk")[:MAX_LISTED_ENDPOINTS])
 
     def _add(self, story: Story, endpoints: Sequence[Endpoint]) -> None:
-        self.stories.append(replace(story, affected=[_affected(each) for each in endpoints]))
+        self.stories.append(replace(story, affected=[_describe_endpoint(each) for each in endpoints]))
         self.remaining = self.remaining.exclude(pk__in=[each.pk for each in endpoints])
 
 
@@ -213,7 +228,7 @@ def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
     return situation_of(endpoint) is Situation.WORKING and any(at and at > failed_at for at in successes)
 
 
-def _affected(endpoint: Endpoint) -> Affected:
+def _describe_endpoint(endpoint: Endpoint) -> Affected:
     """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
     status = f"is {situation_of(endpoint).lower()}."
     if is_auto_disabled(endpoint):
@@ -221,29 +236,29 @@ def _affected(endpoint: Endpoint) -> Affected:
     return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))
 
 
-def _count(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
-    """Add up what several webhooks lack."""
+def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
+    """Return the total failed and pending deliveries of several endpoints."""
     found = undelivered(alias, endpoint_ids, since).values()
     return Undelivered(sum(each.missing for each in found), sum(each.waiting for each in found))
 
 
-def _why(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
+def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
     """Return the cause, with the details of the endpoint's latest failure if that is of the same kind."""
     latest = latest_failure(alias, endpoint)
     result = latest if latest.error in alerts.errors_of(kind) else AttemptResult(error=kind)
-    # Without the host's name: a mail server may refuse a message, with all that it tells, for a name in it.
+    # Omit the host name. A spam filter could reject the whole email because of one listed domain.
     cause = cause_of(result, whose=f"{owner}'s" if owner else "The receiver's")
     return cause or Cause(kind, "", "")
 
 
-def _when(at: datetime | None) -> str:
+def _format_time(at: datetime | None) -> str:
     return f"{localtime(at):%Y-%m-%d %H:%M %Z}"
 
 
-def _events(count: int) -> str:
+def _format_event_count(count: int) -> str:
     return "1 event" if count == 1 else f"{count:,} events"
 
 
-def _capped(count: int) -> str:
+def _format_capped_count(count: int) -> str:
     """Format a result of `undelivered()`, which stops counting at a limit."""
-    return f"at least {_events(count)}" if count >= MOST_COUNTED else _events(count)
+    return f"at least {_format_event_count(count)}" if count >= MOST_COUNTED else _format_event_count(count)

@@ -1,8 +1,8 @@
-"""Alerts: once a minute a worker looks for what is new, and tells the operators of it.
+"""Send alerts to operators. A worker runs this once a minute.
 
-The table Alert remembers, for each place, what was told. A worker claims what is to be told, sends it, and
-then notes that it was. One that dies between these two has it repeated by another once the claim has lapsed:
-people are told at least once. The same happens when the mail server or the chat takes nothing.
+The Alert table records what has been sent to each channel. A worker claims the alerts that are due, sends
+them, and then marks them as sent. If the worker dies or the channel is unavailable, the claim expires and the
+alerts are sent again. Each alert is therefore sent at least once.
 """
 
 import logging
@@ -20,86 +20,93 @@ from ...core.alerts import MOST_TOLD, News
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY
-from .channels import places
-from .detection import SETTLED, Seen, describe, look
+from .channels import get_channels
+from .detection import COMMIT_GRACE_PERIOD, DetectedAlerts, describe_alert, detect_alerts
 
 logger = logging.getLogger("webhooks_app.alerts")
 
-# Longer than a mail server or chat may take; so long one that took nothing is left alone.
-CLAIM: Final = timedelta(minutes=5)
-# Between two messages: when our own network is down, every customer is a cause, and another minute has more.
-REST: Final = timedelta(minutes=15)
+# Longer than the channels' timeouts. This is also the retry delay after a failure to send.
+CLAIM_DURATION: Final = timedelta(minutes=5)
+# Minimum time between messages. A local network outage would otherwise cause new alerts every minute.
+MIN_MESSAGE_INTERVAL: Final = timedelta(minutes=15)
 
 
 def tell_people() -> None:
-    """Tell of what is new wherever the settings say; several workers may do so at once."""
+    """Send pending alerts to the configured email and chat channels.
+
+    Workers can call this concurrently because each alert is claimed before it is sent.
+    """
     alias = current().DATABASE
-    for place, tell in places().items():
+    for channel, send in get_channels().items():
         now = transactions.db_now(alias)
-        # What has no room here is told next time: its claim lapses.
-        claimed = in_turn(_claim(alias, place, now))[:MOST_TOLD]
-        due = [(alert, news, describe(alias, alert, news, now)) for alert, news in claimed]
-        if stories := [story for _, _, told in due for story in told]:
+        # Alerts that do not fit in this message are sent after their claims expire.
+        claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MOST_TOLD]
+        due = [(alert, news, describe_alert(alias, alert, news, now)) for alert, news in claimed]
+        if stories := [story for _, _, paragraphs in due for story in paragraphs]:
             links = {each.url for story in stories for each in story.affected}
             try:
-                tell(alerts.subject_of(stories), alerts.text_of(stories), links)
-            except Exception as error:  # a mail backend may raise anything, and name a password in it
+                send(alerts.subject_of(stories), alerts.text_of(stories), links)
+            except Exception as error:  # Log only the type. An email backend's error can contain a password.
                 logger.warning(
-                    "no alert could be sent by %s: %s; it is tried again", place, type(error).__name__
+                    "Could not send an alert by %s (%s). It will be retried.", channel, type(error).__name__
                 )
                 continue
-            rest = {"value": int((now + REST).timestamp())}
-            PipelineLock.objects.using(alias).update_or_create(name=f"alerts:{place}:rest", defaults=rest)
-        for alert, news, told in due:
-            _note(alias, alert, news, now, is_told=bool(told))
+            cooldown = {"value": int((now + MIN_MESSAGE_INTERVAL).timestamp())}
+            PipelineLock.objects.using(alias).update_or_create(
+                name=f"alerts:{channel}:rest", defaults=cooldown
+            )
+        for alert, news, paragraphs in due:
+            _release_claim(alias, alert, news, now, was_sent=bool(paragraphs))
 
 
-def in_turn(due: Sequence[tuple[Alert, News]]) -> list[tuple[Alert, News]]:
-    """Put our own faults first, then one cause of each customer before the second of any."""
-    turns: Counter[tuple[str | None, str | None]] = Counter()
-    places = []
+def order_alerts(due: Sequence[tuple[Alert, News]]) -> list[tuple[Alert, News]]:
+    """Order alerts with internal problems first, then round-robin by customer."""
+    counts: Counter[tuple[str | None, str | None]] = Counter()
+    ranks = []
     for alert, _ in due:
         owner = alert.tenant_id, alert.partner_id
-        places.append(-1 if alert.cause.startswith("check_") else turns[owner])
-        turns[owner] += 1
-    return [due[place] for place in sorted(range(len(due)), key=places.__getitem__)]
+        ranks.append(-1 if alert.cause.startswith("check_") else counts[owner])
+        counts[owner] += 1
+    return [due[index] for index in sorted(range(len(due)), key=ranks.__getitem__)]
 
 
-def _claim(alias: str, place: str, now: datetime) -> list[tuple[Alert, News]]:
-    """Look, remember what was seen, and claim what is to be told."""
+def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Alert, News]]:
+    """Detect and store alerts, then claim and return those that are due."""
     locks = PipelineLock.objects.using(alias)
-    name, until = f"alerts:{place}", int((now - SETTLED).timestamp())
-    last = locks.get_or_create(name=name)[0].value
-    if until <= last:
+    name, until = f"alerts:{channel}", int((now - COMMIT_GRACE_PERIOD).timestamp())
+    watermark = locks.get_or_create(name=name)[0].value
+    if until <= watermark:
         return []
-    first = max(datetime.fromtimestamp(last, UTC), now - DAY)
-    seen = look(alias, now, first, datetime.fromtimestamp(until, UTC))
+    start = max(datetime.fromtimestamp(watermark, UTC), now - DAY)
+    detected = detect_alerts(alias, now, start, datetime.fromtimestamp(until, UTC))
     with transaction.atomic(using=alias):
-        # Whoever moves this on has counted the events lost up to then; the others come too late.
-        mine = locks.filter(name=name, value=last).update(value=until)
-        due = _remember(alias, place, seen, now) if mine else []
+        # Only the worker that advances the watermark stores its results, so each failure is counted once.
+        advanced = locks.filter(name=name, value=watermark).update(value=until)
+        due = _store_alerts(alias, channel, detected, now) if advanced else []
         if locks.filter(name=f"{name}:rest", value__gt=now.timestamp()).exists():
             return []
         for alert, _ in due:
-            alert.claimed_until = now + CLAIM
+            alert.claimed_until = now + CLAIM_DURATION
             alert.save(using=alias)
         return due
 
 
-def _remember(alias: str, place: str, seen: Seen, now: datetime) -> list[tuple[Alert, News]]:
-    """Add what was seen to what was known; return what is to be told, unless another worker is telling it."""
-    rows = Alert.objects.using(alias).filter(place=place).select_for_update()
-    known = {(row.tenant_id, row.partner_id, row.cause): row for row in rows}
-    for key, new in seen.items():
-        new.place = place
-        alert = known.setdefault(key, new)
+def _store_alerts(
+    alias: str, channel: str, detected: DetectedAlerts, now: datetime
+) -> list[tuple[Alert, News]]:
+    """Merge detected alerts into the stored ones. Return those that are due and not claimed."""
+    rows = Alert.objects.using(alias).filter(place=channel).select_for_update()
+    stored = {(row.tenant_id, row.partner_id, row.cause): row for row in rows}
+    for key, new in detected.items():
+        new.place = channel
+        alert = stored.setdefault(key, new)
         if alert is not new:
             if new.failing_at and not alert.failing_at:
                 alert.since = new.since
             alert.failing_at = new.failing_at or alert.failing_at
             alert.lost += new.lost
     due: list[tuple[Alert, News]] = []
-    for alert in known.values():
+    for alert in stored.values():
         news = alerts.news(alert, now)
         if news is News.FORGET:
             alert.delete()
@@ -110,12 +117,12 @@ def _remember(alias: str, place: str, seen: Seen, now: datetime) -> list[tuple[A
     return due
 
 
-def _note(alias: str, alert: Alert, news: News, now: datetime, *, is_told: bool) -> None:
-    """Note what was told, unless the claim has lapsed and another worker has it."""
-    mine = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
-    if is_told and news is News.OVER:
-        mine.filter(lost=alert.lost).delete()
-    elif is_told:
-        mine.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)
-    else:  # what failed was disabled, paused or deleted, and what was lost is recovered
-        mine.update(failing_at=None, lost=F("lost") - alert.lost, claimed_until=None)
+def _release_claim(alias: str, alert: Alert, news: News, now: datetime, *, was_sent: bool) -> None:
+    """Record the result and release the claim, unless another worker has claimed the alert since."""
+    claimed = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
+    if was_sent and news is News.OVER:
+        claimed.filter(lost=alert.lost).delete()
+    elif was_sent:
+        claimed.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)
+    else:  # The endpoints were disabled, paused or deleted, and the failed deliveries were recovered.
+        claimed.update(failing_at=None, lost=F("lost") - alert.lost, claimed_until=None)

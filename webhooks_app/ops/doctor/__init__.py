@@ -1,27 +1,27 @@
-"""Doctor: a live examination of an installation, one subject after another, each fault with its remedy."""
+"""Diagnostic checks for a running installation. Each reported problem includes a suggested fix."""
 
 from collections.abc import Callable, Iterator
 
 from django.db import DatabaseError
 
 from ...conf import load
-from . import database, flow, surroundings
+from . import database, environment, flow
 from .finding import Finding, Level, failed
 
 __all__ = ["Finding", "Level", "examine"]
 
 Check = Callable[[], Iterator[Finding]]
 
-# In the order in which one fault explains the next.
+# Root causes come first, because an early failure often explains later ones.
 CHECKS: tuple[tuple[str, Check], ...] = (
     ("databases", database.check_databases),
-    ("broker", surroundings.check_broker),
-    ("master keys", surroundings.check_master_keys),
+    ("broker", environment.check_broker),
+    ("master keys", environment.check_master_keys),
     ("clock", database.check_clock),
-    ("transport", surroundings.check_transport),
-    ("DNS", surroundings.check_dns),
-    ("guard", surroundings.check_guard),
-    ("headers", surroundings.check_headers),
+    ("transport", environment.check_transport),
+    ("DNS", environment.check_dns),
+    ("guard", environment.check_guard),
+    ("headers", environment.check_headers),
     ("outbox", flow.check_outbox),
     ("outbox", flow.check_set_aside),
     ("tick", flow.check_tick),
@@ -34,20 +34,20 @@ CHECKS: tuple[tuple[str, Check], ...] = (
 
 
 def examine() -> Iterator[Finding]:
-    """Yield findings as they come. Never raises: a check that cannot be made is a finding too."""
-    yield from surroundings.check_settings()
+    """Run all checks and yield their findings. A check that raises an exception is reported as a finding."""
+    yield from environment.check_settings()
     if load()[1]:
-        yield Finding(Level.SKIPPED, "everything else", "not checked: the settings come first")
+        yield Finding(Level.SKIPPED, "everything else", "not checked: fix the settings first")
         return
     for subject, check in CHECKS:
-        yield from _careful(subject, check)
+        yield from _run_check(subject, check)
 
 
-def _careful(subject: str, check: Check) -> Iterator[Finding]:
+def _run_check(subject: str, check: Check) -> Iterator[Finding]:
     try:
         yield from check()
     except DatabaseError as error:
-        message = f"not checked: the database does not answer as it should ({type(error).__name__})"
+        message = f"not checked: a database query failed ({type(error).__name__})"
         yield Finding(Level.SKIPPED, subject, message)
-    except Exception as error:  # an examination must reach its end
+    except Exception as error:  # One broken check must not stop the others.
         yield failed(subject, f"the check itself failed ({type(error).__name__})", "Report this as a bug.")

@@ -1,4 +1,4 @@
-"""Doctor: databases, their versions, migrations, modes and clocks."""
+"""Doctor checks for database connections, versions, options, migrations and clocks."""
 
 from collections.abc import Iterator
 from datetime import timedelta
@@ -14,49 +14,57 @@ from ...db import transactions
 from .finding import Finding, failed, ok, warning
 
 APP = "webhooks_app"
-POSTGRESQL = (14, 0)
-SQLITE = (3, 35)
-CLOCK_WARNING = timedelta(seconds=2)
-# Receivers accept a signature that is at most five minutes old or early (Standard Webhooks, "Verifying").
-CLOCK_FAILURE = timedelta(seconds=60)
+MIN_POSTGRESQL_VERSION = (14, 0)
+MIN_SQLITE_VERSION = (3, 35)
+CLOCK_SKEW_WARNING = timedelta(seconds=2)
+# Standard Webhooks receivers reject timestamps that are off by more than five minutes.
+CLOCK_SKEW_FAILURE = timedelta(seconds=60)
 
 
-def aliases() -> list[str]:
-    """Return the delivery database and every outbox database, each once."""
+def get_aliases() -> list[str]:
+    """Return the aliases of the delivery and outbox databases, without duplicates."""
     settings = current()
     return list(dict.fromkeys((settings.DATABASE, *settings.OUTBOX_DATABASES)))
 
 
 def check_databases() -> Iterator[Finding]:
-    """Reach each database; look at its version, mode and migrations."""
-    for alias in aliases():
+    """Connect to each database and check its version, options and migrations."""
+    for alias in get_aliases():
         subject = f"database {alias}"
         connection = connections[alias]
         try:
             connection.ensure_connection()
-        except Exception as error:  # every driver has errors of its own
+        except Exception as error:  # Exception types differ between drivers.
             message = f"cannot be reached ({type(error).__name__})"
-            yield failed(subject, message, f'Start it, or correct DATABASES["{alias}"].')
+            yield failed(subject, message, f'Start the database, or correct DATABASES["{alias}"].')
             continue
-        yield from _VENDORS.get(connection.vendor, _unsupported)(subject, connection)
-        yield _migrations(subject, connection)
+        yield from _VENDORS.get(connection.vendor, _report_unsupported)(subject, connection)
+        yield _check_migrations(subject, connection)
 
 
-def _unsupported(subject: str, connection: Any) -> Iterator[Finding]:
-    yield failed(subject, f"is {connection.vendor}", "Use PostgreSQL 14 or newer, or SQLite 3.35 or newer.")
+def _report_unsupported(subject: str, connection: Any) -> Iterator[Finding]:
+    yield failed(
+        subject,
+        f"{connection.vendor} is not supported",
+        "Use PostgreSQL 14 or newer, or SQLite 3.35 or newer.",
+    )
 
 
-def _postgresql(subject: str, connection: Any) -> Iterator[Finding]:
+def _inspect_postgresql(subject: str, connection: Any) -> Iterator[Finding]:
     with connection.cursor() as cursor:
         cursor.execute("SELECT current_setting('transaction_isolation'), pg_is_in_recovery()")
         isolation, replica = cursor.fetchone()
-    yield from postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=replica)
+    yield from check_postgresql(subject, divmod(connection.pg_version, 10_000), isolation, replica=replica)
 
 
-def postgresql(subject: str, version: tuple[int, int], isolation: str, *, replica: bool) -> Iterator[Finding]:
-    """Judge a PostgreSQL by what it says of itself."""
-    if version < POSTGRESQL:
-        yield failed(subject, f"is PostgreSQL {version[0]}", "Upgrade to PostgreSQL 14 or newer.")
+def check_postgresql(
+    subject: str, version: tuple[int, int], isolation: str, *, replica: bool
+) -> Iterator[Finding]:
+    """Check a PostgreSQL server's version, isolation level and replica status."""
+    if version < MIN_POSTGRESQL_VERSION:
+        yield failed(
+            subject, f"PostgreSQL {version[0]} is not supported", "Upgrade to PostgreSQL 14 or newer."
+        )
     else:
         yield ok(subject, f"PostgreSQL {version[0]}.{version[1]}, reachable")
     if replica:
@@ -64,37 +72,43 @@ def postgresql(subject: str, version: tuple[int, int], isolation: str, *, replic
     if isolation == "read committed":
         yield ok(subject, "isolation is read committed")
     else:
-        fix = "Take the isolation level out of OPTIONS; the sender locks the rows it needs."
-        yield warning(subject, f"isolation is {isolation}, so busy transactions fail and are repeated", fix)
+        fix = "Remove isolation_level from OPTIONS. Workers use row locks and do not need it."
+        yield warning(
+            subject, f"isolation is {isolation}, so concurrent transactions fail and must be retried", fix
+        )
 
 
-def _sqlite(subject: str, connection: Any) -> Iterator[Finding]:
+def _inspect_sqlite(subject: str, connection: Any) -> Iterator[Finding]:
     with connection.cursor() as cursor:
         cursor.execute("PRAGMA journal_mode")
-        journal = cursor.fetchone()[0]
+        (journal,) = cursor.fetchone()
     version = connection.Database.sqlite_version_info
-    yield from sqlite(subject, version, journal, str(connection.transaction_mode))
+    yield from check_sqlite(subject, version, journal, str(connection.transaction_mode))
 
 
-def sqlite(subject: str, version: tuple[int, ...], journal: str, mode: str) -> Iterator[Finding]:
-    """Judge an SQLite by what it says of itself."""
-    shown = ".".join(map(str, version))
-    if version < SQLITE:
-        yield failed(subject, f"is SQLite {shown}", "Use a Python with SQLite 3.35 or newer.")
+def check_sqlite(subject: str, version: tuple[int, ...], journal: str, mode: str) -> Iterator[Finding]:
+    """Check SQLite's version, journal mode and transaction mode."""
+    version_text = ".".join(map(str, version))
+    if version < MIN_SQLITE_VERSION:
+        yield failed(
+            subject,
+            f"SQLite {version_text} is not supported",
+            "Use a Python build with SQLite 3.35 or newer.",
+        )
     else:
-        yield ok(subject, f"SQLite {shown}, reachable; meant for one machine")
+        yield ok(subject, f"SQLite {version_text}, reachable; suitable for a single machine only")
     if journal not in ("wal", "memory"):
         fix = 'Set OPTIONS["init_command"] = "PRAGMA journal_mode=WAL;".'
         yield warning(subject, f"journal mode is {journal}: readers and writers block each other", fix)
     if mode.upper() not in ("IMMEDIATE", "EXCLUSIVE"):
         fix = 'Set OPTIONS["transaction_mode"] = "IMMEDIATE".'
-        yield warning(subject, "transactions begin deferred, and fail when two of them write", fix)
+        yield warning(subject, "transaction mode is DEFERRED, so concurrent writes can fail", fix)
 
 
-_VENDORS = {"postgresql": _postgresql, "sqlite": _sqlite}
+_VENDORS = {"postgresql": _inspect_postgresql, "sqlite": _inspect_sqlite}
 
 
-def _migrations(subject: str, connection: Any) -> Finding:
+def _check_migrations(subject: str, connection: Any) -> Finding:
     executor = MigrationExecutor(connection)
     targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == APP]
     plan = executor.migration_plan(targets)
@@ -102,29 +116,29 @@ def _migrations(subject: str, connection: Any) -> Finding:
     if missing:
         fix = f"Run: manage.py migrate --database {connection.alias}"
         return failed(subject, f"migrations are missing: {', '.join(missing)}", fix)
-    absent = _absent_tables(connection)
+    absent = _find_missing_tables(connection)
     if absent:
-        fix = "The migrations are recorded as applied, the tables are gone: restore them from a backup."
+        fix = "The migrations are recorded as applied. Restore the tables from a backup."
         return failed(subject, f"tables are missing: {', '.join(absent)}", fix)
     return ok(subject, "all migrations are applied")
 
 
-def _absent_tables(connection: Any) -> list[str]:
+def _find_missing_tables(connection: Any) -> list[str]:
     models = router.get_migratable_models(apps.get_app_config(APP), connection.alias)
     return sorted({model._meta.db_table for model in models} - set(connection.introspection.table_names()))
 
 
 def check_clock() -> Iterator[Finding]:
-    """Compare the database's clock, by which everything is scheduled and signed, with this machine's."""
+    """Compare this machine's clock with the database clock, which is used for scheduling and signing."""
     before = timezone.now()
-    there = transactions.db_now(current().DATABASE)
+    database_now = transactions.db_now(current().DATABASE)
     after = timezone.now()
-    difference = max(before - there, there - after, timedelta(0))
-    message = f"database and machine differ by {difference.total_seconds():.1f} s"
-    fix = "Let both machines follow a time server (NTP); receivers refuse signatures five minutes off."
-    if difference > CLOCK_FAILURE:
+    difference = max(before - database_now, database_now - after, timedelta(0))
+    message = f"the database and system clocks differ by {difference.total_seconds():.1f} s"
+    fix = "Synchronize both clocks with NTP. Receivers reject timestamps that are five minutes off."
+    if difference > CLOCK_SKEW_FAILURE:
         yield failed("clock", message, fix)
-    elif difference > CLOCK_WARNING:
+    elif difference > CLOCK_SKEW_WARNING:
         yield warning("clock", message, fix)
     else:
         yield ok("clock", message)

@@ -1,11 +1,11 @@
-"""Finding: what one check of the doctor says."""
+"""The result type of doctor checks."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 
 
 class Level(StrEnum):
-    """How bad it is; only FAILED makes the doctor's verdict bad."""
+    """The severity of a finding. Only FAILED makes `webhooks_doctor` exit with an error."""
 
     OK = "ok"
     WARNING = "warning"
@@ -15,7 +15,7 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line about one subject, in plain words; `fix` says what to do about it."""
+    """One result of a check. `fix` describes how to resolve the problem."""
 
     level: Level
     subject: str
@@ -24,15 +24,15 @@ class Finding:
 
 
 def ok(subject: str, message: str) -> Finding:
-    """Return a good finding."""
+    """Return a finding for a check that passed."""
     return Finding(Level.OK, subject, message)
 
 
 def warning(subject: str, message: str, fix: str) -> Finding:
-    """Return a finding that costs speed, or safety, or a day that is still to come."""
+    """Return a finding for a problem that reduces performance or security, or may cause failures later."""
     return Finding(Level.WARNING, subject, message, fix)
 
 
 def failed(subject: str, message: str, fix: str) -> Finding:
-    """Return a finding with which webhooks do not leave, or not safely."""
+    """Return a finding for a problem that prevents delivery or makes it unsafe."""
     return Finding(Level.FAILED, subject, message, fix)

@@ -1,4 +1,4 @@
-"""Doctor: whether work flows: outbox entries that wait or were set aside, and the tick."""
+"""Doctor checks that events, deliveries, jobs and inbound messages are being processed."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -20,170 +20,180 @@ from ...models import (
 )
 from ...models.endpoint import UNPROVEN
 from ...pipeline.fan_out.entries import waiting_since
-from ..backlog import limited_by, longest_due
-from .database import aliases
+from ..backlog import find_oldest_due, limited_by
+from .database import get_aliases
 from .finding import Finding, failed, ok, warning
 
-WAIT_WARNING = timedelta(seconds=30)
-WAIT_FAILURE = timedelta(minutes=5)
-# Twelve ticks at their interval of five seconds.
-TICK_FAILURE = timedelta(seconds=60)
-# A job whose worker died stands still for a minute.
-JOBS_FAILURE = timedelta(minutes=3)
+DELAY_WARNING_THRESHOLD = timedelta(seconds=30)
+DELAY_FAILURE_THRESHOLD = timedelta(minutes=5)
+# This allows for twelve missed sweeps at the five-second interval.
+MAX_TICK_AGE = timedelta(seconds=60)
+# If a worker dies, its job stalls for a minute before another worker takes over.
+MAX_JOB_IDLE_TIME = timedelta(minutes=3)
 
 
-def _start(queue: str) -> str:
-    """Say how to start who works on a queue."""
+def _format_worker_hint(queue: str) -> str:
+    """Return instructions for starting a worker on the queue."""
     return (
-        f"Start celery -A yourproject worker -Q {queue} (without -Q it works on another queue) and "
-        "celery -A yourproject beat; or, without Celery, manage.py webhooks_run."
+        f"Run 'celery -A yourproject worker -Q {queue}' (-Q is required) and 'celery -A yourproject beat'. "
+        "Without Celery, run 'manage.py webhooks_run'."
     )
 
 
-def _workers() -> str:
-    return _start(current().QUEUE_NAME)
+def _format_delivery_worker_hint() -> str:
+    return _format_worker_hint(current().QUEUE_NAME)
 
 
 def check_outbox() -> Iterator[Finding]:
-    """Tell how long the oldest entry has waited for its fan-out."""
+    """Check how long the oldest outbox entry has been waiting for fan-out."""
     for alias in current().OUTBOX_DATABASES:
         subject = f"outbox {alias}"
         oldest = waiting_since(alias)
         age = timedelta(0) if oldest is None else transactions.db_now(alias) - oldest
         message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
         if oldest is None:
-            yield ok(subject, "no event waits")
-        elif age > WAIT_FAILURE:
-            yield failed(subject, message, _workers())
-        elif age > WAIT_WARNING:
-            yield warning(subject, message, _workers())
+            yield ok(subject, "no events are waiting")
+        elif age > DELAY_FAILURE_THRESHOLD:
+            yield failed(subject, message, _format_delivery_worker_hint())
+        elif age > DELAY_WARNING_THRESHOLD:
+            yield warning(subject, message, _format_delivery_worker_hint())
         else:
             yield ok(subject, message)
 
 
 def check_set_aside() -> Iterator[Finding]:
-    """Count the entries whose fan-out failed three times."""
-    for alias in aliases():
+    """Check for outbox entries that were quarantined after three failed fan-outs."""
+    for alias in get_aliases():
         rows = OutboxEntry.objects.using(alias).filter(dispatched_at=None, set_aside_at__isnull=False)
         count = rows.count()
         if count:
             first = rows.order_by("pk").values_list("event_id", flat=True).first()
-            message = f"{count} events were set aside after three failures, the first is {first}"
-            fix = "The log says why (search for the id). Mend the cause, then release them in the admin."
+            message = f"events quarantined after three failed fan-outs: {count} (first: {first})"
+            fix = (
+                "Search the log for the event ID, fix the cause, then retry the outbox entries in the admin."
+            )
             yield failed(f"outbox {alias}", message, fix)
         else:
-            yield ok(f"outbox {alias}", "no event was set aside")
+            yield ok(f"outbox {alias}", "no events are quarantined")
 
 
 def check_due() -> Iterator[Finding]:
-    """Tell how long the delivery that is due for longest has waited for its request, and for what."""
+    """Check the most overdue delivery, and report what is delaying it."""
     alias = current().DATABASE
     now = transactions.db_now(alias)
-    found = longest_due(alias, now)
+    found = find_oldest_due(alias, now)
     if found is None:
         yield ok("deliveries", "none is overdue")
         return
     due_at, public_id = found
-    message = (
-        f"the oldest one that is due was to leave {(now - due_at).total_seconds():.0f} s ago, to {public_id}"
-    )
+    message = f"a delivery to {public_id} has been due for {(now - due_at).total_seconds():.0f} s"
     endpoint = Endpoint.objects.using(alias).select_related("state").get(public_id=public_id)
-    if now - due_at <= WAIT_WARNING:
+    if now - due_at <= DELAY_WARNING_THRESHOLD:
         yield ok("deliveries", message)
     elif limit := limited_by(alias, endpoint, now):
-        yield warning("deliveries", f"{message}, which a rate limit holds back ({limit})", _LIMITS[limit])
+        yield warning("deliveries", f"{message} because of the {limit} rate limit", _RATE_LIMIT_HINTS[limit])
     else:
         yield warning(
-            "deliveries", message, f"{_workers()} If they run, the receiver is too slow for its events."
+            "deliveries",
+            message,
+            f"{_format_delivery_worker_hint()} If workers are already running, the receiver cannot keep up.",
         )
 
 
-_LIMITS = {
-    "webhook": "Raise the webhook's own rate_limit, if its receiver can take more.",
-    "tenant": "Raise TENANT_RATE_LIMIT, if its tenant may have more.",
-    "host": "Raise HOST_RATE_LIMIT, if the host wants all of it.",
+_RATE_LIMIT_HINTS = {
+    "webhook": "Raise the webhook's rate_limit if the receiver can handle more requests.",
+    "tenant": "Raise TENANT_RATE_LIMIT to allow more requests per tenant.",
+    "host": "Raise HOST_RATE_LIMIT if the receiving host can handle more requests.",
 }
 
 
 def check_tick(now: datetime | None = None) -> Iterator[Finding]:
-    """Tell when the tick, which finds what has no alarm, was last seen; `now` saves a query."""
+    """Check when the periodic sweep last ran. Passing `now` saves a query."""
     alias = current().DATABASE
-    seen = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
-    if not seen:
-        yield failed("tick", "was never seen", _workers())
+    last_run = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
+    if not last_run:
+        yield failed("tick", "the scheduler has never run", _format_delivery_worker_hint())
         return
-    age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(seen, UTC)
-    message = f"last seen {max(0.0, age.total_seconds()):.0f} s ago"
-    yield failed("tick", message, _workers()) if age > TICK_FAILURE else ok("tick", message)
+    age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
+    message = f"the scheduler last ran {max(0.0, age.total_seconds()):.0f} s ago"
+    yield (
+        failed("tick", message, _format_delivery_worker_hint()) if age > MAX_TICK_AGE else ok("tick", message)
+    )
 
 
 def check_jobs() -> Iterator[Finding]:
-    """Tell for how long no job has moved. They take turns: where somebody works on one, all of them move."""
+    """Check that jobs are making progress. Jobs run round-robin, so activity on any of them is enough."""
     settings = current()
     jobs = Job.objects.using(settings.DATABASE)
-    is_open = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
-    found = is_open.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
+    unfinished = jobs.filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
+    found = unfinished.aggregate(count=Count("pk"), first=Min("created_at"), claimed=Max("claimed_until"))
     if not found["count"]:
-        yield ok("jobs", "none is open")
+        yield ok("jobs", "none is queued or running")
         return
-    signs = (found["first"], found["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
-    still = transactions.db_now(settings.DATABASE) - max(sign for sign in signs if sign is not None)
-    message = f"{found['count']} are open, and none has moved for {max(0.0, still.total_seconds()):.0f} s"
-    fix = _start(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    yield failed("jobs", message, fix) if still > JOBS_FAILURE else ok("jobs", message)
+    activity_times = (found["first"], found["claimed"], jobs.aggregate(last=Max("finished_at"))["last"])
+    idle = transactions.db_now(settings.DATABASE) - max(at for at in activity_times if at is not None)
+    message = (
+        f"{found['count']} queued or running, with no progress for {max(0.0, idle.total_seconds()):.0f} s"
+    )
+    fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
+    yield failed("jobs", message, fix) if idle > MAX_JOB_IDLE_TIME else ok("jobs", message)
 
 
 def check_inbound() -> Iterator[Finding]:
-    """Tell for how long what providers have sent waits for its handlers; nothing where none is expected."""
+    """Check for failed and overdue inbound events, if INBOUND_SECRETS is set."""
     settings = current()
     if not settings.INBOUND_SECRETS:
         return
     now, events = transactions.db_now(settings.DATABASE), InboundEvent.objects.using(settings.DATABASE)
     if count := events.filter(state=InboundEvent.State.FAILED).count():
-        fix = 'Mend the handlers that the log names, then choose "Process again" in the admin.'
-        yield warning("inbound webhooks", f"{count} were given up, for their handlers failed", fix)
+        fix = 'Fix the handler errors shown in the log, then choose "Process again" in the admin.'
+        yield warning("inbound webhooks", f"{count} failed permanently because of handler errors", fix)
     waiting = events.filter(state=InboundEvent.State.PENDING)
     first = waiting.aggregate(first=Min("next_at"))["first"]
-    if first is None or now - first <= WAIT_WARNING:
+    if first is None or now - first <= DELAY_WARNING_THRESHOLD:
         yield ok("inbound webhooks", "none is overdue")
         return
-    fix = _start(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
-    message = f"the oldest one that is due has waited {(now - first).total_seconds():.0f} s for its handler"
+    fix = _format_worker_hint(settings.BULK_QUEUE_NAME or settings.QUEUE_NAME)
+    message = f"the oldest due event has waited {(now - first).total_seconds():.0f} s for its handler"
     yield warning(
-        "inbound webhooks", message, f"{fix} If they run, your handlers are too slow for what comes."
+        "inbound webhooks", message, f"{fix} If workers are already running, your handlers cannot keep up."
     )
 
 
 def check_topics() -> Iterator[Finding]:
-    """Tell of topics that nobody reads, or that cannot be read; nothing where none are to be."""
+    """Check for subscriptions that have no worker or have an error, if TOPIC_SOURCES is set."""
     settings = current()
     if not settings.TOPIC_SOURCES:
         return
-    read = TopicSubscription.objects.using(settings.DATABASE).filter(enabled=True).order_by("pk")
-    overdue = transactions.db_now(settings.DATABASE) - WAIT_WARNING
-    if forgotten := read.filter(next_at__lte=overdue).first():
-        yield failed("topics", f"nobody reads {forgotten}", _start(settings.QUEUE_NAME))
-    elif broken := read.exclude(error="").first():
+    subscriptions = TopicSubscription.objects.using(settings.DATABASE).filter(enabled=True).order_by("pk")
+    overdue = transactions.db_now(settings.DATABASE) - DELAY_WARNING_THRESHOLD
+    if unclaimed := subscriptions.filter(next_at__lte=overdue).first():
+        yield failed("topics", f"no worker is reading {unclaimed}", _format_worker_hint(settings.QUEUE_NAME))
+    elif broken := subscriptions.exclude(error="").first():
         message = f"{broken} cannot be read: {printable(broken.error)}"
-        yield warning("topics", message, "Check its URL and login, and that the broker is up.")
+        yield warning("topics", message, "Check its URL and credentials, and that the broker is running.")
     else:
-        yield ok("topics", f"{read.count()} are read")
+        yield ok("topics", f"{subscriptions.count()} being read")
 
 
 def check_endpoints() -> Iterator[Finding]:
-    """Name endpoints that the sender itself disabled, and those that get a trickle only."""
+    """Report endpoints that were disabled automatically or are throttled because they never succeeded."""
     alias = current().DATABASE
-    alive = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
+    endpoints = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
     reasons = (EndpointState.DisabledReason.FAILING, EndpointState.DisabledReason.GONE)
-    lost = alive.filter(state__enabled=False, state__disabled_reason__in=reasons)
-    count = lost.count()
+    disabled = endpoints.filter(state__enabled=False, state__disabled_reason__in=reasons)
+    count = disabled.count()
     if count:
-        first = lost.order_by("pk").values_list("public_id", flat=True).first()
-        message = f"{count} of {alive.count()} were disabled because they failed, such as {first}"
-        yield warning("webhooks", message, "Ask their owners to mend them, then enable and replay.")
+        first = disabled.order_by("pk").values_list("public_id", flat=True).first()
+        message = f"{count} of {endpoints.count()} disabled after failures, including {first}"
+        yield warning(
+            "webhooks",
+            message,
+            "Ask the owners to fix their receivers, then enable the webhooks and recover missed events.",
+        )
     else:
-        yield ok("webhooks", f"none of {alive.count()} was disabled for failing")
-    unproven = alive.filter(state__in=EndpointState.objects.using(alias).filter(UNPROVEN, enabled=True))
+        yield ok("webhooks", f"0 of {endpoints.count()} disabled after failures")
+    unproven = endpoints.filter(state__in=EndpointState.objects.using(alias).filter(UNPROVEN, enabled=True))
     if first := unproven.order_by("pk").values_list("public_id", flat=True).first():
-        message = f"{unproven.count()} have failed and never succeeded, such as {first}"
-        yield ok("webhooks", f"{message}; UNPROVEN_RATE_LIMIT holds for them")
+        message = f"{unproven.count()} failing without ever having succeeded, including {first}"
+        yield ok("webhooks", f"{message}; UNPROVEN_RATE_LIMIT applies")

@@ -1,0 +1,204 @@
+"""Doctor checks for settings, master keys, the broker, the HTTP transport, DNS and SSRF protection."""
+
+import platform
+import threading
+from collections.abc import Callable, Iterator
+from time import thread_time
+from typing import Any
+
+from django.core.checks import ERROR, run_checks
+from django.http import parse_cookie
+from django.utils.http import parse_header_parameters
+
+from ...conf import current
+from ...core.extras import install_command
+from ...core.sealing import SealingError
+from ...core.ssrf import Refused, check_addresses, check_url
+from ...destinations.network import net_options
+from ...destinations.sealing import CREDENTIALS, open_credential, open_header, open_secret
+from ...models import Endpoint, EndpointSecret
+from ...net.guard import ResolutionError, resolve, static_addresses, target_of
+from ...net.proxy import proxy_at
+from ...net.transport import NOT_INSTALLED, curl_lacks, uses_curl
+from ...pipeline import publisher
+from .finding import Finding, failed, ok, warning
+
+SAMPLE_SIZE = 200
+BROKER_TIMEOUT_SECONDS = 2.0
+DNS_TIMEOUT_SECONDS = 2.0
+# RFC 2606, section 3, reserves this name, so it always resolves.
+FALLBACK_HOST = "example.com"
+
+
+def check_settings() -> Iterator[Finding]:
+    """Run the app's Django system checks."""
+    messages = run_checks(tags=["webhooks"])
+    for each in messages:
+        make_finding = failed if each.level >= ERROR else warning
+        yield make_finding("settings", f"{each.msg} ({each.id})", each.hint or "")
+    if not messages:
+        yield ok("settings", "the system checks found no issues")
+
+
+# Headers that any client can send and that unpatched Python versions parse in quadratic time.
+SLOW_COOKIE = 'a="' + "\\" * 8_192 + '"'
+SLOW_CONTENT_TYPE = 'text/plain; a="' + ";" * 8_192
+MAX_HEADER_PARSE_SECONDS = 0.05
+
+
+def check_headers() -> Iterator[Finding]:
+    """Check for slow header parsing in this Python version (CVE-2024-7592, gh-136063)."""
+    started = thread_time()
+    parse_cookie(SLOW_COOKIE)
+    parse_header_parameters(SLOW_CONTENT_TYPE)
+    if thread_time() - started < MAX_HEADER_PARSE_SECONDS:
+        yield ok("headers", "known slow inputs are parsed quickly")
+    else:
+        version = platform.python_version()
+        message = f"Python {version} parses some headers very slowly, which allows denial of service"
+        yield warning("headers", message, "Update Python to the latest patch release.")
+
+
+def check_master_keys() -> Iterator[Finding]:
+    """Check that the newest secrets, header values and credentials can be decrypted."""
+    broken, tried = [], 0
+    alias = current().DATABASE
+    secrets = EndpointSecret.objects.using(alias).select_related("endpoint").order_by("-pk")[:SAMPLE_SIZE]
+    for secret in secrets:
+        tried += 1
+        public_id = secret.endpoint.public_id
+        if not _can_decrypt(open_secret, public_id, secret.version, secret.sealed):
+            broken.append(public_id)
+    endpoints = Endpoint.objects.using(alias).exclude(headers=[]).order_by("-pk")[:SAMPLE_SIZE]
+    for endpoint in endpoints:
+        sealed = [header for header in endpoint.headers if "sealed" in header]
+        tried += len(sealed)
+        if not all(_can_decrypt(open_header, endpoint.public_id, h["name"], h["sealed"]) for h in sealed):
+            broken.append(endpoint.public_id)
+    authenticated = (
+        Endpoint.objects.using(alias).filter(authentication__isnull=False).order_by("-pk")[:SAMPLE_SIZE]
+    )
+    for endpoint in authenticated:
+        credentials = {
+            name: (endpoint.authentication or {})[part]["sealed"]
+            for part, name in CREDENTIALS.items()
+            if part in (endpoint.authentication or {})
+        }
+        tried += len(credentials)
+        if not all(_can_decrypt(open_credential, endpoint.public_id, *each) for each in credentials.items()):
+            broken.append(endpoint.public_id)
+    if broken:
+        message = (
+            f"{len(broken)} of {tried} sampled values cannot be decrypted, including one for {broken[0]}"
+        )
+        yield failed("master keys", message, "Add the key that encrypted them to the end of MASTER_KEYS.")
+    else:
+        yield ok("master keys", f"all {tried} sampled values can be decrypted")
+
+
+def _can_decrypt(decrypt: Callable[..., str], *sealed: Any) -> bool:
+    try:
+        decrypt(*sealed)
+    except SealingError:
+        return False
+    return True
+
+
+def check_broker() -> Iterator[Finding]:
+    """Connect to the broker in a thread, so that an unresponsive broker cannot block the check."""
+    if current().QUEUE != "celery":
+        yield ok("broker", f'not used: QUEUE is "{current().QUEUE}"')
+        return
+    if publisher.is_eager():
+        yield ok("broker", "not used: task_always_eager is set, so events are sent on commit")
+        return
+    errors: list[Exception] = []
+    finished = threading.Event()
+    threading.Thread(target=_ping, args=(errors, finished), name="webhooks-doctor", daemon=True).start()
+    fix = "Start the broker, or correct CELERY_BROKER_URL. Events are delayed but not lost."
+    if not finished.wait(BROKER_TIMEOUT_SECONDS + 0.5):
+        yield failed("broker", f"did not respond within {BROKER_TIMEOUT_SECONDS:g} s", fix)
+    elif errors and isinstance(errors[0], ImportError):
+        package = errors[0].name
+        yield failed("broker", f"its transport needs the package {package}", f"Run: pip install {package}")
+    elif errors:
+        yield failed("broker", f"cannot be reached ({type(errors[0]).__name__})", fix)
+    else:
+        yield ok("broker", "reachable")
+
+
+def _ping(errors: list[Exception], finished: threading.Event) -> None:
+    try:
+        publisher.ping(BROKER_TIMEOUT_SECONDS)
+    except Exception as error:  # Exception types vary by transport, and messages can contain passwords.
+        errors.append(error)
+    finished.set()
+
+
+def check_transport() -> Iterator[Finding]:
+    """Report the HTTP transport in use, and check the proxy if one is configured."""
+    options = net_options()
+    if uses_curl(options):
+        yield ok("transport", "libcurl")
+    elif curl_lacks() == NOT_INSTALLED:
+        yield ok("transport", f"requests; for twice the throughput, run: {install_command('curl')}")
+    else:
+        yield ok("transport", "requests")
+    if options.proxy is None:
+        return
+    if proxy_at(options.proxy).probe():
+        fix = "Start the proxy, or correct PROXY_URL. Events are delayed but not lost."
+        yield failed("proxy", "the proxy at PROXY_URL is not responding", fix)
+    else:
+        yield ok("proxy", "reachable")
+
+
+def check_dns() -> Iterator[Finding]:
+    """Resolve the newest endpoint's host name, or FALLBACK_HOST if there is none."""
+    host = _get_newest_host() or FALLBACK_HOST
+    try:
+        addresses = resolve(host, timeout=DNS_TIMEOUT_SECONDS)
+    except ResolutionError as error:
+        fix = "Check /etc/resolv.conf and the network connection. Delivery requires public DNS."
+        yield warning("DNS", f"{host} cannot be resolved ({error.detail})", fix)
+    else:
+        noun = "address" if len(addresses) == 1 else "addresses"
+        yield ok("DNS", f"{host} resolves to {len(addresses)} {noun}")
+
+
+def _get_newest_host() -> str | None:
+    options = net_options()
+    endpoints = Endpoint.objects.using(current().DATABASE).filter(deleted_at__isnull=True)
+    for url in endpoints.order_by("-pk").values_list("url", flat=True)[:20]:
+        try:
+            host = target_of(url, options).host
+        except Refused:
+            continue
+        if static_addresses(host, options.static_hosts) is None:
+            return host
+    return None
+
+
+def check_guard() -> Iterator[Finding]:
+    """Check that the SSRF rules block loopback and cloud metadata addresses. No request is sent."""
+    rules = net_options().rules
+    fix = "Remove the network from ALLOW_NETWORKS."
+    if _is_allowed(lambda: check_url("https://127.0.0.1/", rules)):
+        yield failed("guard", "a URL with an IP address is allowed", "Report this as a security problem.")
+    if _is_allowed(lambda: check_addresses(["169.254.169.254"], rules)):
+        yield failed("guard", "the metadata address 169.254.169.254 is allowed", fix)
+    if not _is_allowed(lambda: check_addresses(["127.0.0.1"], rules)):
+        yield ok("guard", "127.0.0.1 is blocked")
+    elif current().relaxed:
+        fix = "In production, set DEBUG = False and remove DEV_RECEIVERS, TESTING and loopback networks."
+        yield warning("guard", "127.0.0.1 is allowed by development settings", fix)
+    else:
+        yield failed("guard", "127.0.0.1 is allowed", fix)
+
+
+def _is_allowed(check: Callable[[], object]) -> bool:
+    try:
+        check()
+    except Refused:
+        return False
+    return True

@@ -1,4 +1,4 @@
-"""The demo project: a small shop that tells its customers' systems about orders."""
+"""An example project: a small shop that sends order events to its customers as webhooks."""
 
 from .celery import app as celery_app
 

@@ -1,7 +1,7 @@
-"""Celery's `filesystem://` broker, made safe for several processes: nobody sees half a written message.
+"""A version of Celery's `filesystem://` broker that is safe for several processes.
 
-Kombu's own writes a message under its final name, so a worker that looks at that moment reads half of it and
-ends with an error. For development only: a folder is no broker for production.
+Kombu writes each message under its final name, so a worker can read a partial file and crash. Use this broker
+for development only.
 """
 
 import os
@@ -18,14 +18,14 @@ class Channel(filesystem.Channel):
     """Writes atomically."""
 
     def _put(self, queue: str, payload: Any, **kwargs: Any) -> None:
-        """Write a message under a name that no reader looks for, then rename it."""
+        """Write the message to a temporary name, then rename it."""
         final = Path(self.data_folder_out) / f"{time.monotonic_ns():020}_{uuid.uuid4()}.{queue}.msg"
         hidden = final.with_suffix(".part")
         hidden.write_text(dumps(payload))
         os.replace(hidden, final)
 
     def get_table(self, exchange: str) -> list[Any]:
-        """Return the bindings of an exchange; none yet when its file is being made at this moment."""
+        """Return an exchange's bindings, or an empty list while its file is being created."""
         try:
             return list(super().get_table(exchange))
         except ValueError:
@@ -33,11 +33,11 @@ class Channel(filesystem.Channel):
 
 
 class Transport(filesystem.Transport):
-    """The transport that `filesystem://` stands for after `install()`."""
+    """The filesystem transport with atomic writes."""
 
     Channel = Channel
 
 
 def install() -> None:
-    """Let `filesystem://` mean this transport, in this process."""
+    """Use this transport for `filesystem://` URLs in the current process."""
     TRANSPORT_ALIASES["filesystem"] = f"{__name__}:Transport"

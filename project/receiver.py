@@ -1,8 +1,9 @@
-"""A receiver to play with: `python -m project.receiver PORT`. It checks no signature; yours has to.
+"""A test receiver: `python -m project.receiver PORT`. Unlike a real one, it does not verify signatures.
 
-POST /anything       takes a message and answers with the status that was last set, 200 at first
-PUT  /answer/STATUS  from now on
-GET  /               everything that came, refused or taken, oldest first; GET /anything: to that path only
+POST /PATH           Record a webhook and respond with the current status, initially 200.
+PUT  /answer/STATUS  Set the status of later responses.
+GET  /               List all recorded requests, oldest first.
+GET  /PATH           List the requests to one path.
 """
 
 import json
@@ -13,13 +14,13 @@ from typing import Any
 
 
 class Receiver(ThreadingHTTPServer):
-    """Listens on loopback; keeps what came in memory."""
+    """Listens on the loopback interface and stores requests in memory."""
 
     daemon_threads = True
 
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", port), _Handler)
-        self.answer = 200
+        self.status = 200
         self.lock = threading.Lock()
         self.messages: list[dict[str, Any]] = []
 
@@ -31,7 +32,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         event = json.loads(self._body())
         with self.server.lock:
-            answer = self.server.answer
+            status = self.server.status
             self.server.messages.append(
                 {
                     "path": self.path,
@@ -39,14 +40,14 @@ class _Handler(BaseHTTPRequestHandler):
                     "attempt": int(self.headers["webhook-attempt"]),
                     "type": event["type"],
                     "data": event["data"],
-                    "answer": answer,
+                    "answer": status,
                 }
             )
-        self._reply(answer)
+        self._reply(status)
 
     def do_PUT(self) -> None:
         self._body()
-        self.server.answer = int(self.path.removeprefix("/answer/"))
+        self.server.status = int(self.path.removeprefix("/answer/"))
         self._reply(204)
 
     def do_GET(self) -> None:
@@ -66,7 +67,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *args: Any) -> None:
-        """Stay silent."""
+        """Suppress the access log."""
 
 
 if __name__ == "__main__":

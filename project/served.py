@@ -1,4 +1,4 @@
-"""The WSGI entry point of the image, with static files: `gunicorn project.served`."""
+"""The Docker image's WSGI entry point, which also serves static files: `gunicorn project.served`."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -15,21 +15,23 @@ if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIEnvironment
 
 
-# Python takes time over the parameters of longer ones, and nobody needs them.
-MAX_CONTENT_TYPE = 256
+# Python parses long Content-Type parameters slowly, and legitimate clients do not send them.
+MAX_CONTENT_TYPE_LENGTH = 256
 
 
-def checked(environ: "WSGIEnvironment", start_response: "StartResponse") -> Iterable[bytes]:
-    """Refuse what Django fails over before any view: it would log a long report, and mail it to ADMINS."""
+def reject_malformed_requests(environ: "WSGIEnvironment", start_response: "StartResponse") -> Iterable[bytes]:
+    """Reject requests that would make Django raise before any view runs and email a report to ADMINS."""
     fields = environ.get("QUERY_STRING", "").count("&") + 1
-    if fields <= settings.DATA_UPLOAD_MAX_NUMBER_FIELDS and _is_readable(environ.get("CONTENT_TYPE", "")):
+    if fields <= settings.DATA_UPLOAD_MAX_NUMBER_FIELDS and _is_valid_content_type(
+        environ.get("CONTENT_TYPE", "")
+    ):
         return django_application(environ, start_response)
     start_response("400 Bad Request", [("Content-Type", "text/plain"), ("Connection", "close")])
     return [b"The query has too many fields, or the content type is too long or not in UTF-8."]
 
 
-def _is_readable(content_type: str) -> bool:
-    if len(content_type) > MAX_CONTENT_TYPE:
+def _is_valid_content_type(content_type: str) -> bool:
+    if len(content_type) > MAX_CONTENT_TYPE_LENGTH:
         return False
     try:
         _, options = parse_header_parameters(content_type)
@@ -38,7 +40,7 @@ def _is_readable(content_type: str) -> bool:
     return options.get("charset", "utf-8").lower() in {"utf-8", "utf8"}
 
 
-application = WhiteNoise(checked, max_age=3600)
+application = WhiteNoise(reject_malformed_requests, max_age=3600)
 for app in apps.get_app_configs():
     folder = Path(app.path) / "static"
     if folder.is_dir():

@@ -1,7 +1,7 @@
-"""Settings of the demo project, read from the environment; without any it runs from the checkout alone.
+"""Settings for the example project, read from environment variables.
 
-Without environment: DEBUG, SQLite, Celery over files, and everything in `data/` of the checkout.
-With DEBUG=false the secrets must come from the environment and every production protection is on.
+The defaults enable DEBUG and use SQLite and a filesystem broker, with all files in `data/`. With DEBUG=false,
+secrets must come from the environment and the production security settings apply.
 `docs/reference/environment.md` lists the variables.
 """
 
@@ -12,7 +12,7 @@ from typing import Any
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
-from project.kept import kept_secret
+from project.dev_secrets import get_or_create_secret
 from webhooks_app import beat_schedule
 from webhooks_app.core.trimming import trim
 
@@ -29,7 +29,7 @@ SECRET_KEY = env.str("DJANGO_SECRET_KEY", default="")
 if not SECRET_KEY:
     if not DEBUG:
         raise ImproperlyConfigured("Set DJANGO_SECRET_KEY.")
-    SECRET_KEY = kept_secret(DATA / "secret_key")
+    SECRET_KEY = get_or_create_secret(DATA / "secret_key")
 ALLOWED_HOSTS = env.list(
     "ALLOWED_HOSTS", cast=trim, default=["localhost", "127.0.0.1", "[::1]"] if DEBUG else []
 )
@@ -84,7 +84,7 @@ AUTH_PASSWORD_VALIDATORS = [
 
 
 def database() -> dict[str, Any]:
-    """Return the database of DATABASE_URL; SQLite gets the options that concurrent writers need."""
+    """Parse DATABASE_URL. For SQLite, add the options that concurrent writers need."""
     config: dict[str, Any] = env.db_url("DATABASE_URL", default=f"sqlite:///{DATA / 'db.sqlite3'}")
     if config["ENGINE"].endswith("sqlite3"):
         Path(config["NAME"]).parent.mkdir(parents=True, exist_ok=True)
@@ -103,33 +103,33 @@ def database() -> dict[str, Any]:
 DATABASES = {"default": database()}
 CACHES = {"default": env.cache_url("CACHE_URL", default="locmemcache://")}
 
-# --- Protections of a deployment --------------------------------------------------------------------------
+# --- Security ---------------------------------------------------------------------------------------------
 HTTPS = not DEBUG
 SECURE_SSL_REDIRECT = HTTPS
 SESSION_COOKIE_SECURE = HTTPS
 CSRF_COOKIE_SECURE = HTTPS
 SESSION_COOKIE_HTTPONLY = True
-# In the database anybody who has a copy of it could take over a session of the staff.
+# With database sessions, anyone with a database dump could take over a staff session.
 SESSION_ENGINE = f"django.contrib.sessions.backends.{'cache' if HTTPS else 'db'}"
 SECURE_HSTS_SECONDS = 30 * 24 * 3600 if HTTPS else 0
 SECURE_REFERRER_POLICY = "same-origin"
 X_FRAME_OPTIONS = "DENY"
-# Only behind a proxy that sets this header itself; anybody else could claim to have come by HTTPS.
+# Enable this only behind a proxy that sets the header. Otherwise, clients can spoof it.
 if env.bool("DJANGO_BEHIND_TLS_PROXY", default=False):
     SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
-# Sub-domains and browsers' preload lists bind a whole domain, which this project does not own.
+# HSTS subdomains and preloading affect a whole domain, which this project may not control.
 SILENCED_SYSTEM_CHECKS = ["security.W005", "security.W021"]
 
 # --- Celery -----------------------------------------------------------------------------------------------
 CELERY_BROKER_URL = env.str("CELERY_BROKER_URL", default="filesystem://")
 CELERY_TASK_IGNORE_RESULT = True
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
-# A wake that waits behind another in one process could be done by the next.
+# Do not prefetch wake-up messages that an idle process could handle.
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 CELERY_BEAT_SCHEDULE = beat_schedule()
 CELERY_BEAT_SCHEDULE_FILENAME = str(DATA / "beat-schedule")
 if CELERY_BROKER_URL.startswith("filesystem:"):
-    # filesystem:///some/folder names the folder; Celery itself takes it from the options.
+    # The URL can name the directory, but Celery reads it from the transport options.
     folder = Path(CELERY_BROKER_URL.removeprefix("filesystem://") or DATA / "broker")
     (folder / "messages").mkdir(parents=True, exist_ok=True)
     CELERY_BROKER_URL = "filesystem://"
@@ -139,24 +139,24 @@ if CELERY_BROKER_URL.startswith("filesystem:"):
         "control_folder": str(folder / "control"),
         "polling_interval": 0.05,
     }
-    # One look at the folder takes up to this many messages; with 1, each would wait for the next look.
+    # Each poll fetches up to this many messages. With 1, every message would wait for another poll.
     CELERY_WORKER_PREFETCH_MULTIPLIER = 20
 
 
 # --- Webhooks ---------------------------------------------------------------------------------------------
 def master_keys() -> list[str]:
-    """Return WEBHOOKS_MASTER_KEYS; a development checkout makes a key once and keeps it."""
+    """Return WEBHOOKS_MASTER_KEYS, or a generated and stored key in development."""
     keys: list[str] = env.list("WEBHOOKS_MASTER_KEYS", default=[])
-    return keys or ([kept_secret(DATA / "master_key")] if DEBUG else [])
+    return keys or ([get_or_create_secret(DATA / "master_key")] if DEBUG else [])
 
 
-# What the shop's payment provider signs its webhooks with.
+# The signing secret for inbound Stripe webhooks.
 STRIPE_SECRET = env.str("STRIPE_WEBHOOK_SECRET", default="")
 
 WEBHOOKS = {
     "MASTER_KEYS": master_keys(),
-    # Whose webhooks a customer sees on the portal.
-    "ACTOR_RESOLVER": "project.shop.visitors.actor_of",
+    # Maps a logged-in customer to their tenant in the portal.
+    "ACTOR_RESOLVER": "project.shop.visitors.resolve_actor",
     # Receivers on this machine, such as http://localhost:9000/.
     "DEV_RECEIVERS": DEBUG,
     "ALLOW_HOSTS": env.list("WEBHOOKS_ALLOW_HOSTS", default=[]),
@@ -169,6 +169,6 @@ WEBHOOKS = {
     "QUEUE": env.str("WEBHOOKS_QUEUE", default="") or "celery",
     "DESTINATIONS": env.list("WEBHOOKS_DESTINATIONS", default=["rabbitmq", "redis"] if DEBUG else []),
     "INBOUND_SECRETS": {"stripe": STRIPE_SECRET} if STRIPE_SECRET else {},
-    # Somebody who tries it out wants to see retries; strangers are spared them.
+    # Allow short retry delays in development only, because they could overload third-party hosts.
     "POLICY_BOUNDS": {"min_wait": 1, "min_probe_wait": 1} if DEBUG else {},
 }

@@ -1,1 +1,1 @@
-"""The demo: the whole product on one screen, from this checkout alone."""
+"""An end-to-end demo that runs from a checkout without external services."""

@@ -1,6 +1,6 @@
-"""The demo proper: `python -m project.demo FOLDER WEB_PORT RECEIVER_PORT DEAD_PORT [--once]`.
+"""The demo's entry point: `python -m project.demo FOLDER WEB_PORT RECEIVER_PORT DEAD_PORT [--once]`.
 
-Started by `manage.py webhooks_demo`, which prepares the folder and the environment.
+`manage.py webhooks_demo` prepares the directory and the environment, and then runs this module.
 """
 
 import argparse
@@ -15,61 +15,61 @@ import django
 from project.demo.environment import Run
 from project.demo.processes import ProcessDied, Processes
 from project.demo.screen import Screen
-from project.demo.waiting import TookTooLong
+from project.demo.waiting import DemoTimeout
 
-INTERRUPTED = 130
-ONCE_SECONDS = 70
+EXIT_INTERRUPTED = 130
+ONCE_TIMEOUT_SECONDS = 70
 LOG_LINES = 15
 
 
 def main() -> int:
-    """Run the demo; return the exit code."""
-    run, once = _arguments()
+    """Run the demo and return its exit status."""
+    run, once = _parse_arguments()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, _leave)
+        signal.signal(number, _raise_interrupt)
     if once:
-        signal.signal(signal.SIGALRM, _too_late)
-        signal.alarm(ONCE_SECONDS)
+        signal.signal(signal.SIGALRM, _raise_timeout)
+        signal.alarm(ONCE_TIMEOUT_SECONDS)
     screen = Screen()
     try:
         django.setup()
-        from project.demo.play import play
+        from project.demo.runner import run_demo
 
         with Processes(run) as processes:
-            return 0 if play(run, processes, screen, once=once) else 1
+            return 0 if run_demo(run, processes, screen, once=once) else 1
     except KeyboardInterrupt:
         screen.end_progress()
-        screen.say("Stopped; nothing is left running.")
-        return INTERRUPTED if once else 0
-    except (TookTooLong, ProcessDied, OSError) as error:
+        screen.write_line("Stopped all demo processes.")
+        return EXIT_INTERRUPTED if once else 0
+    except (DemoTimeout, ProcessDied, OSError) as error:
         screen.end_progress()
-        screen.say(f"The demo did not work: {error}")
+        screen.write_line(f"The demo failed: {error}")
         for log in sorted(run.folder.glob("*.log")):
-            screen.say(f"\n{log.name}:\n{_tail(log)}")
+            screen.write_line(f"\n{log.name}:\n{_read_tail(log)}")
         return 1
     finally:
         shutil.rmtree(run.folder, ignore_errors=True)
 
 
-def _arguments() -> tuple[Run, bool]:
+def _parse_arguments() -> tuple[Run, bool]:
     parser = argparse.ArgumentParser(prog="project.demo")
     parser.add_argument("folder", type=Path)
     for name in ("web_port", "receiver_port", "dead_port"):
         parser.add_argument(name, type=int)
     parser.add_argument("--once", action="store_true")
-    given = parser.parse_args()
-    return Run(given.folder, given.web_port, given.receiver_port, given.dead_port), given.once
+    args = parser.parse_args()
+    return Run(args.folder, args.web_port, args.receiver_port, args.dead_port), args.once
 
 
-def _tail(log: Path) -> str:
+def _read_tail(log: Path) -> str:
     return "\n".join(log.read_text(errors="replace").splitlines()[-LOG_LINES:])
 
 
-def _too_late(number: int, frame: Any) -> NoReturn:
-    raise TookTooLong(f"the whole demo did not end within {ONCE_SECONDS} seconds")
+def _raise_timeout(number: int, frame: Any) -> NoReturn:
+    raise DemoTimeout(f"it did not finish within {ONCE_TIMEOUT_SECONDS} seconds")
 
 
-def _leave(number: int, frame: Any) -> NoReturn:
+def _raise_interrupt(number: int, frame: Any) -> NoReturn:
     raise KeyboardInterrupt
 
 

@@ -1,4 +1,4 @@
-"""The app config of the demo; it only brings the command `webhooks_demo`."""
+"""App configuration for the demo, which provides the `webhooks_demo` command."""
 
 from django.apps import AppConfig
 

@@ -1,4 +1,4 @@
-"""What a customer's programmer does over the REST API: register an address once, ask for what was missed."""
+"""An HTTP client that calls the REST API as a customer would, and simulates Stripe."""
 
 import hmac
 import json
@@ -10,64 +10,51 @@ from typing import Any
 
 from project.demo.customers import Consumer
 
-SECONDS = 10
+TIMEOUT_SECONDS = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """Speaks to the API at `site` with an API key."""
+    """Calls the API at `site` with an API key. All methods raise HTTPError for an error response."""
 
     site: str
     key: str
 
     def register(self, consumer: Consumer, port: int) -> dict[str, Any]:
-        """Register a consumer; return the API's answer, which holds the secret for the first and last time.
+        """Register a consumer's endpoint.
 
-        Raises:
-            urllib.error.HTTPError: the API refused.
+        Return the response, which is the only one to include the secret.
         """
-        wanted = {
-            "url": address(consumer, port),
+        payload = {
+            "url": build_url(consumer, port),
             "events": ["order.*"],
-            "description": f"{consumer.name} {consumer.habit}",
+            "description": f"{consumer.name} orders",
             "policy_overrides": {"waits": list(consumer.waits), **consumer.policy},
             "ordering": consumer.ordering,
         }
         if consumer.tenant:
-            wanted["tenant_id"] = consumer.tenant
-        return self._post("webhooks", wanted)
+            payload["tenant_id"] = consumer.tenant
+        return self._post("webhooks", payload)
 
     def register_queue(self, consumer: Consumer, port: int) -> None:
-        """Have a consumer's messages written to its own queue as well.
-
-        Raises:
-            urllib.error.HTTPError: the API refused.
-        """
+        """Register a Redis stream as an additional destination for the consumer."""
         url = f"redis://queue.{consumer.tenant}.localhost:{port}/orders"
-        wanted = {"url": url, "events": ["order.*"], "tenant_id": consumer.tenant}
-        self._post("webhooks", {**wanted, "description": f"{consumer.name}'s queue"})
+        payload = {"url": url, "events": ["order.*"], "tenant_id": consumer.tenant}
+        self._post("webhooks", {**payload, "description": f"{consumer.name}'s queue"})
 
     def pay(self, order: int) -> None:
-        """Tell the shop as Stripe does that an order is paid.
-
-        Raises:
-            urllib.error.HTTPError: the shop refused, for example the signature.
-        """
-        told = {"metadata": {"order": order}}
-        event = {"id": f"evt_{order}", "type": "payment_intent.succeeded", "data": {"object": told}}
+        """Send the shop a signed Stripe webhook that reports a payment for the order."""
+        payment_intent = {"metadata": {"order": order}}
+        event = {"id": f"evt_{order}", "type": "payment_intent.succeeded", "data": {"object": payment_intent}}
         body, now = json.dumps(event).encode(), int(time.time())
         key = os.environ["STRIPE_WEBHOOK_SECRET"].encode()
         signature = hmac.digest(key, f"{now}.".encode() + body, "sha256").hex()
         headers = {"Stripe-Signature": f"t={now},v1={signature}", "Content-Type": "application/json"}
         request = urllib.request.Request(f"{self.site}/webhooks/in/stripe/", data=body, headers=headers)
-        urllib.request.urlopen(request, timeout=SECONDS).close()
+        urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS).close()
 
     def recover(self, webhook_id: str, since: str) -> dict[str, Any]:
-        """Ask for everything that a webhook lacks since a moment; return the job that the API began.
-
-        Raises:
-            urllib.error.HTTPError: the API refused.
-        """
+        """Start recovering the events that an endpoint missed, and return the job."""
         return self._post(f"webhooks/{webhook_id}/recover", {"since": since})
 
     def _post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -76,11 +63,11 @@ class Client:
             data=json.dumps(body).encode(),
             headers={"Authorization": f"Bearer {self.key}", "Content-Type": "application/json"},
         )
-        with urllib.request.urlopen(request, timeout=SECONDS) as reply:
-            answer: dict[str, Any] = json.load(reply)
-        return answer
+        with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
+            data: dict[str, Any] = json.load(response)
+        return data
 
 
-def address(consumer: Consumer, port: int) -> str:
-    """Return where a consumer wants its messages."""
+def build_url(consumer: Consumer, port: int) -> str:
+    """Return a consumer's endpoint URL."""
     return f"https://{consumer.host}:{port}/orders"

@@ -1,4 +1,4 @@
-"""What one run of the demo needs before Django starts: a folder, ports, certificates, variables."""
+"""Prepare a demo run's directory, ports, certificates and environment before Django starts."""
 
 import base64
 import contextlib
@@ -16,8 +16,16 @@ import certifi
 import trustme
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-FAVOURITE_PORT = 8000
-OURS = ("DATABASE_URL", "CELERY_BROKER_URL", "CACHE_URL", "ALLOWED_HOSTS", "DEBUG", "DJANGO_", "WEBHOOKS_")
+DEFAULT_PORT = 8000
+PROJECT_VARIABLE_PREFIXES = (
+    "DATABASE_URL",
+    "CELERY_BROKER_URL",
+    "CACHE_URL",
+    "ALLOWED_HOSTS",
+    "DEBUG",
+    "DJANGO_",
+    "WEBHOOKS_",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,40 +39,42 @@ class Run:
 
     @property
     def site(self) -> str:
-        """Where the web pages and the API are."""
+        """The base URL of the web server."""
         return f"http://127.0.0.1:{self.web_port}"
 
     @property
     def certificate(self) -> Path:
-        """PEM file with the key and the chain of the customers' systems."""
+        """The PEM file with the receivers' private key and certificate chain."""
         return self.folder / "customers.pem"
 
     @property
     def ca_bundle(self) -> Path:
-        """PEM file with the usual authorities and this run's own."""
+        """The PEM file with the public certificate authorities and this run's own."""
         return self.folder / "authorities.pem"
 
 
 def prepare(hosts: Iterable[str], *, once: bool) -> Run:
-    """Make the folder of a new run, with certificates for the customers' host names.
+    """Create a run's directory and a certificate for the receivers' host names.
 
-    Only a run that people look at asks for the favourite port.
+    Only an interactive run tries to use DEFAULT_PORT.
     """
     (ROOT / "data").mkdir(exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="demo-", dir=ROOT / "data"))
-    web, receiver, dead = free_ports(0 if once or not _claims_favourite() else FAVOURITE_PORT)
+    web, receiver, dead = free_ports(0 if once or not _reserve_default_port() else DEFAULT_PORT)
     run = Run(folder, web, receiver, dead)
     authority = trustme.CA()
     authority.issue_cert(*hosts).private_key_and_cert_chain_pem.write_to_path(str(run.certificate))
-    # With the usual authorities kept, an address of your own can be registered in the demo as well.
+    # Include the public certificate authorities, so that users can also register their own URLs.
     run.ca_bundle.write_bytes(Path(certifi.where()).read_bytes() + b"\n" + authority.cert_pem.bytes())
     return run
 
 
-def variables(run: Run) -> dict[str, str]:
-    """Return the environment of every process of the run: ours, and nothing of ours that was set outside."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(OURS)}
-    return kept | {
+def build_environment(run: Run) -> dict[str, str]:
+    """Return the environment for the demo's processes, ignoring inherited project settings."""
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith(PROJECT_VARIABLE_PREFIXES)
+    }
+    return inherited | {
         "DEBUG": "true",
         "DATABASE_URL": f"sqlite:///{run.folder / 'db.sqlite3'}",
         "CELERY_BROKER_URL": f"filesystem://{run.folder / 'broker'}",
@@ -77,28 +87,28 @@ def variables(run: Run) -> dict[str, str]:
     }
 
 
-def command(run: Run, *, once: bool) -> list[str]:
-    """Return the command line of the demo proper."""
+def build_command(run: Run, *, once: bool) -> list[str]:
+    """Return the command that runs the demo."""
     ports = [str(port) for port in (run.web_port, run.receiver_port, run.dead_port)]
     return [sys.executable, "-m", "project.demo", str(run.folder), *ports, *(["--once"] if once else [])]
 
 
-def free_ports(favourite: int) -> tuple[int, int, int]:
-    """Return three free loopback ports; the first is `favourite` (0 = any) when nobody has it."""
+def free_ports(preferred: int) -> tuple[int, int, int]:
+    """Return three free loopback ports. The first is `preferred` if that is nonzero and available."""
     with contextlib.ExitStack() as stack:
         probes = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for probe, wanted in zip(probes, (favourite, 0, 0), strict=True):
+        for probe, port in zip(probes, (preferred, 0, 0), strict=True):
             try:
-                probe.bind(("127.0.0.1", wanted))
+                probe.bind(("127.0.0.1", port))
             except OSError:
                 probe.bind(("127.0.0.1", 0))
         web, receiver, dead = [int(probe.getsockname()[1]) for probe in probes]
     return web, receiver, dead
 
 
-def _claims_favourite() -> bool:
-    """Whether no other demo has, or is about to take, the favourite port; kept until this process ends."""
-    lock = os.open(ROOT / "data" / f"port-{FAVOURITE_PORT}.lock", os.O_CREAT | os.O_RDWR)
+def _reserve_default_port() -> bool:
+    """Try to reserve DEFAULT_PORT against other demo runs. The lock lasts until this process exits."""
+    lock = os.open(ROOT / "data" / f"port-{DEFAULT_PORT}.lock", os.O_CREAT | os.O_RDWR)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:

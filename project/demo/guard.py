@@ -1,4 +1,7 @@
-"""Ends a demo whose main process is gone: `guard.py FOLDER`; stdin names process groups, "done" ends it."""
+"""A watchdog that cleans up if the demo's main process is killed: `guard.py FOLDER`.
+
+It reads one process group ID per line from stdin. The line "done" makes it exit without cleaning up.
+"""
 
 import contextlib
 import os
@@ -8,7 +11,7 @@ import sys
 
 
 def main(folder: str) -> None:
-    """Read until stdin closes; then kill every group that was named and remove the folder."""
+    """Wait for stdin to close, then kill the process groups and remove the directory."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     groups: list[int] = []

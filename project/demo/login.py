@@ -1,4 +1,4 @@
-"""The database of a run, and who may enter: an administrator and an API key."""
+"""Create the demo's database tables and credentials."""
 
 import secrets
 from dataclasses import dataclass
@@ -14,17 +14,17 @@ USER = "admin"
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """What opens the admin and the REST API; shown on the terminal, stored as hashes only."""
+    """The admin password and the API key. The database stores only their hashes."""
 
     password: str
     key: str
 
 
-def make_login() -> Login:
-    """Make the tables, an administrator with a random password, and an API key for the whole platform."""
+def create_login() -> Login:
+    """Run the migrations, then create a superuser and a platform API key."""
     call_command("migrate", verbosity=0, interactive=False)
     password = secrets.token_urlsafe(9)
     get_user_model().objects.create_superuser(USER, "", password)
-    me = operator("command", "webhooks_demo")
-    created = create_api_key(me, scope="platform", permissions=PERMISSIONS, name="demo")
+    actor = operator("command", "webhooks_demo")
+    created = create_api_key(actor, scope="platform", permissions=PERMISSIONS, name="demo")
     return Login(password, created.key)

@@ -1,4 +1,4 @@
-"""The three processes of the demo: web pages, sender, clock. They end with this one, however it ends."""
+"""Manage the demo's web server, Celery worker and Celery beat. They always stop when the demo exits."""
 
 import contextlib
 import os
@@ -18,11 +18,11 @@ STOP_SECONDS = 6.0
 
 
 class ProcessDied(RuntimeError):
-    """A process of the demo ended by itself."""
+    """One of the demo's processes exited unexpectedly."""
 
 
 class Processes:
-    """Starts processes in groups of their own and stops them all at the end of the `with` block."""
+    """A context manager that starts each process in its own group and stops them all on exit."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -31,16 +31,16 @@ class Processes:
         self._guard = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
     def start_all(self) -> None:
-        """Start web pages, sender and clock."""
+        """Start the web server, the worker and beat."""
         self.start("web", "manage.py", "runserver", "--noreload", f"127.0.0.1:{self._run.web_port}")
-        # The file broker and SQLite gain nothing from a second process; the sender has threads of its own.
+        # One worker process is enough with SQLite and the filesystem broker. It sends requests in threads.
         celery = ["-m", "celery", "-A", "project"]
         quiet = ["--without-gossip", "--without-mingle", "--without-heartbeat"]
-        self.start("sender", *celery, "worker", "--pool", "solo", "-Q", QUEUES, "-l", "INFO", *quiet)
-        self.start("clock", *celery, "beat", "-l", "INFO", "-s", str(self._run.folder / "beat-schedule"))
+        self.start("worker", *celery, "worker", "--pool", "solo", "-Q", QUEUES, "-l", "INFO", *quiet)
+        self.start("beat", *celery, "beat", "-l", "INFO", "-s", str(self._run.folder / "beat-schedule"))
 
     def start(self, name: str, *arguments: str) -> None:
-        """Start one Python process whose output goes to `NAME.log` of the run's folder."""
+        """Start a Python process that logs to `NAME.log` in the run's directory."""
         with (self._run.folder / f"{name}.log").open("wb") as out:
             process = subprocess.Popen(
                 [sys.executable, *arguments],
@@ -51,16 +51,16 @@ class Processes:
                 start_new_session=True,
             )
         self._running[name] = process
-        self._tell_guard(f"{process.pid}\n")
+        self._notify_guard(f"{process.pid}\n")
 
     def check(self) -> None:
-        """Raise ProcessDied when a process has ended."""
+        """Raise ProcessDied if a process has exited."""
         for name, process in self._running.items():
             if process.poll() is not None:
-                raise ProcessDied(f"the {name} ended with code {process.returncode}")
+                raise ProcessDied(f"the {name} process exited with status {process.returncode}")
 
     def stop(self) -> None:
-        """Ask every process to end, kill what has not after a few seconds."""
+        """Send SIGTERM to all processes, and kill those that are still running after a timeout."""
         for process in self._running.values():
             self._signal(process, signal.SIGTERM)
         deadline = time.monotonic() + STOP_SECONDS
@@ -69,14 +69,14 @@ class Processes:
                 process.wait(max(0.0, deadline - time.monotonic()))
             self._signal(process, signal.SIGKILL)
             process.wait()
-        self._tell_guard("done\n")
+        self._notify_guard("done\n")
         self._guard.communicate()
 
     def _signal(self, process: subprocess.Popen[bytes], number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, number)
 
-    def _tell_guard(self, text: str) -> None:
+    def _notify_guard(self, text: str) -> None:
         pipe = self._guard.stdin
         if pipe is not None:
             with contextlib.suppress(BrokenPipeError):

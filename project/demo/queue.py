@@ -1,4 +1,4 @@
-"""A customer's Redis, as far as a sender sees it: it takes the entries of a stream, and keeps them here."""
+"""A minimal fake Redis server that stores stream entries in memory."""
 
 import socketserver
 import threading
@@ -6,7 +6,7 @@ from typing import BinaryIO
 
 
 class Queue:
-    """Serves on a loopback port of its own, until it is stopped."""
+    """Listens on a free loopback port until it is stopped."""
 
     def __init__(self) -> None:
         self._entries: list[dict[str, str]] = []
@@ -24,8 +24,8 @@ class Queue:
         """Return the fields of all entries, the oldest first."""
         return list(self._entries)
 
-    def _answer(self, command: list[str]) -> str:
-        """Do a command; all but XADD only prepare the connection."""
+    def _execute(self, command: list[str]) -> str:
+        """Execute a command and return the reply. Commands other than XADD are acknowledged and ignored."""
         if command[0].upper() != "XADD":
             return "+OK"
         fields = command[command.index("*") + 1 :]
@@ -34,21 +34,21 @@ class Queue:
         return f"${len(entry_id)}\r\n{entry_id}"
 
     def _handler(self) -> type[socketserver.StreamRequestHandler]:
-        answer = self._answer
+        execute = self._execute
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
-                while command := _read(self.rfile):
-                    self.wfile.write(f"{answer(command)}\r\n".encode())
+                while command := _read_command(self.rfile):
+                    self.wfile.write(f"{execute(command)}\r\n".encode())
 
         return Handler
 
 
-def _read(stream: BinaryIO) -> list[str]:
-    """Read a command: a number of texts, each behind its length; [] at the end."""
+def _read_command(stream: BinaryIO) -> list[str]:
+    """Read a RESP array of bulk strings. Return an empty list when the connection closes."""
     count = int(stream.readline()[1:] or 0)
-    texts = []
+    arguments = []
     for _ in range(count):
         size = int(stream.readline()[1:])
-        texts.append(stream.read(size + 2)[:-2].decode())
-    return texts
+        arguments.append(stream.read(size + 2)[:-2].decode())
+    return arguments

@@ -1,4 +1,4 @@
-"""The customers' systems: one HTTPS server on loopback that checks every message as a customer would."""
+"""A local HTTPS server that simulates the customers' endpoints and verifies each signature."""
 
 import json
 import ssl
@@ -12,25 +12,26 @@ from typing import Any
 
 from standardwebhooks import Webhook, WebhookVerificationError
 
-BROKEN = 503
-FORGED = 401
+UNAVAILABLE = 503
+UNAUTHORIZED = 401
 IDLE_SECONDS = 30
 
 
 @dataclass(frozen=True, slots=True)
-class Arrival:
-    """One request as a customer saw it.
+class ReceivedRequest:
+    """A request that the receiver handled.
 
-    `verified`: the official library accepts signature and time. `comeback`: the first that was accepted after
-    a breakdown.
+    Attributes:
+        verified: Whether the standardwebhooks library accepted the signature and timestamp.
+        ends_outage: Whether this is the first successful request after an outage.
     """
 
     host: str
     event: dict[str, Any]
     attempt: int
     verified: bool
-    answer: int
-    comeback: bool = False
+    status: int
+    ends_outage: bool = False
 
     @property
     def type(self) -> str:
@@ -39,97 +40,99 @@ class Arrival:
 
     @property
     def order(self) -> int:
-        """The number of the order that the event is about; 0 when it is about none."""
+        """The event's order number, or 0 if it has none."""
         return int(self.event.get("data", {}).get("order", 0))
 
 
 class Receiver:
-    """Answers for all customers, told apart by host name.
+    """Serves all endpoints, distinguishing them by the Host header.
 
     Args:
-        port: loopback port to listen on.
-        dead_port: one where nobody answers until `switch_on`.
-        certificate: PEM file with key and chain for the customers' names.
-        on_arrival: called from the server's threads with every arrival.
+        port: The loopback port to listen on.
+        dead_port: A port that refuses connections until `open_dead_port()` is called.
+        certificate: A PEM file with the private key and certificate chain.
+        on_request: Called in a server thread for each request.
     """
 
     def __init__(
-        self, port: int, dead_port: int, certificate: Path, on_arrival: Callable[[Arrival], None]
+        self, port: int, dead_port: int, certificate: Path, on_request: Callable[[ReceivedRequest], None]
     ) -> None:
         self.port, self.dead_port = port, dead_port
         self.secrets: dict[str, str] = {}
-        self._arrivals: list[Arrival] = []
-        self._refusals: dict[str, int] = {}
-        self._stumbles: dict[str, int] = {}
+        self._requests: list[ReceivedRequest] = []
+        self._failures_per_event: dict[str, int] = {}
+        self._initial_failures: dict[str, int] = {}
         self._down: set[str] = set()
-        self._mended: set[str] = set()
+        self._restored: set[str] = set()
         self._seen: Counter[tuple[str, str]] = Counter()
         self._lock = threading.Lock()
-        self._on_arrival = on_arrival
+        self._on_request = on_request
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(certificate)
-        self._server, self._sleeping = (_Server(self, each, context) for each in (port, dead_port))
+        self._server, self._offline_server = (_Server(self, each, context) for each in (port, dead_port))
 
     def start(self) -> None:
         """Serve from a daemon thread."""
         self._server.serve()
 
-    def switch_on(self) -> None:
-        """Answer at the dead port too."""
-        self._sleeping.serve()
+    def open_dead_port(self) -> None:
+        """Start accepting connections on `dead_port`."""
+        self._offline_server.serve()
 
     def stop(self) -> None:
         """Stop listening."""
         self._server.close()
-        self._sleeping.close()
+        self._offline_server.close()
 
-    def behave(self, host: str, *, refusals: int = 0, stumbles: int = 0) -> None:
-        """Let a customer refuse so many requests of every message, and the first so many of all."""
-        self._refusals[host], self._stumbles[host] = refusals, stumbles
+    def configure_failures(
+        self, host: str, *, failures_per_event: int = 0, initial_failures: int = 0
+    ) -> None:
+        """Set how many requests to a host fail, for each event and at the start."""
+        self._failures_per_event[host], self._initial_failures[host] = failures_per_event, initial_failures
 
-    def break_down(self, host: str) -> None:
-        """Let a customer refuse everything, until it is mended."""
+    def start_outage(self, host: str) -> None:
+        """Respond to all of a host's requests with HTTP 503."""
         with self._lock:
             self._down.add(host)
 
-    def mend(self, host: str) -> None:
-        """Let a customer accept messages again."""
+    def end_outage(self, host: str) -> None:
+        """Make a host accept requests again."""
         with self._lock:
             self._down.remove(host)
-            self._mended.add(host)
+            self._restored.add(host)
 
-    def arrivals(self) -> list[Arrival]:
+    def requests(self) -> list[ReceivedRequest]:
         """Return every request so far, oldest first."""
         with self._lock:
-            return list(self._arrivals)
+            return list(self._requests)
 
     def handle(self, host: str, headers: dict[str, str], body: bytes) -> int:
-        """Check a message and return the HTTP status that the customer answers."""
-        verified = self._verified(host, headers, body)
+        """Verify and record a request, and return the response status."""
+        verified = self._verify(host, headers, body)
         with self._lock:
-            answer = self._answer(host, headers.get("webhook-id", "")) if verified else FORGED
-            arrival = Arrival(
+            status = self._choose_status(host, headers.get("webhook-id", "")) if verified else UNAUTHORIZED
+            request = ReceivedRequest(
                 host=host,
                 event=json.loads(body) if verified else {},
                 attempt=int(headers.get("webhook-attempt", "0")),
                 verified=verified,
-                answer=answer,
-                comeback=answer == 200 and host in self._mended,
+                status=status,
+                ends_outage=status == 200 and host in self._restored,
             )
-            if arrival.comeback:
-                self._mended.remove(host)
-            self._arrivals.append(arrival)
-        self._on_arrival(arrival)
-        return answer
+            if request.ends_outage:
+                self._restored.remove(host)
+            self._requests.append(request)
+        self._on_request(request)
+        return status
 
-    def _answer(self, host: str, message: str) -> int:
-        self._seen[host, message] += 1
+    def _choose_status(self, host: str, event_id: str) -> int:
+        self._seen[host, event_id] += 1
         self._seen[host, ""] += 1
-        stumbles = self._seen[host, ""] <= self._stumbles.get(host, 0)
-        refuses = self._seen[host, message] <= self._refusals.get(host, 0)
-        return BROKEN if host in self._down or stumbles or refuses else 200
+        fails_initially = self._seen[host, ""] <= self._initial_failures.get(host, 0)
+        fails_for_event = self._seen[host, event_id] <= self._failures_per_event.get(host, 0)
+        return UNAVAILABLE if host in self._down or fails_initially or fails_for_event else 200
 
-    def _verified(self, host: str, headers: dict[str, str], body: bytes) -> bool:
+    def _verify(self, host: str, headers: dict[str, str], body: bytes) -> bool:
         try:
             Webhook(self.secrets[host]).verify(body, headers)
         except (KeyError, ValueError, WebhookVerificationError):
@@ -138,7 +141,7 @@ class Receiver:
 
 
 class _Server(ThreadingHTTPServer):
-    """Keeps its port from the start; connections are refused until it serves."""
+    """Binds its port immediately, but refuses connections until `serve()` is called."""
 
     daemon_threads = True
 
@@ -152,19 +155,19 @@ class _Server(ThreadingHTTPServer):
     def serve(self) -> None:
         """Serve from a daemon thread."""
         self.server_activate()
-        # The handshake happens in the connection's own thread, so a silent client holds up nobody.
+        # The handshake runs in the connection's thread, so that a stalled client cannot block others.
         self.socket = self._context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self._thread = threading.Thread(target=self.serve_forever, name="customers", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
-        """Stop serving, if it did, and free the port."""
+        """Stop the server if it is running, and release the port."""
         if self._thread is not None:
             self.shutdown()
         self.server_close()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A client that hangs up is the sender's business, not the terminal's."""
+        """Suppress tracebacks from clients that disconnect."""
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -181,4 +184,4 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *args: Any) -> None:
-        """Stay silent: the demo tells what arrived in its own words."""
+        """Suppress the access log."""

@@ -1,4 +1,4 @@
-"""What the demo shows: lines, and one progress line that is rewritten in place on a terminal."""
+"""Console output with a progress line that is updated in place on a terminal."""
 
 import sys
 import threading
@@ -6,7 +6,7 @@ from typing import TextIO
 
 
 class Screen:
-    """Writes for people; any thread may call it. Off a terminal, every progress is a line of its own."""
+    """Thread-safe output. If the stream is not a terminal, only the final progress line is written."""
 
     def __init__(self, out: TextIO | None = None) -> None:
         self._out = out or sys.stdout
@@ -14,25 +14,26 @@ class Screen:
         self._lock = threading.Lock()
         self._progress = ""
 
-    def say(self, text: str = "") -> None:
+    def write_line(self, text: str = "") -> None:
         """Write a line, above the progress line if there is one."""
         with self._lock:
             shown = self._progress if self._terminal else ""
             self._write(f"{self._erase() if shown else ''}{text}\n{shown}")
 
     def progress(self, text: str) -> None:
-        """Show how far things are; the same text twice is shown once."""
+        """Update the progress line if its text has changed."""
         with self._lock:
             if text == self._progress:
                 return
-            self._write(f"{self._erase()}{text}" if self._terminal else f"{text}\n")
+            if self._terminal:
+                self._write(f"{self._erase()}{text}")
             self._progress = text
 
     def end_progress(self) -> None:
-        """Leave the progress line as it stands."""
+        """Finish the progress line, keeping its last text in the output."""
         with self._lock:
-            if self._progress and self._terminal:
-                self._write("\n")
+            if self._progress:
+                self._write("\n" if self._terminal else f"{self._progress}\n")
             self._progress = ""
 
     def _erase(self) -> str:

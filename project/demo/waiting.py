@@ -3,21 +3,17 @@
 import time
 from collections.abc import Callable
 
-EVERY = 0.1
+POLL_SECONDS = 0.1
 
 
-class TookTooLong(RuntimeError):
-    """Something did not happen in time."""
+class DemoTimeout(RuntimeError):
+    """A condition was not met before the timeout."""
 
 
-def wait_for(happened: Callable[[], bool], what: str, *, seconds: float) -> None:
-    """Poll until `happened()` is true.
-
-    Raises:
-        TookTooLong: `seconds` went by; the message says that `what` did not happen.
-    """
+def wait_for(condition: Callable[[], bool], description: str, *, seconds: float) -> None:
+    """Poll until `condition()` returns true. Raise DemoTimeout after `seconds`."""
     deadline = time.monotonic() + seconds
-    while not happened():
+    while not condition():
         if time.monotonic() > deadline:
-            raise TookTooLong(f"{what} did not happen within {seconds:.0f} seconds")
-        time.sleep(EVERY)
+            raise DemoTimeout(f"timed out after {seconds:.0f} seconds waiting for {description}")
+        time.sleep(POLL_SECONDS)

@@ -1,1 +1,1 @@
-"""A fake shop: what a host project has and tells its customers about."""
+"""An example shop app that emits order events."""

@@ -14,7 +14,7 @@ class CustomerAdmin(admin.ModelAdmin):
 
 @admin.register(Order)
 class OrderAdmin(admin.ModelAdmin):
-    """Orders; a change made here is not an event, the services are where events come from."""
+    """Changes made here do not emit events. Only the functions in `services` do."""
 
     list_display = ["id", "customer", "item", "total", "status", "placed_at"]
     list_filter = ["status"]

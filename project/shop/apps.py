@@ -11,5 +11,5 @@ class ShopConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Register what handles the webhooks of others."""
+        """Register the inbound webhook handlers."""
         from project.shop import payments  # noqa: F401

@@ -1,10 +1,10 @@
-"""The shop's own tables; nothing in them knows about webhooks."""
+"""The shop's models. They do not depend on webhooks_app."""
 
 from django.db import models
 
 
 class Customer(models.Model):
-    """A company that buys here; in the words of the webhook sender, a tenant."""
+    """A company that buys from the shop. Its ID is used as the tenant ID."""
 
     id = models.SlugField(primary_key=True, max_length=40)
     name = models.CharField(max_length=100)

@@ -1,4 +1,4 @@
-"""What the payment provider tells the shop: a paid order. Its webhooks come in at webhooks/in/stripe/."""
+"""Handle Stripe's payment webhooks, which arrive at webhooks/in/stripe/."""
 
 from project.shop.models import Order
 from project.shop.services import pay_order
@@ -6,8 +6,8 @@ from webhooks_app.inbound import InboundWebhook, webhook_handler
 
 
 @webhook_handler("stripe", "payment_intent.succeeded")
-def note_payment(webhook: InboundWebhook) -> None:
-    """Mark the order as paid; once, however often this is called."""
+def record_payment(webhook: InboundWebhook) -> None:
+    """Mark the order as paid. The handler is idempotent because it can be called more than once."""
     number = webhook.data["data"]["object"]["metadata"]["order"]
     order = Order.objects.get(pk=number)
     if order.status != Order.Status.PAID:

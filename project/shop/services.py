@@ -1,4 +1,4 @@
-"""What the shop does. Each change and the event about it share one transaction: both happen or neither."""
+"""The shop's business logic. Each change is committed in the same transaction as its event."""
 
 from decimal import Decimal
 
@@ -14,14 +14,18 @@ class OutOfStock(Exception):
 
 @transaction.atomic
 def place_order(customer: Customer, item: str, total: Decimal, *, in_stock: bool = True) -> Order:
-    """Record an order and tell the customer's systems.
+    """Create an order and emit `order.placed`.
 
     Raises:
-        OutOfStock: nothing is recorded and nobody is told, although the event had been emitted already.
+        OutOfStock: The item is unavailable. Both the order and the event are rolled back.
     """
     order = Order.objects.create(customer=customer, item=item, total=total)
     emit(
-        "order.placed", describe(order), tenant=customer.pk, owner=("order", str(order.pk)), subject=order.pk
+        "order.placed",
+        serialize_order(order),
+        tenant=customer.pk,
+        owner=("order", str(order.pk)),
+        subject=order.pk,
     )
     if not in_stock:
         raise OutOfStock(item)
@@ -30,18 +34,18 @@ def place_order(customer: Customer, item: str, total: Decimal, *, in_stock: bool
 
 @transaction.atomic
 def pay_order(order: Order) -> None:
-    """Mark an order as paid and tell the customer's systems."""
+    """Mark an order as paid and emit `order.paid`."""
     order.status = Order.Status.PAID
     order.save(update_fields=["status"])
     emit(
         "order.paid",
-        describe(order),
+        serialize_order(order),
         tenant=order.customer_id,
         owner=("order", str(order.pk)),
         subject=order.pk,
     )
 
 
-def describe(order: Order) -> dict[str, object]:
-    """Return the data of an event about an order."""
+def serialize_order(order: Order) -> dict[str, object]:
+    """Return the payload of an order event."""
     return {"order": order.pk, "item": order.item, "total": order.total, "status": order.status}

@@ -1,4 +1,4 @@
-"""The shop's customers on its pages: who they are to the webhook sender, and a link that lets one in."""
+"""Portal access for the shop's customers: the actor resolver and login links."""
 
 from django.apps import apps
 from django.contrib.auth import get_user_model, login
@@ -9,11 +9,11 @@ from django.shortcuts import redirect
 from webhooks_app import Actor
 
 SALT = "shop.customer"
-A_DAY = 24 * 3600
+LINK_MAX_AGE_SECONDS = 24 * 3600
 
 
-def actor_of(request: HttpRequest) -> Actor | None:
-    """Return the customer that a user is named after; the staff and API keys are none."""
+def resolve_actor(request: HttpRequest) -> Actor | None:
+    """Return the actor for the customer whose ID is the username, or None for staff and API requests."""
     if "Authorization" in request.headers or not request.user.is_authenticated or request.user.is_staff:
         return None
     name = request.user.get_username()
@@ -22,17 +22,17 @@ def actor_of(request: HttpRequest) -> Actor | None:
     return Actor("customer", str(request.user.pk), "tenant", name, permissions={"webhooks:manage"})
 
 
-def link_for(customer_id: str) -> str:
-    """Return the path of a link that is good for a day; a real shop has a login instead."""
+def build_login_link(customer_id: str) -> str:
+    """Return a login link that is valid for one day. A real shop would use its own login page."""
     return f"/customer/{signing.dumps(customer_id, salt=SALT)}/"
 
 
-def enter(request: HttpRequest, token: str) -> HttpResponse:
-    """Log a customer in and show its webhooks."""
+def log_in_customer(request: HttpRequest, token: str) -> HttpResponse:
+    """Log in the customer and redirect to the portal."""
     try:
-        name = signing.loads(token, salt=SALT, max_age=A_DAY)
+        name = signing.loads(token, salt=SALT, max_age=LINK_MAX_AGE_SECONDS)
     except signing.BadSignature:
-        return HttpResponseForbidden("This link is not valid any more.")
+        return HttpResponseForbidden("This link is invalid or has expired.")
     user, _ = get_user_model().objects.get_or_create(username=name)
     login(request, user, backend="django.contrib.auth.backends.ModelBackend")
     return redirect("webhooks_portal:webhooks")

@@ -16,7 +16,7 @@ from tests.patience import PATIENCE
 from tests.structure.sources import ROOT
 
 pytestmark = pytest.mark.e2e
-PROMISES = 8
+CHECK_COUNT = 8
 
 
 def folders() -> set[Path]:
@@ -70,7 +70,7 @@ def folder_of_running(demo: subprocess.Popen[str], before: set[Path]) -> Path:
     """Read the demo's output until its programs run; return its folder."""
     assert demo.stdout is not None
     for line in demo.stdout:
-        if line.startswith("Each customer"):
+        if line.startswith("Registering endpoints"):
             break
     [folder] = folders() - before
     assert len(processes_of(folder)) >= 4
@@ -92,9 +92,11 @@ def test_it_runs_through_and_proves_everything() -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert time.monotonic() - started < 80
-    assert done.stdout.count("✓") == PROMISES
-    assert "34 of 34 messages arrived and checked · 0 waiting for another try · 0 given up" in done.stdout
-    assert done.stdout.count("it is well again") == 2
+    assert done.stdout.count("✓") == CHECK_COUNT
+    assert "34 of 34 delivered · 0 retrying · 0 failed" in done.stdout
+    assert done.stdout.count("is healthy again") == 2
+    assert "attempt 1 HTTP 503, attempt 2 HTTP 503, attempt 3 HTTP 200" in done.stdout
+    assert len(done.stdout.splitlines()) <= 40
     assert "whsec_" not in done.stdout
     assert folders() == before
 
@@ -104,7 +106,7 @@ def test_a_signal_ends_everything(demo: subprocess.Popen[str], number: signal.Si
     folder = folder_of_running(demo, folders())
     demo.send_signal(number)
     assert demo.stdout is not None
-    assert "nothing is left running" in demo.stdout.read()
+    assert "Stopped all demo processes" in demo.stdout.read()
     assert demo.wait(PATIENCE) == 0
     wait_until_gone(folder, PATIENCE)
 

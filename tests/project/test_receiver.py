@@ -13,7 +13,7 @@ import trustme
 from standardwebhooks import Webhook
 
 from project.demo.environment import free_ports
-from project.demo.receiver import Arrival, Receiver
+from project.demo.receiver import ReceivedRequest, Receiver
 
 HOST = "hooks.acme.localhost"
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
@@ -32,7 +32,7 @@ def headers(*, number: int = 1, secret: str = SECRET, event: str = "evt_1") -> d
 
 
 @pytest.fixture
-def seen() -> list[Arrival]:
+def seen() -> list[ReceivedRequest]:
     """What the receiver told."""
     return []
 
@@ -44,7 +44,7 @@ def authority() -> trustme.CA:
 
 
 @pytest.fixture
-def receiver(tmp_path: Path, authority: trustme.CA, seen: list[Arrival]) -> Iterator[Receiver]:
+def receiver(tmp_path: Path, authority: trustme.CA, seen: list[ReceivedRequest]) -> Iterator[Receiver]:
     """A receiver that knows one customer."""
     certificate = tmp_path / "customers.pem"
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(str(certificate))
@@ -56,15 +56,15 @@ def receiver(tmp_path: Path, authority: trustme.CA, seen: list[Arrival]) -> Iter
     made.stop()
 
 
-def test_a_signed_message_is_accepted(receiver: Receiver, seen: list[Arrival]) -> None:
+def test_a_signed_message_is_accepted(receiver: Receiver, seen: list[ReceivedRequest]) -> None:
     assert receiver.handle(HOST, headers(), BODY.encode()) == 200
-    assert seen == receiver.arrivals() == [Arrival(HOST, json.loads(BODY), 1, True, 200)]
+    assert seen == receiver.requests() == [ReceivedRequest(HOST, json.loads(BODY), 1, True, 200)]
 
 
 @pytest.mark.parametrize("body", [BODY.replace("1", "2").encode(), b"", b"\xff"])
 def test_another_body_is_refused(receiver: Receiver, body: bytes) -> None:
     assert receiver.handle(HOST, headers(), body) == 401
-    assert not receiver.arrivals()[0].verified
+    assert not receiver.requests()[0].verified
 
 
 def test_another_secret_host_or_no_signature_is_refused(receiver: Receiver) -> None:
@@ -75,7 +75,7 @@ def test_another_secret_host_or_no_signature_is_refused(receiver: Receiver) -> N
 
 
 def test_a_broken_customer_refuses_each_message_twice(receiver: Receiver) -> None:
-    receiver.behave(HOST, refusals=2)
+    receiver.configure_failures(HOST, failures_per_event=2)
     for event in ("evt_1", "evt_2"):
         answers = [
             receiver.handle(HOST, headers(number=each, event=event), BODY.encode()) for each in (1, 2, 3)
@@ -84,24 +84,26 @@ def test_a_broken_customer_refuses_each_message_twice(receiver: Receiver) -> Non
 
 
 def test_one_that_stumbles_refuses_the_first_request_only(receiver: Receiver) -> None:
-    receiver.behave(HOST, stumbles=1)
+    receiver.configure_failures(HOST, initial_failures=1)
     answers = [receiver.handle(HOST, headers(event=each), BODY.encode()) for each in ("evt_1", "evt_2")]
     assert answers == [503, 200]
 
 
-def test_one_that_broke_down_refuses_until_it_is_mended(receiver: Receiver, seen: list[Arrival]) -> None:
-    receiver.break_down(HOST)
+def test_one_that_broke_down_refuses_until_it_is_mended(
+    receiver: Receiver, seen: list[ReceivedRequest]
+) -> None:
+    receiver.start_outage(HOST)
     answers = [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
-    receiver.mend(HOST)
+    receiver.end_outage(HOST)
     answers += [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
     assert answers == [503, 503, 200, 200]
-    assert [each.comeback for each in seen] == [False, False, True, False]
+    assert [each.ends_outage for each in seen] == [False, False, True, False]
 
 
 def test_nobody_answers_at_the_dead_port_until_it_is_switched_on(receiver: Receiver) -> None:
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", receiver.dead_port), timeout=5)
-    receiver.switch_on()
+    receiver.open_dead_port()
     socket.create_connection(("127.0.0.1", receiver.dead_port), timeout=5).close()
 
 
@@ -118,4 +120,4 @@ def test_it_listens_on_loopback_with_its_certificate(receiver: Receiver, authori
         reply.read()
         assert reply.status == 200
     connection.close()
-    assert [each.attempt for each in receiver.arrivals()] == [1, 2]
+    assert [each.attempt for each in receiver.requests()] == [1, 2]

@@ -13,19 +13,19 @@ class Terminal(io.StringIO):
 
 
 def told(out: io.StringIO) -> str:
-    """Let a screen tell a small story; return what it wrote."""
+    """Let a screen tell a small workload; return what it wrote."""
     screen = Screen(out)
     screen.progress("0 of 2")
     screen.progress("0 of 2")
-    screen.say("first")
+    screen.write_line("first")
     screen.progress("1 of 2")
     screen.end_progress()
-    screen.say("end")
+    screen.write_line("end")
     return out.getvalue()
 
 
 def test_a_log_gets_plain_lines() -> None:
-    assert told(io.StringIO()) == "0 of 2\nfirst\n1 of 2\nend\n"
+    assert told(io.StringIO()) == "first\n1 of 2\nend\n"
 
 
 def test_a_terminal_gets_one_line_in_place_below_the_news() -> None:
@@ -36,5 +36,5 @@ def test_a_terminal_gets_one_line_in_place_below_the_news() -> None:
 def test_a_terminal_that_knows_no_sign_gets_a_question_mark() -> None:
     raw = io.BytesIO()
     out = io.TextIOWrapper(raw, encoding="ascii")
-    Screen(out).say("✓ done")
+    Screen(out).write_line("✓ done")
     assert raw.getvalue() == b"? done\n"

@@ -105,7 +105,7 @@ def test_every_variable_reaches_its_setting(monkeypatch: pytest.MonkeyPatch, tmp
     assert found["CELERY_BROKER_TRANSPORT_OPTIONS"]["data_folder_in"] == str(tmp_path / "broker" / "messages")
     others = {"MASTER_KEYS", "POLICY_BOUNDS"}
     assert {name: value for name, value in found["WEBHOOKS"].items() if name not in others} == {
-        "ACTOR_RESOLVER": "project.shop.visitors.actor_of",
+        "ACTOR_RESOLVER": "project.shop.visitors.resolve_actor",
         "DEV_RECEIVERS": True,
         "ALLOW_HOSTS": ["billing.internal"],
         "ALLOW_NETWORKS": ["10.0.0.0/8", "fd00::/8"],

@@ -1,4 +1,4 @@
-"""`manage.py webhooks_demo`: the whole product on one screen."""
+"""`webhooks_demo`: run the end-to-end demo."""
 
 import os
 from argparse import ArgumentParser
@@ -11,9 +11,9 @@ from project.demo.customers import HOSTS
 
 
 class Command(BaseCommand):
-    """Starts the demo in an environment of its own; the settings of this process are not used."""
+    """Starts the demo in its own environment, without this process's settings."""
 
-    help = "Runs the whole product from this checkout alone and says what happens."
+    help = "Demonstrate delivery, retries, the circuit breaker and recovery with local receivers."
     requires_system_checks: list[str] = []
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -21,12 +21,12 @@ class Command(BaseCommand):
         parser.add_argument(
             "--once",
             action="store_true",
-            help="run through and end: exit code 0 only when everything arrived and was verified",
+            help="Exit after the scenarios. The exit status is 0 only if all checks pass.",
         )
 
     def handle(self, *args: Any, once: bool, **options: Any) -> None:
-        """Prepare a run and become it, so that signals reach it directly."""
+        """Prepare a run and replace this process with it, so that it receives signals directly."""
         run = environment.prepare(HOSTS, once=once)
-        arguments = environment.command(run, once=once)
+        arguments = environment.build_command(run, once=once)
         os.chdir(environment.ROOT)
-        os.execve(arguments[0], arguments, environment.variables(run))
+        os.execve(arguments[0], arguments, environment.build_environment(run))

@@ -1,4 +1,4 @@
-"""Staff who are logged in, names that resolve without DNS, and pages as text."""
+"""Fixtures for logged-in staff users and host names that resolve without DNS."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -29,7 +29,7 @@ def network(settings: Any) -> Iterator[None]:
 
 @pytest.fixture
 def staff(db: None) -> Callable[..., Client]:
-    """Return a function that logs a staff member with some permissions in."""
+    """Return a function that logs in a staff user with the specified permissions."""
 
     def log_in(*permissions: str) -> Client:
         user = get_user_model().objects.create_user(f"clerk-{uuid4().hex}", is_staff=True)

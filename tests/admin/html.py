@@ -1,4 +1,4 @@
-"""Reads forms as a browser does, so that tests send what staff would send."""
+"""Parse forms as a browser does, so that tests submit realistic data."""
 
 from html.parser import HTMLParser
 
@@ -14,7 +14,7 @@ class FormReader(HTMLParser):
         self._text: list[str] = []
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        """Note inputs, open text areas and selects, take chosen options."""
+        """Record input values and selected options, and track the current textarea or select."""
         found = dict(attrs)
         name = found.get("name")
         if tag == "input" and name:

@@ -24,7 +24,7 @@ def settings_url(pk: int) -> str:
 
 
 def verb_url(pk: int, verb: str) -> str:
-    """Return the URL of something to do to an endpoint."""
+    """Return the URL of an endpoint's action page."""
     return reverse("admin:webhooks_app_endpoint_verb", args=[pk, verb])
 
 
@@ -43,7 +43,7 @@ def fields_of(html: str, /, **changes: Any) -> dict[str, Any]:
 
 
 def missed_url(pk: int) -> str:
-    """Return the URL of what an endpoint lacks."""
+    """Return the URL of an endpoint's missed events page."""
     return reverse("admin:webhooks_app_endpoint_missed", args=[pk])
 
 

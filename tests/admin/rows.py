@@ -1,4 +1,4 @@
-"""Rows for the tests of the admin, as the path and the actions leave them."""
+"""Factories for the rows that the admin tests need."""
 
 from datetime import UTC, datetime, timedelta
 from itertools import count
@@ -26,7 +26,7 @@ def endpoint(**values: Any) -> Endpoint:
 
 
 def event(**values: Any) -> Event:
-    """Return an event of the index that carries its own body."""
+    """Create an event that stores its own body."""
     moment = NOW + timedelta(seconds=next(_numbers))
     common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "body": b'{"data":{"n":1}}'}
     values = {"public_id": new_id("evt"), "occurred_at": moment, "recorded_at": moment, **common, **values}
@@ -61,7 +61,7 @@ def attempt(job: Delivery, **values: Any) -> Attempt:
 
 
 def entry(**values: Any) -> OutboxEntry:
-    """Return an outbox entry that waits."""
+    """Create a pending outbox entry."""
     values = {"event_id": new_id("evt"), "type": "order.paid", "environment": "live", "body": b"{}", **values}
     return OutboxEntry.objects.create(**{"occurred_at": NOW, "recorded_at": NOW, **values})
 

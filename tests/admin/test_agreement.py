@@ -1,4 +1,4 @@
-"""The admin tells of an endpoint's health and status what the API tells, whatever state it is in."""
+"""The admin and the API report the same endpoint health and status in every state."""
 
 import re
 from datetime import timedelta
@@ -57,14 +57,14 @@ def endpoint(values: dict[str, Any], policy: str) -> Endpoint:
 
 
 def listed(client: Client) -> str:
-    """Return what the one row of the list says of its webhook."""
+    """Return the text of the changelist's only row."""
     page = client.get(list_url("endpoint")).content.decode()
     [word] = re.findall(r'<span class="wh-pill[^"]*"><svg.*?</svg>(\w+)</span>', page)
     return str(word)
 
 
 def shown(user: AbstractBaseUser, row: Endpoint) -> dict[str, str]:
-    """Return the read-only texts of the endpoint's page, by field, without the page around them."""
+    """Return the read-only values on the endpoint's page, by field."""
     request = RequestFactory().get(settings_url(row.pk))
     request.user = user
     form = admin.site.get_model_admin(Endpoint).change_view(request, str(row.pk)).context_data["adminform"]
@@ -86,7 +86,7 @@ def _breaker(told: dict[str, Any]) -> list[str]:
     parts = [f"{told['state'].replace('_', '-')}: {told['reason']}", f"since {_minute(told['since'])}"]
     if told["next_probe_at"]:
         parts.append(f"next probe {_minute(told['next_probe_at'])}")
-    return [*parts, f"successes in a row: {told['successes']}"]
+    return [*parts, f"consecutive successes: {told['successes']}"]
 
 
 def _lines(text: str) -> list[str]:
@@ -96,7 +96,7 @@ def _lines(text: str) -> list[str]:
 
 def _situation(health: dict[str, Any]) -> list[str]:
     disabled = [] if health["enabled"] else [f"disabled ({health['disabled_reason']})"]
-    silent = ["silent as its receiver asked until"] if health["hold_until"] else []
+    silent = ["on hold at the receiver's request until"] if health["hold_until"] else []
     well = "working" if health["last_success_at"] else "new"
     present = "failing since" if health["consecutive_failures"] else well
     return disabled + ["paused"] * health["paused"] + silent or [present]
@@ -117,7 +117,7 @@ def _counts(status: dict[str, Any]) -> str:
 
 def _word(health: dict[str, Any]) -> str:
     if not health["enabled"]:
-        return "Off"
+        return "Disabled"
     if health["paused"]:
         return "Paused"
     return "Failing" if health["consecutive_failures"] else "Working" if health["last_success_at"] else "New"
@@ -128,12 +128,12 @@ def check_page(fields: dict[str, str], health: dict[str, Any], status: dict[str,
     assert _lines(fields["breaker"]) == _breaker(health["breaker"])
     assert fields["warned"] == _warned(health)
     assert fields["state__consecutive_failures"] == str(health["consecutive_failures"])
-    assert fields["window"] == str(health["window"])
+    assert fields["concurrency_limit"] == str(health["window"])
     moments = (health[name] for name in ("last_success_at", "last_failure_at", "failing_since"))
-    assert fields["moments"] == " / ".join(map(_minute, moments))
+    assert fields["attempt_times"] == " / ".join(map(_minute, moments))
     progress = health["disable_progress"]
     assert fields["disable_progress"] == (
-        "its policy never disables" if progress is None else f"{progress:.0%}"
+        "not applicable under this policy" if progress is None else f"{progress:.0%}"
     )
     assert fields["limited_by"] == "-"
     now = health["latency_ms"]

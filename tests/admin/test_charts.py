@@ -1,4 +1,4 @@
-"""Charts: however great the differences are, what failed is seen."""
+"""Charts keep failures visible at any scale."""
 
 import re
 
@@ -11,7 +11,7 @@ COUNTS = st.integers(0, 10**7)
 
 
 @given(st.lists(st.tuples(st.just("07:00–08:00"), COUNTS, COUNTS, COUNTS), min_size=1, max_size=60))
-def test_every_bar_is_seen_and_within_its_half(spans: list[tuple[str, int, int, int]]) -> None:
+def test_bars_are_visible_and_stay_within_their_half(spans: list[tuple[str, int, int, int]]) -> None:
     drawn = chart(spans)
     for (name, delivered, retried, failed), column in zip(spans, drawn.columns, strict=True):
         bars = {bar.kind: bar for bar in column.bars}
@@ -44,7 +44,7 @@ def test_scales_end_with_round_numbers() -> None:
     assert drawn.columns[0].title == "a: 10,631 delivered, 34 retried"
 
 
-def test_nothing_sent() -> None:
+def test_chart_without_deliveries() -> None:
     drawn = chart([("a", 0, 0, 0)])
     assert (drawn.down, drawn.columns[0].bars, drawn.columns[0].title) == (None, [], "a: nothing sent")
 
@@ -53,7 +53,7 @@ TIMES = st.none() | st.integers(1, 60_000).flatmap(lambda ms: st.tuples(st.just(
 
 
 @given(st.lists(TIMES, min_size=1, max_size=60))
-def test_a_line_has_a_level_for_each_time_and_gaps_between(times: list[tuple[int, int] | None]) -> None:
+def test_latency_line_has_gaps_for_empty_intervals(times: list[tuple[int, int] | None]) -> None:
     drawn = curves([each or (None, None) for each in times])
     for path in (drawn.typical, drawn.most):
         levels = {int(place): float(top) for place, top in re.findall(r"[ML](\d+)\.12 ([\d.]+)h\.76", path)}

@@ -1,4 +1,4 @@
-"""The list of deliveries says in words what became of each, and finds what staff look for."""
+"""The delivery changelist: state labels, filters and search."""
 
 import re
 from collections.abc import Callable
@@ -31,14 +31,12 @@ def shown(client: Client, **query: Any) -> list[Any]:
 
 
 def ended(state: str, **fields: Any) -> Delivery:
-    """Return a delivery that has ended so."""
+    """Create a delivery in the specified final state."""
     return rows.delivery(rows.endpoint(), state=state, **{"finished_at": timezone.now(), **fields})
 
 
-def test_other_pages_of_django_do_not_choose_its_order(
-    boss: Client, django_assert_max_num_queries: Any
-) -> None:
-    """By the end an index has the dead ones alone, and nothing but the list asks for those."""
+def test_autocomplete_ignores_changelist_ordering(boss: Client, django_assert_max_num_queries: Any) -> None:
+    """The `finished_at` index covers only failed deliveries, and only the changelist filters for them."""
     of = {"app_label": "webhooks_app", "model_name": "attempt", "field_name": "delivery", "term": ""}
     ended("exhausted")
     with django_assert_max_num_queries(20) as captured:
@@ -46,8 +44,8 @@ def test_other_pages_of_django_do_not_choose_its_order(
     assert not [each for each in captured.captured_queries if '"finished_at" DESC' in each["sql"]]
 
 
-def test_every_state_has_a_word_and_is_found_by_it(boss: Client) -> None:
-    """Held is what a paused, disabled, suspended or long failing webhook keeps back."""
+def test_each_state_has_a_label_and_a_filter(boss: Client) -> None:
+    """A delivery is held if its endpoint is paused, disabled or suspended, or keeps failing."""
     holds = [{"paused_at": rows.NOW}, {"enabled": False}, {"held_from": rows.NOW}, {"breaker": "open"}]
     held = [rows.delivery(rows.endpoint(), last_error="timeout") for _ in holds]
     for row, fields in zip(held, holds, strict=True):
@@ -69,7 +67,7 @@ def test_every_state_has_a_word_and_is_found_by_it(boss: Client) -> None:
         assert {row.state for row in shown(boss, state=state)} == {state}
 
 
-def test_the_last_answer_is_told_in_words(boss: Client, staff: Callable[..., Client]) -> None:
+def test_last_response_has_a_readable_label(boss: Client, staff: Callable[..., Client]) -> None:
     arrived, lost = ended("delivered", attempts=1), ended("exhausted", attempts=2, last_error="status_5xx")
     rows.attempt(arrived, status="succeeded", error="", http_status=204)
     rows.attempt(lost, number=1, error="timeout", http_status=None)
@@ -81,7 +79,7 @@ def test_the_last_answer_is_told_in_words(boss: Client, staff: Callable[..., Cli
     assert others == [told[0], "Their server answers with an error.", ""], "attempts are not theirs"
 
 
-def test_names_come_before_ids(boss: Client, staff: Callable[..., Client]) -> None:
+def test_names_are_shown_instead_of_ids(boss: Client, staff: Callable[..., Client]) -> None:
     about = rows.event(subject="order 4711")
     row = rows.delivery(rows.endpoint(tenant_id="birch", description="Order sync"), about)
     page = boss.get(list_url("delivery")).content.decode()
@@ -94,7 +92,7 @@ def test_names_come_before_ids(boss: Client, staff: Callable[..., Client]) -> No
     assert "birch · Order sync<span" in page, "the list says whose deliveries it shows"
 
 
-def test_a_period_goes_by_the_end_of_what_failed_and_else_by_the_beginning(boss: Client) -> None:
+def test_period_filter_uses_finish_time_for_failed_deliveries(boss: Client) -> None:
     now = timezone.now()
     old = ended("exhausted", created_at=now - 30 * HOUR, finished_at=now - HOUR / 2)
     older = ended("exhausted", created_at=now - 3 * HOUR, finished_at=now - 2 * HOUR)
@@ -106,16 +104,16 @@ def test_a_period_goes_by_the_end_of_what_failed_and_else_by_the_beginning(boss:
     assert len(listed(boss, "delivery", period="'; --")) == 3
 
 
-def test_what_was_left_out_is_told(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_truncated_results_show_a_notice(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(3):
         ended("delivered")
-    told = "were looked through"
+    told = "records were checked"
     assert told not in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
     monkeypatch.setattr(base, "MAX_SCANNED_ROWS", 2)
     assert f"newest 2 {told}" in boss.get(list_url("delivery"), {"state": "delivered"}).content.decode()
 
 
-def test_pages_lead_to_older_and_newer_ones(boss: Client) -> None:
+def test_pagination_links(boss: Client) -> None:
     endpoint = rows.endpoint()
     for _ in range(101):
         rows.delivery(endpoint)
@@ -135,7 +133,7 @@ def test_every_code_has_a_name() -> None:
     assert STATUS_LABELS.keys() == STATUSES.keys()
 
 
-def test_who_may_not_see_webhooks_reads_no_names_of_them(staff: Callable[..., Client]) -> None:
+def test_endpoint_names_require_view_permission(staff: Callable[..., Client]) -> None:
     row = rows.delivery(rows.endpoint(description="Order sync"))
     for permissions, is_named in (["view_delivery"], False), (["view_delivery", "view_endpoint"], True):
         client = staff(*permissions)

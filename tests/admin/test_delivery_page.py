@@ -1,4 +1,4 @@
-"""A delivery's page says whether it arrived, why not, what came back, and offers to send it again."""
+"""A delivery's page shows its state, failure cause and responses, and has buttons to send it again."""
 
 import re
 from collections.abc import Callable
@@ -31,18 +31,18 @@ def lost() -> Delivery:
     return job
 
 
-def test_one_that_was_lost(boss: Client, lost: Delivery) -> None:
+def test_failed_delivery(boss: Client, lost: Delivery) -> None:
     told = text(boss, page_url("delivery", lost.pk))
     assert "Not delivered: acme's server answers 500 Internal Server Error." in told
     assert "order.paid to acme · Order sync" in told
-    assert 'What came back 500 Internal Server Error Server: nginx { "error":' in told
-    assert re.search(r'What we sent https://\S+ webhook-id: \S+ { "data": { "n": 1 } }', told)
+    assert 'Response 500 Internal Server Error Server: nginx { "error":' in told
+    assert re.search(r'Request https://\S+ webhook-id: \S+ { "data": { "n": 1 } }', told)
 
 
-def test_what_became_of_the_event_elsewhere(boss: Client, lost: Delivery) -> None:
+def test_other_deliveries_of_the_event_are_listed(boss: Client, lost: Delivery) -> None:
     rows.delivery(rows.endpoint(description="Invoices"), lost.event, state=DELIVERED)
     told = text(boss, page_url("delivery", lost.pk))
-    assert re.search(r"other webhooks .* acme · Invoices Delivered", told)
+    assert re.search(r"Other deliveries of this event .* acme · Invoices Delivered", told)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_what_became_of_the_event_elsewhere(boss: Client, lost: Delivery) -> Non
         (b"", ""),
     ],
 )
-def test_what_an_answer_says_went_wrong(body: bytes, said: str) -> None:
+def test_error_message_is_extracted_from_the_response(body: bytes, said: str) -> None:
     assert texts.said(body) == said
 
 
@@ -70,21 +70,23 @@ def test_what_an_answer_says_went_wrong(body: bytes, said: str) -> None:
         ({"state": "cancelled"}, "cancelled"),
     ],
 )
-def test_whatever_became_of_it(boss: Client, lost: Delivery, values: dict[str, str], headline: str) -> None:
+def test_page_renders_in_each_state(
+    boss: Client, lost: Delivery, values: dict[str, str], headline: str
+) -> None:
     Delivery.objects.filter(pk=lost.pk).update(**values)
     assert headline in text(boss, page_url("delivery", lost.pk))
 
 
-def test_what_a_receiver_says_stays_text(boss: Client, lost: Delivery) -> None:
+def test_response_is_escaped(boss: Client, lost: Delivery) -> None:
     page = boss.get(page_url("delivery", lost.pk)).content.decode()
     assert "&lt;script&gt;alert" in page
     assert not {"<script>alert", "\u202e", "\x1b"} & set(re.findall(r"<script>alert|\u202e|\x1b", page))
 
 
-def test_answers_and_payloads_are_for_those_who_may_read_events(
+def test_responses_and_payloads_require_event_permission(
     staff: Callable[..., Client], lost: Delivery
 ) -> None:
-    """What came back may repeat the event, and is an attempt's; the API asks the same."""
+    """A response can echo the event and belongs to an attempt, so it requires both permissions."""
     clerks = {
         staff("view_delivery"): (False, False, False),
         staff("view_delivery", "view_event"): (False, False, False),
@@ -98,13 +100,13 @@ def test_answers_and_payloads_are_for_those_who_may_read_events(
         assert "Resend" not in told
 
 
-def test_deeply_nested_answers_are_shown_as_they_came() -> None:
+def test_deeply_nested_response_is_not_indented() -> None:
     """Indented, 8 kB of brackets become megabytes."""
     assert len(texts.pretty(b"[" * 4_000 + b"]" * 4_000)) < 10_000
     assert "\n  1" in texts.pretty(b"[1]")
 
 
-def test_its_buttons_send_it_again(boss: Client, lost: Delivery) -> None:
+def test_resend_and_replay_buttons(boss: Client, lost: Delivery) -> None:
     page = boss.get(page_url("delivery", lost.pk)).content.decode()
     forms = re.findall(r'<form method="post" action="([^"]+)">(.*?)</form>', page, re.DOTALL)
     [(action, form)] = [each for each in forms if "Replay" in each[1]]

@@ -1,4 +1,4 @@
-"""Health in the admin: the list and the page tell it, and no form that was open meanwhile undoes it."""
+"""The admin shows endpoint health, and a stale form does not overwrite it."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -42,7 +42,7 @@ COUNTS = "1,204 / 3 / 2 / 5"
 
 
 def troubled(**values: Any) -> Endpoint:
-    """An endpoint in trouble, as the path leaves it."""
+    """An endpoint with the state that repeated failures produce."""
     endpoint = rows.endpoint(policy="exponential")
     EndpointState.objects.filter(pk=endpoint.pk).update(**{**TROUBLE, **values})
     return endpoint
@@ -54,12 +54,12 @@ def text(client: Client, url: str) -> str:
 
 def test_a_page_says_that_no_event_has_ever_matched(boss: Client) -> None:
     endpoint = rows.endpoint(events=["order.payed"])
-    assert "none yet: check its events" in text(boss, settings_url(endpoint.pk))
+    assert "none yet: check the event types" in text(boss, settings_url(endpoint.pk))
     rows.delivery(endpoint)
-    assert "none yet: check its events" not in text(boss, settings_url(endpoint.pk))
+    assert "none yet: check the event types" not in text(boss, settings_url(endpoint.pk))
 
 
-def test_the_page_tells_all_of_it(boss: Client) -> None:
+def test_page_shows_all_health_fields(boss: Client) -> None:
     endpoint = troubled()
     now = timezone.now()
     job = rows.delivery(endpoint, due_at=now - timedelta(seconds=100))
@@ -70,9 +70,9 @@ def test_the_page_tells_all_of_it(boss: Client) -> None:
         "open: timeout",
         "since 2026-10-01 12:30",
         "next probe 2026-10-01 12:30:45",
-        "successes in a row: 1",
+        "consecutive successes: 1",
         "1× failing, redirect",
-        "its policy never disables",
+        "not applicable under this policy",
         "50.0% of 2 since",
         "now 480 ms, p50 40 ms, p95 15,000 ms, p99 15,000 ms",
         "1× timeout, ",
@@ -92,21 +92,21 @@ def test_the_page_of_a_new_endpoint(boss: Client) -> None:
 
 def test_a_half_open_breaker(boss: Client) -> None:
     page = text(boss, settings_url(troubled(breaker="half_open", probe_at=None).pk))
-    for told in ("half-open: timeout", "since 2026-10-01 12:30", "successes in a row: 1"):
+    for told in ("half-open: timeout", "since 2026-10-01 12:30", "consecutive successes: 1"):
         assert told in page, told
     assert "next probe" not in page
 
 
-def test_what_a_page_costs(boss: Client, django_assert_max_num_queries: Any) -> None:
+def test_page_query_count(boss: Client, django_assert_max_num_queries: Any) -> None:
     url = settings_url(troubled().pk)
     boss.get(url)
-    # Session, user, the endpoint, its secrets, what its health and its last day ask for, and the clock.
+    # The session, user, endpoint, secrets, health data, statistics and database time.
     with django_assert_max_num_queries(15):
         boss.get(url)
 
 
 @pytest.mark.parametrize("closed", [{"disabled_reason": "failing"}, {"disabled_reason": "gone"}])
-def test_a_form_that_was_open_meanwhile_neither_enables_nor_undoes_what_the_path_wrote(
+def test_stale_form_does_not_enable_endpoint_or_overwrite_health(
     boss: Client, closed: dict[str, str]
 ) -> None:
     endpoint = rows.endpoint()
@@ -122,14 +122,14 @@ def test_a_form_that_was_open_meanwhile_neither_enables_nor_undoes_what_the_path
     assert AuditEntry.objects.latest("id").action == "webhook.updated"
 
 
-def test_whoever_touches_the_switch_of_such_a_form_is_told(boss: Client) -> None:
+def test_changing_enabled_in_a_stale_form_reports_a_conflict(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     opened = fields_of(text(boss, url))
     del opened["enabled"]
     EndpointState.objects.update(enabled=False, disabled_reason="failing", disabled_at=AT)
     answer = boss.post(url, opened)
-    assert "Somebody changed this" in str(answer.context["adminform"].form.errors["enabled"])
+    assert "changed after you opened the page" in str(answer.context["adminform"].form.errors["enabled"])
     assert EndpointState.objects.get().disabled_reason == "failing"
 
 
@@ -143,7 +143,7 @@ def test_whoever_touches_the_switch_of_such_a_form_is_told(boss: Client) -> None
         "webhook.recovered",
     ],
 )
-def test_what_the_path_did_is_in_the_audit(boss: Client, action: str) -> None:
+def test_automatic_changes_appear_in_the_audit_log(boss: Client, action: str) -> None:
     endpoint = rows.endpoint()
     entry = AuditEntry.objects.create(
         public_id="aud_01M8N0FP2Q136B496AJ9N55VBT",
@@ -162,8 +162,8 @@ def test_what_the_path_did_is_in_the_audit(boss: Client, action: str) -> None:
 
 
 @pytest.mark.parametrize(("most", "shown"), [(3, 3), (8, 7)])
-def test_the_window_is_no_wider_than_the_endpoints_own_limit(boss: Client, most: int, shown: int) -> None:
+def test_concurrency_limit_is_capped_by_max_in_flight(boss: Client, most: int, shown: int) -> None:
     endpoint = troubled(window=7)
     Endpoint.objects.update(max_in_flight=most)
     page = re.sub(r"<[^>]*>|\s+", " ", text(boss, settings_url(endpoint.pk)))
-    assert re.search(rf"Concurrent requests: +{shown} ", page)
+    assert re.search(rf"Concurrency limit: +{shown} ", page)

@@ -1,4 +1,4 @@
-"""Order, rate and policy in the forms of endpoints."""
+"""Ordering, rate limit and policy fields in the endpoint forms."""
 
 import json
 from typing import Any
@@ -34,7 +34,7 @@ def form(client: Client, url: str, /, **changes: Any) -> dict[str, Any]:
         ({"ordering": "fifo"}, "fifo", 1),
     ],
 )
-def test_what_staff_leave_empty_the_policy_says(
+def test_blank_fields_use_policy_defaults(
     boss: Client, given: dict[str, str], ordering: str, in_flight: int
 ) -> None:
     boss.post(ADD, form(boss, ADD, **NEW, **given))
@@ -43,7 +43,7 @@ def test_what_staff_leave_empty_the_policy_says(
     assert made.policy == given.get("policy", "standard")
 
 
-def test_a_rate_is_given_as_json(boss: Client) -> None:
+def test_rate_limit_accepts_json(boss: Client) -> None:
     boss.post(ADD, form(boss, ADD, **NEW, rate_limit='{"per_second": 5}'))
     [made] = Endpoint.objects.all()
     assert made.rate_limit == {"per_second": 5, "burst": 5.0}
@@ -66,7 +66,7 @@ def test_a_rate_is_given_as_json(boss: Client) -> None:
         ({"policy_overrides": '{"breaker": {"failures": 0}}'}, "policy_overrides", "breaker/failures: must"),
     ],
 )
-def test_a_refused_value_is_told_at_its_field(
+def test_invalid_value_shows_a_field_error(
     boss: Client, changes: dict[str, str], field: str, message: str
 ) -> None:
     answer = boss.post(ADD, form(boss, ADD, **NEW, **changes))
@@ -75,7 +75,7 @@ def test_a_refused_value_is_told_at_its_field(
     assert message in told
 
 
-def test_they_are_changed_one_by_one(boss: Client) -> None:
+def test_limits_can_be_changed_individually(boss: Client) -> None:
     endpoint = rows.endpoint(max_in_flight=1)
     url = settings_url(endpoint.pk)
     boss.post(url, form(boss, url, ordering="fifo"))
@@ -86,7 +86,7 @@ def test_they_are_changed_one_by_one(boss: Client) -> None:
     assert endpoint.rate_limit == {"per_second": 2, "burst": 3}
 
 
-def test_a_policy_that_is_gone_stays_until_somebody_chooses(boss: Client) -> None:
+def test_removed_policy_stays_selected(boss: Client) -> None:
     endpoint = rows.endpoint()
     Endpoint.objects.update(policy="vanished")
     url = settings_url(endpoint.pk)
@@ -98,7 +98,7 @@ def test_a_policy_that_is_gone_stays_until_somebody_chooses(boss: Client) -> Non
     assert endpoint.policy == "strict"
 
 
-def test_an_endpoint_that_has_to_prove_its_url_cannot_be_enabled_by_hand(boss: Client) -> None:
+def test_endpoint_with_unverified_url_cannot_be_enabled_manually(boss: Client) -> None:
     endpoint = rows.endpoint()
     EndpointState.objects.update(enabled=False, disabled_reason="url_changed")
     url = settings_url(endpoint.pk)

@@ -1,4 +1,4 @@
-"""Endpoints in the admin: every change is an action, audited; a stale form undoes nothing."""
+"""Endpoint changes in the admin go through audited actions, and stale forms do not revert them."""
 
 import json
 from collections.abc import Callable
@@ -41,12 +41,12 @@ def fresh(endpoint: Endpoint) -> Endpoint:
 
 
 def actions_of(endpoint: Endpoint) -> list[str]:
-    """Return what the audit says happened."""
+    """Return the actions recorded in the audit log."""
     found = AuditEntry.objects.filter(target_id=endpoint.public_id).order_by("id")
     return [each.action for each in found]
 
 
-def test_registering_is_the_action(boss: Client) -> None:
+def test_add_form_registers_an_endpoint(boss: Client) -> None:
     headers = [{"name": "X-Team", "value": "blue"}, {"name": "X-Key", "value": "hush", "secret": True}]
     answer = boss.post(
         ADD, form(boss, ADD, **NEW, headers=json.dumps(headers), policy_overrides='{"waits": [5]}')
@@ -76,15 +76,14 @@ def test_registering_is_the_action(boss: Client) -> None:
         ({"partner_id": "umbrella"}, "partner_id"),
     ],
 )
-def test_a_refused_value_is_told_at_its_field(boss: Client, changes: dict[str, str], field: str) -> None:
+def test_invalid_value_shows_a_field_error(boss: Client, changes: dict[str, str], field: str) -> None:
     answer = boss.post(ADD, form(boss, ADD, **{**NEW, **changes}))
     assert answer.status_code == 200
     assert list(answer.context["adminform"].form.errors) == [field]
     assert not Endpoint.objects.exists()
 
 
-def test_the_same_url_twice_is_allowed_and_told(boss: Client) -> None:
-    """B037"""
+def test_duplicate_url_is_allowed_with_a_warning(boss: Client) -> None:
     first = rows.endpoint(url=NEW["url"], tenant_id="birch")
     rows.endpoint(url=NEW["url"], tenant_id="oak")
     answer = boss.post(ADD, form(boss, ADD, **{**NEW, "url": "https://NEW.customer.com:443/in"}))
@@ -96,7 +95,7 @@ def test_the_same_url_twice_is_allowed_and_told(boss: Client) -> None:
     )
 
 
-def test_what_may_be_a_slip_is_told(boss: Client) -> None:
+def test_likely_typos_show_warnings(boss: Client) -> None:
     Tenant.objects.create(pk="globex")
     answer = boss.post(ADD, form(boss, ADD, **{**NEW, "tenant_id": "Globex"}))
     [told] = [str(message) for message in answer.context["messages"]]
@@ -109,7 +108,7 @@ def test_no_events_and_no_identities_mean_nothing_is_received(boss: Client) -> N
     assert (made.events, made.identity_ids) == ([], [])
 
 
-def test_a_change_sends_on_only_what_was_touched(boss: Client) -> None:
+def test_only_changed_fields_are_saved(boss: Client) -> None:
     endpoint = rows.endpoint(headers=[{"name": "X-Key", "value": "hush", "secret": True}])
     url = settings_url(endpoint.pk)
     answer = boss.post(url, form(boss, url, description="for the night job"))
@@ -121,8 +120,8 @@ def test_a_change_sends_on_only_what_was_touched(boss: Client) -> None:
     assert changed.details == {"fields": ["description"]}
 
 
-def test_a_popup_learns_no_column_of_the_row(boss: Client) -> None:
-    """Django answers to popups with the value of the field that they name."""
+def test_popup_response_does_not_leak_fields(boss: Client) -> None:
+    """Django's popup response includes the value of any field that the request names."""
     endpoint = rows.registered(headers=[{"name": "Authorization", "value": "Bearer stored"}]).endpoint
     url = settings_url(endpoint.pk)
     sent = fields_of(boss.get(url).content.decode(), _popup="1", _to_field="headers")
@@ -150,7 +149,7 @@ def test_a_stale_form_undoes_nothing(boss: Client) -> None:
     assert not after.state.enabled
 
 
-def test_two_people_who_change_the_same_field_are_told(boss: Client) -> None:
+def test_concurrent_change_to_the_same_field_is_rejected(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     opened = form(boss, url, events="mine")
@@ -160,7 +159,7 @@ def test_two_people_who_change_the_same_field_are_told(boss: Client) -> None:
     assert fresh(endpoint).events == ["theirs"]
 
 
-def test_a_form_without_its_memory_changes_nothing(boss: Client) -> None:
+def test_form_without_hidden_initial_values_changes_nothing(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     sent = {name: value for name, value in form(boss, url).items() if not name.startswith("initial-")}
@@ -168,7 +167,7 @@ def test_a_form_without_its_memory_changes_nothing(boss: Client) -> None:
     assert fresh(endpoint).revision == endpoint.revision
 
 
-def test_a_new_url_with_open_deliveries_needs_a_word(boss: Client) -> None:
+def test_url_change_with_pending_deliveries_requires_confirmation(boss: Client) -> None:
     endpoint = rows.endpoint()
     rows.delivery(endpoint)
     url = settings_url(endpoint.pk)
@@ -179,7 +178,7 @@ def test_a_new_url_with_open_deliveries_needs_a_word(boss: Client) -> None:
     assert fresh(endpoint).url == "https://moved.customer.com/"
 
 
-def test_enabled_is_a_switch_of_the_form(boss: Client) -> None:
+def test_enabled_checkbox(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     sent = form(boss, url)
@@ -199,7 +198,7 @@ def test_enabled_is_a_switch_of_the_form(boss: Client) -> None:
         ("resume_selected", "webhook.resumed"),
     ],
 )
-def test_switches_of_the_list_are_actions(boss: Client, action: str, audited: str) -> None:
+def test_bulk_state_actions(boss: Client, action: str, audited: str) -> None:
     endpoints = [rows.endpoint(), rows.endpoint()]
     if action == "enable_selected":
         EndpointState.objects.update(enabled=False, disabled_reason="failing")
@@ -208,19 +207,19 @@ def test_switches_of_the_list_are_actions(boss: Client, action: str, audited: st
             pause(rows.OPERATOR, each)
     sent = {"action": action, "_selected_action": [each.pk for each in endpoints]}
     answer = boss.post(list_url("endpoint"), sent, follow=True)
-    assert "2 done." in answer.content.decode()
+    assert "Action completed for 2 items." in answer.content.decode()
     assert [actions_of(each)[-1] for each in endpoints] == [audited, audited]
 
 
-def test_too_many_at_once_are_refused(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bulk_action_rejects_too_many_rows(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("webhooks_app.admin.endpoints.MAX_SELECTED", 1)
     endpoints = [rows.endpoint(), rows.endpoint()]
     sent = {"action": "pause_selected", "_selected_action": [each.pk for each in endpoints]}
-    assert "at most 1." in boss.post(list_url("endpoint"), sent, follow=True).content.decode()
+    assert "at most 1 items." in boss.post(list_url("endpoint"), sent, follow=True).content.decode()
     assert fresh(endpoints[0]).state.paused_at is None
 
 
-def test_deleting_is_the_action_and_keeps_the_evidence(boss: Client) -> None:
+def test_delete_keeps_delivery_history(boss: Client) -> None:
     endpoint = rows.endpoint()
     job = rows.delivery(endpoint)
     url = reverse("admin:webhooks_app_endpoint_delete", args=[endpoint.pk])
@@ -233,7 +232,7 @@ def test_deleting_is_the_action_and_keeps_the_evidence(boss: Client) -> None:
     assert actions_of(endpoint)[-1] == "webhook.deleted"
 
 
-def test_many_are_deleted_by_the_action(boss: Client) -> None:
+def test_bulk_delete(boss: Client) -> None:
     endpoints = [rows.endpoint(), rows.endpoint()]
     sent = {"action": "delete_selected", "_selected_action": [each.pk for each in endpoints], "post": "yes"}
     boss.post(list_url("endpoint"), sent)
@@ -241,14 +240,14 @@ def test_many_are_deleted_by_the_action(boss: Client) -> None:
     assert listed(boss, "endpoint") == []
 
 
-def test_what_is_sent_and_how_it_is_signed(boss: Client) -> None:
+def test_payload_and_signing_options(boss: Client) -> None:
     chosen = {"format": "cloudevents", "source": "/shop", "payload_mode": "snapshot", "fields": "id\ntotal"}
     page = boss.post(ADD, form(boss, ADD, **NEW, **chosen, signing=["v1a"])).content.decode()
     [made] = Endpoint.objects.all()
     [key] = made.secrets.all()
     assert (made.format, made.source, made.fields) == ("cloudevents", "/shop", ["id", "total"])
     assert key.public_key in page
-    assert "whsk_" not in page  # a receiver needs no private key
+    assert "whsk_" not in page  # The receiver does not need the private key.
     url = settings_url(made.pk)
     boss.post(url, form(boss, url, fields="id", expires_at="2030-01-02T03:04:05"))
     assert (fresh(made).fields, fresh(made).source) == (["id"], "/shop")
@@ -257,7 +256,7 @@ def test_what_is_sent_and_how_it_is_signed(boss: Client) -> None:
     assert actions_of(made) == ["webhook.registered", "webhook.updated"]
 
 
-def test_a_subscription_to_everything_is_told(boss: Client) -> None:
+def test_wildcard_subscription_shows_a_warning(boss: Client) -> None:
     endpoint = rows.endpoint(events=["order.*"])
     url = settings_url(endpoint.pk)
     page = boss.post(url, form(boss, url, events="*"), follow=True)
@@ -273,7 +272,7 @@ def test_a_deleted_endpoint_is_shown_and_cannot_be_changed(boss: Client) -> None
     assert boss.get(verb_url(endpoint.pk, "rotate-secret")).status_code == 403
 
 
-def test_whoever_may_only_look_can_only_look(staff: Callable[..., Client]) -> None:
+def test_view_permission_is_read_only(staff: Callable[..., Client]) -> None:
     endpoint = rows.endpoint()
     client = staff("view_endpoint")
     url = settings_url(endpoint.pk)
@@ -292,7 +291,7 @@ def test_whoever_may_only_look_can_only_look(staff: Callable[..., Client]) -> No
     assert fresh(endpoint).state.enabled
 
 
-def test_whoever_may_nothing_sees_nothing(staff: Callable[..., Client]) -> None:
+def test_user_without_permissions_is_denied(staff: Callable[..., Client]) -> None:
     endpoint = rows.endpoint()
     client = staff()
     for url in (list_url("endpoint"), settings_url(endpoint.pk), ADD, list_url("delivery")):
@@ -306,7 +305,7 @@ def test_a_missing_endpoint_is_not_found(boss: Client, path: str) -> None:
     assert boss.get(path).status_code == 404
 
 
-def test_an_unknown_verb_is_not_found(boss: Client) -> None:
+def test_unknown_action_returns_404(boss: Client) -> None:
     assert boss.get(verb_url(rows.endpoint().pk, "explode")).status_code == 404
 
 
@@ -317,8 +316,8 @@ def test_the_history_names_fields_and_no_values(boss: Client) -> None:
     assert [each.change_message for each in LogEntry.objects.all()] == ['[{"changed": {"fields": ["url"]}}]']
 
 
-def test_no_view_that_may_wait_for_the_network_is_inside_a_transaction(db: None) -> None:
-    """Whatever database ATOMIC_REQUESTS is set for; the list of deliveries sends, too."""
+def test_views_are_exempt_from_atomic_requests(db: None) -> None:
+    """This applies to every database, and to the delivery changelist, whose actions also send requests."""
     for url in (
         ADD,
         list_url("endpoint"),

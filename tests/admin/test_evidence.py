@@ -1,4 +1,4 @@
-"""Evidence: read-only, complete, and strangers' text shown as text (B105)."""
+"""Delivery history is read-only and complete, and untrusted text in it is escaped."""
 
 from typing import Any
 
@@ -52,7 +52,7 @@ def evidence() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("model", [*EVIDENCE, "endpoint"])
-def test_markup_of_strangers_is_shown_as_text(boss: Client, model: str) -> None:
+def test_untrusted_markup_is_escaped(boss: Client, model: str) -> None:
     made = evidence()
     pk = made[model].pk if model in made else made["delivery"].endpoint_id
     shown = boss.get(page_url(model, pk)).content.decode()
@@ -63,7 +63,7 @@ def test_markup_of_strangers_is_shown_as_text(boss: Client, model: str) -> None:
     assert "&lt;" in shown
 
 
-def test_a_reply_is_shown_whole_with_odd_bytes_made_visible(boss: Client) -> None:
+def test_response_is_shown_with_unprintable_bytes_escaped(boss: Client) -> None:
     body = b"caf\xc3\xa9 \xff\x00 \xe2\x80\xae gpj.exe\nsecond line"
     seen = rows.attempt(
         rows.delivery(rows.endpoint()), reply_body=body, reply_headers=[["X-A", "1"], ["X-A", "2"]]
@@ -75,8 +75,8 @@ def test_a_reply_is_shown_whole_with_odd_bytes_made_visible(boss: Client) -> Non
 
 
 @pytest.mark.parametrize("model", ["attempt", "outboxentry"])
-def test_what_tells_of_payloads_takes_the_right_to_view_events(staff: Any, model: str) -> None:
-    """A receiver may answer with what it was sent, and a short payload is guessed by its digest."""
+def test_payload_fields_require_event_permission(staff: Any, model: str) -> None:
+    """A receiver can echo the payload, and a short payload can be guessed from its digest."""
     made = rows.attempt(
         rows.delivery(rows.endpoint()), body_sha256=b"\xab" * 32, signature="v1,c2ln", reply_body=b"4711"
     )
@@ -97,7 +97,7 @@ def test_an_events_page_shows_the_exact_body(boss: Client) -> None:
 
 
 @pytest.mark.parametrize("model", EVIDENCE)
-def test_nobody_adds_changes_or_deletes_evidence(boss: Client, model: str) -> None:
+def test_history_cannot_be_added_changed_or_deleted(boss: Client, model: str) -> None:
     row = evidence()[model]
     assert boss.post(page_url(model, row.pk), {"state": "delivered"}).status_code == 403
     assert boss.get(f"/admin/webhooks_app/{model}/add/").status_code == 403
@@ -111,9 +111,9 @@ def test_nobody_adds_changes_or_deletes_evidence(boss: Client, model: str) -> No
 
 
 @pytest.mark.parametrize("model", EVIDENCE)
-def test_a_page_costs_a_few_queries(boss: Client, model: str, django_assert_max_num_queries: Any) -> None:
+def test_page_query_count(boss: Client, model: str, django_assert_max_num_queries: Any) -> None:
     row = evidence()[model]
-    boss.get(page_url(model, row.pk))  # Django keeps the content types that it has read
+    boss.get(page_url(model, row.pk))  # Django caches content types.
     with django_assert_max_num_queries(10):
         assert boss.get(page_url(model, row.pk)).status_code == 200
 
@@ -132,7 +132,7 @@ def test_lists_do_not_fetch_bodies(boss: Client, django_assert_max_num_queries: 
         assert not [name for name in columns if f'"{name}"' in read]
 
 
-def test_selected_deliveries_are_sent_again(boss: Client) -> None:
+def test_replay_selected_deliveries(boss: Client) -> None:
     endpoint = rows.endpoint()
     jobs = [rows.delivery(endpoint, rows.event(), state="exhausted", finished_at=rows.NOW) for _ in range(2)]
     Event.objects.update(occurred_at=timezone.now(), recorded_at=timezone.now())
@@ -143,7 +143,7 @@ def test_selected_deliveries_are_sent_again(boss: Client) -> None:
     assert AuditEntry.objects.latest("id").action == "webhook.replayed"
 
 
-def test_an_endpoint_that_cannot_receive_is_told(boss: Client) -> None:
+def test_replay_to_unavailable_endpoint_shows_an_error(boss: Client) -> None:
     endpoint = rows.endpoint()
     job = rows.delivery(endpoint, state="exhausted")
     endpoint.state.__class__.objects.update(enabled=False)
@@ -155,7 +155,7 @@ def test_an_endpoint_that_cannot_receive_is_told(boss: Client) -> None:
     assert job.state == "exhausted"
 
 
-def test_sending_again_needs_the_right_to_change_endpoints(staff: Any) -> None:
+def test_replay_requires_change_permission(staff: Any) -> None:
     job = rows.delivery(rows.endpoint(), state="exhausted")
     client = staff("view_delivery")
     client.post(list_url("delivery"), {"action": "send_again", "_selected_action": [job.pk]})

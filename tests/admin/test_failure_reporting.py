@@ -53,12 +53,12 @@ def test_recovered_events_are_not_counted_as_failed(
     run_path()
     replay(rows.OPERATOR, endpoint, event_ids=event_ids)
     for page in pages():
-        assert "Delivered 0 0.0 % of all Failed 4" in page
+        assert "Delivered 0 0.0% success rate Failed 4" in page
     receiver.always(endpoint, reply(200))
     replay(rows.OPERATOR, endpoint, event_ids=event_ids)
     resend(rows.OPERATOR, resent)
     for page in pages():
-        assert "Delivered 4 100.0 % of all including 4 recovered Failed 0" in page
+        assert "Delivered 4 100.0% success rate including 4 recovered Failed 0" in page
     for response in (boss.get(PAGE), boss.get(list_url("endpoint")), customer.get("/portal/")):
         assert b'4 delivered"' in response.content
         assert b'class="wh-no"' not in response.content
@@ -75,7 +75,7 @@ def test_deliveries_that_fail_without_a_request_are_counted(boss: Client, settin
     assert "Recover 2" in text(boss)
     assert "2 failed" in text(boss, list_url("endpoint"))
     for period in ("1h", "24h", "7d", "30d"):
-        assert "of all Failed 2" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period={period}")
+        assert "success rate Failed 2" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period={period}")
 
 
 def test_counters_are_used_above_the_row_limit(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,15 +90,15 @@ def test_counters_are_used_after_the_rows_were_pruned(boss: Client, settings: An
     lose(endpoint, 2)
     Delivery.objects.all().delete()
     Statistic.objects.update(at=timezone.now() - timedelta(days=10))
-    assert "of all Failed 2" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
+    assert "success rate Failed 2" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
     Statistic.objects.update(count=0, latency=Statistic.NO_REQUEST, expired=3, cancelled=1)
-    assert "of all Failed 3" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
+    assert "success rate Failed 3" in text(boss, f"{page_url('endpoint', endpoint.pk)}?period=30d")
 
 
 def test_share_does_not_round_a_failure_away(boss: Client) -> None:
     lose(rows.endpoint(), 1)
     Statistic.objects.update(outcome="delivered", count=10_000)
-    assert "99.9 % of all" in text(boss)
+    assert "99.9% success rate" in text(boss)
 
 
 def test_overview_links_to_all_endpoints_that_need_attention(boss: Client) -> None:
@@ -129,7 +129,7 @@ def test_endpoint_disabled_by_410_is_shown_with_the_reason(
     page = text(boss)
     assert "1 webhook was disabled automatically" in page
     assert "the address is gone. New events are not sent. 3 failed" in page
-    assert "webhooks work" not in page
+    assert "webhooks are working" not in page
     boss.post(verb_url(endpoint.pk, "ignore"))
     assert "Orders" not in text(boss)
     page = text_of(customer.get("/portal/"))
@@ -149,7 +149,7 @@ def test_overview_shows_each_failing_subscription(boss: Client) -> None:
     assert f"{unread} No worker is reading the topic." in page
     assert paused.public_id not in page
     assert healthy.public_id not in page
-    assert "Our side Needs you" in page
+    assert "System status Needs attention" in page
 
 
 def test_overview_shows_quarantined_events_and_failed_inbound_events(boss: Client, settings: Any) -> None:
@@ -158,4 +158,4 @@ def test_overview_shows_quarantined_events_and_failed_inbound_events(boss: Clien
     rows.inbound(state="failed")
     page = text(boss)
     assert entry.event_id in page
-    assert "Inbound webhooks 1 " in page
+    assert "Inbound webhooks: 1 " in page

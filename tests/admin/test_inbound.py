@@ -1,4 +1,4 @@
-"""What providers have sent, in the admin: found, processed again, erased."""
+"""Searching, reprocessing and erasing inbound events in the admin."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ DONE = {"state": State.PROCESSED, "next_at": None, "attempts": 2}
 
 
 def act(client: Client, name: str, *events: InboundEvent) -> str:
-    """Run an action on selected rows; return the page that says what happened."""
+    """Run an action on the selected rows and return the resulting page."""
     sent = {"action": name, "_selected_action": [event.pk for event in events]}
     return client.post(list_url("inboundevent"), sent, follow=True).content.decode()
 
@@ -30,14 +30,14 @@ def test_events_are_found_by_provider_state_id_and_tenant(boss: Client, settings
     assert "Inbound events" in boss.get("/admin/").content.decode()
 
 
-def test_a_menu_has_them_only_where_a_provider_is_expected(boss: Client) -> None:
+def test_menu_entry_requires_a_configured_provider(boss: Client) -> None:
     assert "Inbound events" not in boss.get("/admin/").content.decode()
 
 
 def test_selected_events_are_processed_again(boss: Client) -> None:
     done, failed, waiting = rows.inbound(**DONE), rows.inbound(**{**DONE, "state": "failed"}), rows.inbound()
     html = act(boss, "process_selected", done, failed, waiting)
-    assert "2 done." in html
+    assert "Action completed for 2 items." in html
     assert "still to be processed" in html
     done.refresh_from_db()
     assert (done.state, done.attempts) == (State.PENDING, 0)
@@ -45,17 +45,17 @@ def test_selected_events_are_processed_again(boss: Client) -> None:
     assert list(AuditEntry.objects.values_list("action", flat=True)) == ["inbound_event.processed_again"] * 2
 
 
-def test_a_body_is_erased_for_good(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_body_is_erased_permanently(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handlers, "_entries", [])
     done, waiting = rows.inbound(**DONE, headers={"x": "1"}), rows.inbound()
-    assert "2 done." in act(boss, "erase_selected", done, waiting)
+    assert "Action completed for 2 items." in act(boss, "erase_selected", done, waiting)
     for event, state in ((done, State.PROCESSED), (waiting, State.FAILED)):
         event.refresh_from_db()
         assert (event.body, event.headers, event.state) == (None, {}, state)
     assert "body is erased" in act(boss, "process_selected", done)
 
 
-def test_each_right_opens_its_part(staff: Any) -> None:
+def test_permissions(staff: Any) -> None:
     event = rows.inbound(**DONE, headers={"x-signature": "5160"})
     reader = staff("view_inboundevent")
     html = reader.get(page_url("inboundevent", event.pk)).content.decode()

@@ -1,4 +1,4 @@
-"""JSON that staff type: a value, or an error at the field, whatever the text."""
+"""Any input to a JSON field produces a value or a field error."""
 
 from copy import deepcopy
 from typing import Any
@@ -39,7 +39,7 @@ def form(client: Client, url: str, /, **changes: Any) -> dict[str, Any]:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("text", HOSTILE.values(), ids=HOSTILE)
-def test_no_text_is_more_than_an_error_of_its_field(boss: Client, text: str) -> None:
+def test_invalid_json_in_add_form_is_a_field_error(boss: Client, text: str) -> None:
     given = dict.fromkeys(FIELDS, text)
     answer = boss.post(ADD, form(boss, ADD, **NEW, **given))
     assert answer.status_code == 200
@@ -50,7 +50,7 @@ def test_no_text_is_more_than_an_error_of_its_field(boss: Client, text: str) -> 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("text", HOSTILE.values(), ids=HOSTILE)
-def test_nor_is_one_that_changes_or_remembers(boss: Client, text: str) -> None:
+def test_invalid_json_in_change_form_or_hidden_initial_is_handled(boss: Client, text: str) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     fields = form(boss, url, policy_overrides="{}")
@@ -67,13 +67,13 @@ def test_nor_is_one_that_changes_or_remembers(boss: Client, text: str) -> None:
         ("[" * 2_000, "Nested too deeply."),
         ("[" * 101 + "]" * 101, "nested deeper than 100 levels"),
         ("1" * 5_000, "An integer has too many digits."),
-        ('{"a": [{"b": 1, "b": 1}]}', "The member b is given twice"),
+        ('{"a": [{"b": 1, "b": 1}]}', "The key b appears more than once"),
         ('{"a": NaN}', "NaN is not a JSON number"),
         ("{", "line 1, column 2"),
         ("0" * 300_000, "at most 262,144 characters"),
     ],
 )
-def test_it_says_what_is_wrong(text: str, message: str) -> None:
+def test_error_messages(text: str, message: str) -> None:
     with pytest.raises(ValidationError, match=message):
         JsonField().clean(text)
 
@@ -81,11 +81,11 @@ def test_it_says_what_is_wrong(text: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("text", "value"), [("", None), ("null", None), ("[]", []), ('{"a": [1.5]}', {"a": [1.5]})]
 )
-def test_what_is_json_is_its_value(text: str, value: Any) -> None:
+def test_valid_json_is_parsed(text: str, value: Any) -> None:
     assert JsonField(required=False).clean(text) == value
 
 
-def test_a_form_judges_each_text_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_value_is_validated_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Django asks a field for its value dozens of times, and the text may be long."""
     judged: list[str] = []
     monkeypatch.setattr(module, "_find_json_error", judged.append)

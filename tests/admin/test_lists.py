@@ -1,4 +1,4 @@
-"""Lists find by id, cost a fixed number of queries, and never count or sort a whole table (B129)."""
+"""Changelists search by ID, use a fixed number of queries, and never count or sort a whole table."""
 
 from collections.abc import Callable
 from typing import Any
@@ -30,9 +30,9 @@ MODELS = [
     "apikey",
     "inboundevent",
 ]
-# Session and user, the capped count, the page. Deliveries also fetch the time, their events, endpoints with
-# their states, and last attempts; events the time, attempts their endpoints. Endpoints fetch the time, their
-# last day, what failed, and how many do how; tenants and partners the time and their storage quotas.
+# Every list queries the session, the user, the capped count and the page. Deliveries add the time, events,
+# endpoints, states and last attempts. Events add the time, and attempts add endpoints. Endpoints add the
+# time, statistics, failures and status counts. Tenants and partners add the time and storage quotas.
 QUERIES = dict.fromkeys(MODELS, 4) | {
     "endpoint": 10,
     "event": 5,
@@ -60,7 +60,7 @@ def fill(number: int) -> None:
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_a_list_costs_the_same_for_one_row_and_for_many(
+def test_query_count_does_not_depend_on_row_count(
     boss: Client, model: str, django_assert_num_queries: Any
 ) -> None:
     fill(1)
@@ -76,7 +76,7 @@ COLUMNS = [(name, each.name) for name in MODELS for each in _fields(name) if isi
 
 
 @pytest.mark.parametrize(("model", "column"), COLUMNS)
-def test_json_written_by_hand_spoils_no_page(boss: Client, model: str, column: str) -> None:
+def test_manually_edited_json_does_not_break_pages(boss: Client, model: str, column: str) -> None:
     fill(1)
     table = apps.get_model("webhooks_app", model)._default_manager
     for value in (7, "x", ["x"], {"X-A": "1"}):
@@ -87,7 +87,7 @@ def test_json_written_by_hand_spoils_no_page(boss: Client, model: str, column: s
 
 @pytest.mark.once
 @pytest.mark.parametrize("model", MODELS)
-def test_no_query_of_a_list_counts_distinguishes_or_joins_without_bound(
+def test_no_unbounded_count_distinct_or_join(
     boss: Client, model: str, django_assert_max_num_queries: Any
 ) -> None:
     fill(2)
@@ -101,7 +101,7 @@ def test_no_query_of_a_list_counts_distinguishes_or_joins_without_bound(
 
 @pytest.mark.once
 @pytest.mark.parametrize("model", MODELS)
-def test_a_free_look_up_is_refused(boss: Client, model: str) -> None:
+def test_undeclared_lookup_is_rejected(boss: Client, model: str) -> None:
     for lookup in ("sha256__startswith", "id__gte", "reply_body__contains", "secrets__sealed__contains"):
         answer = boss.get(list_url(model), {lookup: "1"})
         assert answer.status_code in {302, 400}
@@ -123,14 +123,14 @@ def test_pages_are_complete_and_do_not_overlap(boss: Client) -> None:
     assert {pk for page in pages for pk in page} == made
 
 
-def test_no_url_sorts_a_whole_table(boss: Client) -> None:
+def test_ordering_parameter_is_ignored(boss: Client) -> None:
     with CaptureQueriesContext(connection) as queries:
         assert boss.get(f"{list_url('delivery')}?o=-5.3").status_code == 200
     sorted_by = {each["sql"].rpartition("ORDER BY ")[2] for each in queries if "ORDER BY" in each["sql"]}
     assert sorted_by == {'"webhooks_app_delivery"."id" DESC'}
 
 
-def test_names_cannot_turn_a_page_around(boss: Client) -> None:
+def test_bidirectional_overrides_are_escaped(boss: Client) -> None:
     """After a right-to-left mark `gpj.exe` reads as `exe.jpg`."""
     strange, harmless = "photo \u202egpj.exe", "photo \\u202egpj.exe"
     endpoint = rows.endpoint()
@@ -165,7 +165,7 @@ def test_events_are_found_by_id_prefix_tenant_and_partner(boss: Client) -> None:
     assert listed(boss, "event", q="nothing'; --") == []
 
 
-def test_an_order_is_found_by_what_people_call_it(boss: Client, staff: Callable[..., Client]) -> None:
+def test_search_matches_subject_by_last_word(boss: Client, staff: Callable[..., Client]) -> None:
     mine, other = rows.event(subject="order 4711", type="order.paid"), rows.event(type="order.sent")
     job = rows.delivery(rows.endpoint(), mine)
     rows.delivery(rows.endpoint(), other)
@@ -217,7 +217,7 @@ def test_events_and_deliveries_are_found_by_order_and_customer(boss: Client, ter
     assert listed(boss, "delivery", q=term) == [delivery.pk]
 
 
-def test_a_customers_exact_id_goes_before_those_that_begin_alike(
+def test_exact_tenant_id_takes_precedence_over_similar_ids(
     boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "MAX_MATCHES_PER_FIELD", 2)
@@ -226,10 +226,10 @@ def test_a_customers_exact_id_goes_before_those_that_begin_alike(
     busy = [rows.event(tenant_id="120") for _ in range(3)]
     assert listed(boss, "event", q="12") == [quiet.pk]
     assert listed(boss, "event", q="120") == [busy[2].pk, busy[1].pk]
-    assert "newest 2 were looked through" in boss.get(list_url("event"), {"q": "120"}).content.decode()
+    assert "newest 2 records were checked" in boss.get(list_url("event"), {"q": "120"}).content.decode()
 
 
-def test_no_customer_hides_another_by_what_its_events_are_called(boss: Client) -> None:
+def test_matches_in_one_field_do_not_hide_other_tenants(boss: Client) -> None:
     theirs = [rows.event(tenant_id="birch"), rows.event(subject="birch", type="4711")]
     order = rows.event(subject="4711")
     assert listed(boss, "event", q="birch") == [row.pk for row in reversed(theirs)]
@@ -247,16 +247,14 @@ def test_keys_tenants_and_outbox_entries_are_found_by_id(boss: Client) -> None:
 
 
 @pytest.mark.parametrize("term", ["\x00", "%", "_", "'", "é" * 300, "\ud800", "dlv_" + "7" + "Z" * 25])
-def test_a_strange_search_finds_nothing_and_breaks_nothing(boss: Client, term: str) -> None:
+def test_malformed_search_returns_no_results(boss: Client, term: str) -> None:
     fill(1)
     for model in MODELS:
         answer = boss.get(list_url(model), {"q": term.encode("utf-8", "surrogatepass")})
         assert answer.status_code in {200, 302}, model
 
 
-def test_a_state_is_looked_for_among_what_the_search_found(
-    boss: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_state_filter_applies_after_search(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     busy, quiet = rows.endpoint(), rows.endpoint()
     arrived = rows.delivery(quiet, state="delivered")
     alive = rows.delivery(quiet)
@@ -276,7 +274,7 @@ def test_attempts_are_filtered_by_status_and_trigger(boss: Client) -> None:
     assert listed(boss, "attempt", trigger="manual", status="failed") == []
 
 
-def test_webhooks_in_trouble_come_first_and_are_filtered_by_how_they_do(boss: Client) -> None:
+def test_endpoints_are_ordered_and_filtered_by_status(boss: Client) -> None:
     failing, on, off, paused, gone = (rows.endpoint() for _ in range(5))
     off.state.__class__.objects.filter(pk=failing.pk).update(consecutive_failures=2)
     off.state.__class__.objects.filter(pk=on.pk).update(last_success_at=rows.NOW)
@@ -288,19 +286,21 @@ def test_webhooks_in_trouble_come_first_and_are_filtered_by_how_they_do(boss: Cl
     for state, row in found.items():
         assert listed(boss, "endpoint", state=state) == [row.pk]
     page = boss.get(list_url("endpoint"), {"state": "off"}).content.decode()
-    assert [f"{name} 1<" in page for name in ("Failing", "Working", "Paused", "Off", "Deleted")] == [True] * 5
+    assert [f"{name} 1<" in page for name in ("Failing", "Working", "Paused", "Disabled", "Deleted")] == [
+        True
+    ] * 5
     assert "All 4<" in page
     assert "All 0<" in boss.get(list_url("endpoint"), {"q": "nobody"}).content.decode()
 
 
-def test_outbox_entries_that_wait_or_were_set_aside(boss: Client) -> None:
+def test_outbox_filter_for_waiting_and_quarantined_entries(boss: Client) -> None:
     waiting, aside = rows.entry(), rows.entry(set_aside_at=rows.NOW, failures=3)
     rows.entry(dispatched_at=rows.NOW)
     assert listed(boss, "outboxentry", progress="waiting") == [waiting.pk]
     assert listed(boss, "outboxentry", progress="set_aside") == [aside.pk]
 
 
-def test_evidence_outlives_what_it_points_to(boss: Client) -> None:
+def test_pages_work_after_related_rows_are_pruned(boss: Client) -> None:
     job = rows.delivery(rows.endpoint(), state="exhausted")
     seen = rows.attempt(job)
     Event.objects.filter(pk=job.event_id).delete()
@@ -312,7 +312,7 @@ def test_evidence_outlives_what_it_points_to(boss: Client) -> None:
     assert boss.get(page_url("attempt", seen.pk)).status_code == 200
 
 
-def test_tables_in_another_database_are_read_there(boss: Client, settings: Any) -> None:
+def test_lists_read_from_the_configured_database(boss: Client, settings: Any) -> None:
     assert ApiKey.objects.count() == 0
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
     answer = boss.get(list_url("outboxentry"))
@@ -327,12 +327,12 @@ FROM generate_series(1, 20000) n"""
 
 @pytest.mark.pg
 @pytest.mark.parametrize("term", ["order 4711", "tenant:acme", "tenant:\0", "evt_old4711"])
-def test_a_search_for_events_reads_few_of_them(boss: Client, term: str) -> None:
-    """Whatever somebody types: one click sorted the whole table on disk."""
+def test_event_search_reads_a_bounded_number_of_rows(boss: Client, term: str) -> None:
+    """No search term may cause the whole table to be sorted."""
     with connection.cursor() as cursor:
         cursor.execute(MANY)
         cursor.execute("ANALYZE webhooks_app_event")
     with explained(analyze=True) as plans:
         found = listed(boss, "event", q=term)
-    plans.statements = plans.statements[-1:]  # before it a bounded part is counted and looked through
+    plans.statements = plans.statements[-1:]  # The earlier queries count and scan a bounded range.
     assert plans.most_read("webhooks_app_event") == len(found) > 0

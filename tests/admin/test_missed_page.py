@@ -1,4 +1,4 @@
-"""The page of what an endpoint lacks: for whoever may see endpoints; recovered by whoever may change them."""
+"""The missed events page requires view permission, and recovery requires change permission."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -35,7 +35,7 @@ def text(client: Client, url: str, **query: Any) -> str:
     return answer.content.decode()
 
 
-def test_it_lists_what_died_and_what_never_was(boss: Client) -> None:
+def test_lists_failed_and_never_sent_events(boss: Client) -> None:
     row = rows.endpoint()
     dead, never = died(row), missed_event()
     arrived = died(row, first_delivered_at=timezone.now(), state="delivered")
@@ -68,7 +68,7 @@ def test_pages_are_complete_and_do_not_overlap(boss: Client, monkeypatch: pytest
     assert [each for page in seen for each in page] == made
 
 
-def test_a_window_is_shown_and_goes_on_to_the_recovery(boss: Client) -> None:
+def test_time_range_is_passed_to_the_recovery_page(boss: Client) -> None:
     row = rows.endpoint()
     old, new = missed_event(5 * HOUR), missed_event(HOUR)
     until = (timezone.now() - 3 * HOUR).strftime("%Y-%m-%d %H:%M:%S")
@@ -79,9 +79,7 @@ def test_a_window_is_shown_and_goes_on_to_the_recovery(boss: Client) -> None:
     assert f"{verb_url(row.pk, 'recover')}?{answer.context['window']}" in page
 
 
-def test_nothing_missed_and_an_empty_page_with_older_ones(
-    boss: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_empty_page_messages(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     row = rows.endpoint()
     assert "No missed events." in text(boss, missed_url(row.pk))
     monkeypatch.setattr("webhooks_app.actions.deliveries.missed.STRETCH", 1)
@@ -89,11 +87,11 @@ def test_nothing_missed_and_an_empty_page_with_older_ones(
     missed_event(2 * HOUR)
     died(row, state="delivered", first_delivered_at=timezone.now())
     page = text(boss, missed_url(row.pk))
-    assert "Continue with older ones" in page
+    assert "Older pages may contain some" in page
     assert ">Older</a>" in page
 
 
-def test_what_is_past_its_retention_is_not_offered(boss: Client) -> None:
+def test_events_past_retention_are_not_listed(boss: Client) -> None:
     Tenant.objects.create(id="acme", retention_days=2)
     row = rows.endpoint(tenant_id=None)
     gone, kept = missed_event(49 * HOUR), missed_event(47 * HOUR)
@@ -111,7 +109,7 @@ def test_what_is_past_its_retention_is_not_offered(boss: Client) -> None:
         ({"since": "\x00"}, "Enter a valid date/time."),
     ],
 )
-def test_a_strange_question_is_answered_with_what_is_wrong(boss: Client, query: Any, fault: str) -> None:
+def test_invalid_parameters_show_errors(boss: Client, query: Any, fault: str) -> None:
     row = rows.endpoint()
     lacking = missed_event()
     page = text(boss, missed_url(row.pk), **query)
@@ -120,7 +118,7 @@ def test_a_strange_question_is_answered_with_what_is_wrong(boss: Client, query: 
     assert "<script>alert" not in page
 
 
-def test_strangers_text_is_escaped(boss: Client) -> None:
+def test_untrusted_text_is_escaped(boss: Client) -> None:
     tenant = '<img src=x onerror="alert(1)">\u202e'
     row = rows.endpoint(tenant_id=None)
     missed_event(tenant_id=tenant)
@@ -132,7 +130,7 @@ def test_strangers_text_is_escaped(boss: Client) -> None:
     assert "<script>alert" not in page
 
 
-def test_who_may_only_see_sees_no_button(staff: Callable[..., Client]) -> None:
+def test_read_only_user_has_no_recover_button(staff: Callable[..., Client]) -> None:
     row = rows.endpoint()
     missed_event()
     page = text(staff("view_endpoint"), missed_url(row.pk))
@@ -140,14 +138,14 @@ def test_who_may_only_see_sees_no_button(staff: Callable[..., Client]) -> None:
     assert verb_url(row.pk, "recover") not in page
 
 
-def test_who_may_not_see_endpoints_sees_none_of_it(staff: Callable[..., Client]) -> None:
+def test_page_requires_view_permission(staff: Callable[..., Client]) -> None:
     row = rows.endpoint()
     client = staff("view_delivery", "view_event")
     assert client.get(missed_url(row.pk)).status_code == 403
     assert Client().get(missed_url(row.pk)).status_code == 302
 
 
-def test_it_changes_nothing_and_a_deleted_endpoint_has_none(boss: Client) -> None:
+def test_page_is_read_only_and_unavailable_for_deleted_endpoints(boss: Client) -> None:
     row = rows.endpoint()
     died(row)
     before = (list(Delivery.objects.values()), list(EndpointState.objects.values()))
@@ -160,9 +158,7 @@ def test_it_changes_nothing_and_a_deleted_endpoint_has_none(boss: Client) -> Non
     assert boss.get(missed_url(10**9)).status_code == 404
 
 
-def test_a_page_costs_the_same_for_one_event_and_for_many(
-    boss: Client, django_assert_max_num_queries: Any
-) -> None:
+def test_query_count_does_not_depend_on_event_count(boss: Client, django_assert_max_num_queries: Any) -> None:
     row = rows.endpoint()
     url = missed_url(row.pk)
     for _ in range(20):

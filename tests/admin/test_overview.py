@@ -1,4 +1,4 @@
-"""The app's page in the admin says first what is broken, for whom and why, and what to press."""
+"""The overview lists current problems first, with the customer, the cause and the available actions."""
 
 import re
 from collections.abc import Callable
@@ -36,7 +36,7 @@ def state(endpoint: Endpoint, **values: object) -> None:
 
 
 def lose(endpoint: Endpoint, count: int) -> None:
-    """Let deliveries fail for good."""
+    """Create deliveries that have failed permanently."""
     for _ in range(count):
         job = rows.delivery(endpoint)
         Delivery.objects.filter(pk=job.pk).update(
@@ -63,7 +63,7 @@ def failing() -> Endpoint:
     return row
 
 
-def test_a_failing_webhook_is_the_first_thing_one_reads(boss: Client, failing: Endpoint) -> None:
+def test_failing_endpoint_is_shown_first(boss: Client, failing: Endpoint) -> None:
     told = text(boss)
     assert "1 of 1 webhooks is failing" in told
     assert "acme · Order sync acme's server answers 500 Internal Server Error." in told
@@ -72,7 +72,7 @@ def test_a_failing_webhook_is_the_first_thing_one_reads(boss: Client, failing: E
     assert "Recover 2" in told
 
 
-def test_many_failures_of_one_hide_none_of_another(
+def test_failure_count_limit_applies_per_endpoint(
     boss: Client, failing: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
@@ -84,7 +84,7 @@ def test_many_failures_of_one_hide_none_of_another(
     assert "Recover 3" in told
 
 
-def test_one_customers_many_push_no_other_off_the_page(boss: Client, failing: Endpoint) -> None:
+def test_one_customer_cannot_fill_the_issue_list(boss: Client, failing: Endpoint) -> None:
     for number in range(7):
         state(
             rows.endpoint(description=f"Old {number}"),
@@ -95,31 +95,31 @@ def test_one_customers_many_push_no_other_off_the_page(boss: Client, failing: En
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
     told = text(boss)
     assert "birch · " in told
-    assert "Order sync Works again" in told
+    assert "Order sync Working again" in told
     assert len(set(re.findall(r"acme · Old \d", told))) == 3
 
 
-def test_one_that_works_again_can_be_recovered(boss: Client, failing: Endpoint) -> None:
+def test_fixed_endpoint_offers_recovery(boss: Client, failing: Endpoint) -> None:
     state(failing, consecutive_failures=0, last_success_at=NOW, last_failure_at=NOW - HOUR)
     page = boss.get(PAGE).content.decode()
-    assert "Some events are missing" in page
+    assert "Some events were not delivered" in page
     [link] = re.findall(r'href="([^"]+/do/recover/[^"]*)"', page)
     assert "Recover events" in text(boss, link.replace("&amp;", "&"))
 
 
-def test_one_that_was_tested_well_works_again(boss: Client, failing: Endpoint) -> None:
+def test_successful_test_marks_endpoint_as_working(boss: Client, failing: Endpoint) -> None:
     state(failing, last_failure_at=NOW - HOUR, tested_at=NOW)
-    assert "Order sync Works again" in text(boss)
+    assert "Order sync Working again" in text(boss)
     state(failing, last_failure_at=NOW + HOUR)
     assert "1 of 1 webhooks is failing" in text(boss)
 
 
-def test_what_is_ignored_comes_back_when_it_fails_anew(boss: Client, failing: Endpoint) -> None:
+def test_ignored_endpoint_reappears_after_a_new_outage(boss: Client, failing: Endpoint) -> None:
     page = boss.get(PAGE).content.decode()
     [button] = re.findall(r'action="([^"]+/do/ignore/)"', page)
     assert boss.post(button, follow=True).redirect_chain[-1][0] == PAGE
     told = text(boss)
-    assert "All other webhooks work" in told
+    assert "All other webhooks are working" in told
     assert "1 ignored" in told
     assert "Send a test" not in told
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
@@ -134,58 +134,58 @@ def test_what_is_ignored_comes_back_when_it_fails_anew(boss: Client, failing: En
     assert "Send a test" in text(boss)
 
 
-def test_those_that_neither_work_nor_fail_are_counted(boss: Client) -> None:
+def test_paused_and_disabled_endpoints_are_counted(boss: Client) -> None:
     state(rows.endpoint(), paused_at=NOW)
     state(rows.endpoint(), enabled=False)
     told = text(boss)
-    assert "All other webhooks work" in told
-    assert "1 paused 1 off" in told
+    assert "All other webhooks are working" in told
+    assert "1 paused 1 disabled" in told
 
 
-def test_a_new_webhook_is_not_offered_what_is_older(boss: Client) -> None:
+def test_recovery_excludes_events_older_than_the_endpoint(boss: Client) -> None:
     before = rows.event(fanned_out_at=NOW, occurred_at=NOW - HOUR)
     row = rows.endpoint()
     Endpoint.objects.filter(pk=row.pk).update(created_at=NOW)
     told = text(boss, reverse("admin:webhooks_app_endpoint_verb", args=[row.pk, "recover"]))
-    assert "Since it was made" in told
-    assert "Nothing is missing" in told
+    assert "Since the webhook was created" in told
+    assert "No missed events" in told
     assert "The last 24 hours" not in told
     assert before.pk
 
 
-def test_all_is_well(boss: Client) -> None:
+def test_overview_without_problems(boss: Client) -> None:
     rows.endpoint()
     PipelineLock.objects.create(name="tick", value=int(timezone.now().timestamp()))
     told = text(boss)
-    assert "All 1 webhooks work" in told
-    assert "Nothing waits because of us." in told
+    assert "All 1 webhooks are working" in told
+    assert "Events are being processed without delay." in told
     assert "Send a test" not in told
 
 
-def test_workers_that_do_not_run_are_told_of(boss: Client) -> None:
+def test_missing_workers_are_reported(boss: Client) -> None:
     state(rows.endpoint(), next_at=NOW - HOUR)
     told = text(boss)
-    assert "no worker has taken them" in told
+    assert "no worker has claimed them" in told
     assert "Tick was never seen" in told
-    assert told.index("Events wait because of us") < told.index("Delivered in 24 h")
+    assert told.index("Deliveries are delayed") < told.index("Delivered in 24 h")
 
 
-def test_it_costs_few_queries(boss: Client, django_assert_max_num_queries: Callable[..., object]) -> None:
+def test_query_count(boss: Client, django_assert_max_num_queries: Callable[..., object]) -> None:
     for number in range(8):
         row = rows.endpoint(description=str(number))
         state(row, consecutive_failures=number + 1, first_failure_at=NOW - number * HOUR, last_error="dns")
-    with django_assert_max_num_queries(22):  # two of them are Django's, for the session and its user
+    with django_assert_max_num_queries(22):  # This includes Django's session and user queries.
         assert "8 of 8 webhooks are failing" in text(boss)
 
 
-def test_who_may_only_look_gets_no_buttons(staff: Callable[..., Client], failing: Endpoint) -> None:
+def test_read_only_user_has_no_buttons(staff: Callable[..., Client], failing: Endpoint) -> None:
     told = text(staff("view_endpoint"))
     assert "acme · Order sync" in told
     assert "Recover 2" not in told
-    assert "Running now" not in told
+    assert "Running jobs" not in told
 
 
-def test_who_may_not_see_webhooks_gets_djangos_own_page(
+def test_user_without_endpoint_permission_gets_the_default_index(
     staff: Callable[..., Client], failing: Endpoint
 ) -> None:
     told = text(staff("view_tenant"))
@@ -193,7 +193,7 @@ def test_who_may_not_see_webhooks_gets_djangos_own_page(
     assert "Order sync" not in told
 
 
-def test_names_of_strangers_stay_text(boss: Client) -> None:
+def test_untrusted_names_are_escaped(boss: Client) -> None:
     row = rows.endpoint(description="<script>alert(1)</script>\u202eevil")
     state(row, consecutive_failures=1, first_failure_at=NOW, last_error="timeout")
     page = boss.get(PAGE).content.decode()

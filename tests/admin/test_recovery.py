@@ -38,7 +38,7 @@ def chosen(action: str, *deliveries: Delivery) -> dict[str, Any]:
     return {"action": action, "_selected_action": [each.pk for each in deliveries]}
 
 
-def test_a_delivery_is_sent_once(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resend_makes_one_attempt(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     result = AttemptResult(http_status=200, duration_ms=7)
     monkeypatch.setattr(send.https, "exchange", answered(Sent(result, signature="v1,x")))
     row = job(state="exhausted", finished_at=timezone.now())
@@ -50,10 +50,10 @@ def test_a_delivery_is_sent_once(boss: Client, monkeypatch: pytest.MonkeyPatch) 
     assert "at most 5" in said(boss.post(list_url("delivery"), chosen("send_once", *many), follow=True))[0]
 
 
-def test_deliveries_are_cancelled_and_refusals_told(boss: Client) -> None:
+def test_cancel_action_reports_errors(boss: Client) -> None:
     waiting, ended = job(due_at=timezone.now()), job(state="exhausted", finished_at=timezone.now())
     answer = boss.post(list_url("delivery"), chosen("cancel_selected", waiting, ended), follow=True)
-    assert "1 done." in said(answer)
+    assert "Action completed for 1 item." in said(answer)
     assert any("has already finished" in line for line in said(answer))
     assert AuditEntry.objects.filter(action="delivery.cancelled").count() == 1
 
@@ -76,14 +76,14 @@ def test_an_endpoint_is_recovered(boss: Client) -> None:
     run_jobs()
     row.refresh_from_db()
     assert row.state == "pending"
-    assert "No delivery is selected." in boss.post(url, {"since": since}).content.decode()
+    assert "No deliveries match your selection." in boss.post(url, {"since": since}).content.decode()
     EndpointState.objects.update(enabled=False)
     for confirmed in ({}, {"confirmed": "yes"}):
         assert "the webhook is disabled" in boss.post(url, {"since": since, **confirmed}).content.decode()
     assert Job.objects.count() == 1
 
 
-def test_a_recovery_says_what_became_of_its_events(
+def test_recovery_job_shows_delivery_outcomes(
     boss: Client, staff: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows_ = [job(state="exhausted", finished_at=timezone.now()) for _ in range(4)]
@@ -100,10 +100,10 @@ def test_a_recovery_says_what_became_of_its_events(
     for row, values in zip(rows_, [*states, {"state": "cancelled"}], strict=True):
         Delivery.objects.filter(pk=row.pk).update(**values)
     page = boss.get(url).content.decode()
-    told = ("1 of 4 delivered", "1 failed again", "1 failed and is being retried", "1 cancelled")
+    told = ("1 of 4 delivered", "1 failed again", "1 failed and is being retried", "1 canceled")
     assert [text for text in told if text not in page] == []
     assert f"?q={endpoint.public_id}&amp;state=failed" in page
-    assert "see what failed" not in staff("view_job").get(url).content.decode()
+    assert "view failed deliveries" not in staff("view_job").get(url).content.decode()
     monkeypatch.setattr(after, "MAX_SCANNED_DELIVERIES", 2)
     assert "At least 1 of 4 delivered" in boss.get(url).content.decode()
     Delivery.objects.filter(pk=rows_[0].pk).update(started_at=timezone.now())
@@ -111,12 +111,12 @@ def test_a_recovery_says_what_became_of_its_events(
     assert "1 sent anew since" in boss.get(url).content.decode()
 
 
-def test_what_many_want_takes_one_press(boss: Client) -> None:
+def test_recovery_presets(boss: Client) -> None:
     row = job(state="exhausted", finished_at=timezone.now())
     Endpoint.objects.update(created_at=timezone.now() - timedelta(days=2))
     url = verb_url(row.endpoint_id, "recover")
     page = boss.get(url).content.decode()
-    assert "Its last event failed" not in page
+    assert "The last delivery to this webhook failed" not in page
     assert page.count("Recover 1<") == 1, "it occurred an hour ago: the last hour has none"
     chosen_day = page[page.index("The last 24 hours") :]
     answer = boss.post(url, fields_of(chosen_day[: chosen_day.index("</form>")]), follow=True)
@@ -124,12 +124,12 @@ def test_what_many_want_takes_one_press(boss: Client) -> None:
     began = row.occurred_at + timedelta(seconds=5)
     EndpointState.objects.update(consecutive_failures=3, first_failure_at=began)
     page = boss.get(url).content.decode()
-    assert "Recover 1<" in page[page.index("Since it began failing") : page.index("The last hour")]
-    assert "Its last event failed" in page
+    assert "Recover 1<" in page[page.index("Since the first failure") : page.index("The last hour")]
+    assert "The last delivery to this webhook failed" in page
 
 
 def test_pages_and_forms_have_one_time_zone_and_name_it(boss: Client, settings: Any) -> None:
-    """What a list shows can be typed into a form."""
+    """A time shown in a list can be entered in a form."""
     settings.TIME_ZONE = "Asia/Tokyo"
     at = timezone.now().replace(microsecond=0) - timedelta(hours=1)
     row = job(state="exhausted", finished_at=at)
@@ -142,7 +142,7 @@ def test_pages_and_forms_have_one_time_zone_and_name_it(boss: Client, settings: 
         assert minute in boss.get(url).content.decode(), url
     for url in (*pages, list_url("endpoint"), recover, list_url("delivery"), page_url("delivery", row.pk)):
         assert "in the time zone Asia/Tokyo" in boss.get(url).content.decode(), url
-    for seconds, told in ((0, "Selected deliveries: 1."), (1, "No delivery is selected.")):
+    for seconds, told in ((0, "Selected deliveries: 1."), (1, "No deliveries match your selection.")):
         since = f"{there + timedelta(seconds=seconds):%Y-%m-%d %H:%M:%S}"
         page = boss.post(recover, {"since": since}).content.decode()
         assert told in page
@@ -150,15 +150,15 @@ def test_pages_and_forms_have_one_time_zone_and_name_it(boss: Client, settings: 
 
 
 @pytest.mark.parametrize("since", ["9999-12-31T23:59:59-23:59", "0001-01-01T00:00:00+23:59"])
-def test_times_that_no_database_has_are_refused(boss: Client, since: str) -> None:
+def test_out_of_range_times_are_rejected(boss: Client, since: str) -> None:
     answer = boss.post(verb_url(job().endpoint_id, "recover"), {"since": since})
     assert "Enter a valid date/time." in answer.content.decode()
 
 
-def test_open_deliveries_of_an_endpoint_are_cancelled(boss: Client) -> None:
+def test_cancel_pending_deliveries(boss: Client) -> None:
     row = job(due_at=timezone.now())
     answer = boss.post(verb_url(row.endpoint_id, "cancel-open"), follow=True)
-    assert said(answer) == ["Cancelled deliveries: 1."]
+    assert said(answer) == ["Canceled deliveries: 1."]
     assert Delivery.objects.get().state == "cancelled"
 
 
@@ -167,22 +167,22 @@ def test_jobs_are_shown_and_cancelled(boss: Client) -> None:
     assert made.public_id in boss.get(list_url("job")).content.decode()
     assert "bulk_retry" in boss.get(page_url("job", made.pk)).content.decode()
     chosen_jobs = {"action": "cancel_selected", "_selected_action": [made.pk]}
-    assert said(boss.post(list_url("job"), chosen_jobs, follow=True)) == ["1 done."]
+    assert said(boss.post(list_url("job"), chosen_jobs, follow=True)) == ["Action completed for 1 item."]
     Job.objects.update(state="failed", error="webhook_disabled")
-    assert "It stopped: the webhook is off." in boss.get(page_url("job", made.pk)).content.decode()
+    assert "The job stopped: the webhook is disabled." in boss.get(page_url("job", made.pk)).content.decode()
     Job.objects.update(state="succeeded")
     assert "has already finished" in said(boss.post(list_url("job"), chosen_jobs, follow=True))[0]
 
 
 @pytest.mark.parametrize("action", ["send_once", "cancel_selected"])
-def test_who_only_reads_changes_nothing(staff: Callable[..., Client], action: str) -> None:
+def test_read_only_user_cannot_run_actions(staff: Callable[..., Client], action: str) -> None:
     row = job(due_at=timezone.now())
     staff("view_delivery").post(list_url("delivery"), chosen(action, row))
     row.refresh_from_db()
     assert (row.state, row.attempts) == ("pending", 0)
 
 
-def test_a_replay_copy_says_what_it_repeats(boss: Client) -> None:
+def test_replayed_event_links_to_its_original(boss: Client) -> None:
     original = rows.event()
     copy = rows.event(replay_of=original.pk)
     assert original.public_id in boss.get(page_url("event", copy.pk)).content.decode()

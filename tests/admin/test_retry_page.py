@@ -1,4 +1,4 @@
-"""The bulk retry of the admin: the list's filter, counted, confirmed, and begun as a job."""
+"""The bulk retry page counts the matching deliveries, asks for confirmation and starts a job."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -37,7 +37,7 @@ def text(answer: Any) -> str:
     return content
 
 
-def test_the_filter_of_the_list_is_counted_confirmed_and_begun(boss: Client) -> None:
+def test_count_confirm_and_start_job(boss: Client) -> None:
     mine, other = rows.endpoint(), rows.endpoint()
     wanted = [dead(mine), dead(mine)]
     left = [dead(mine, last_error="tls"), dead(mine, state="cancelled"), dead(other)]
@@ -46,7 +46,7 @@ def test_the_filter_of_the_list_is_counted_confirmed_and_begun(boss: Client) -> 
     page = text(boss.get(list_url("delivery"), query))
     assert f'href="{retry_url()}?' in page
     form = text(boss.get(retry_url(), query))
-    assert "at most 1,000,000" in form
+    assert "up to 1,000,000" in form
     sent = fields_of(form)
     assert (sent["webhook_id"], sent["status"], sent["error"]) == (mine.public_id, "", "timeout")
     counted = text(boss.post(retry_url(), sent))
@@ -65,7 +65,7 @@ def test_the_filter_of_the_list_is_counted_confirmed_and_begun(boss: Client) -> 
     assert all(states[each.pk] == each.state for each in left)
 
 
-def test_the_list_leads_there_with_its_whole_filter(boss: Client) -> None:
+def test_changelist_link_includes_its_filters(boss: Client) -> None:
     mine = rows.endpoint()
     query = {"q": mine.public_id, "state": "cancelled", "last_error": "timeout"}
     page = text(boss.get(list_url("delivery"), query))
@@ -75,10 +75,10 @@ def test_the_list_leads_there_with_its_whole_filter(boss: Client) -> None:
     assert initial == {"webhook_id": mine.public_id, "status": "cancelled", "error": "timeout"}
 
 
-def test_nothing_selected_has_nothing_to_confirm(boss: Client) -> None:
+def test_empty_selection_cannot_be_confirmed(boss: Client) -> None:
     dead(rows.endpoint(), state="cancelled")
     page = text(boss.post(retry_url(), {}))
-    assert "No delivery is selected." in page
+    assert "No deliveries match your selection." in page
     assert 'name="confirmed"' not in page
 
 
@@ -88,15 +88,15 @@ def test_nothing_selected_has_nothing_to_confirm(boss: Client) -> None:
         ({}, {}, ""),
         ({"state": "retrying"}, {"status": "failed"}, ""),
         ({"state": "failed"}, {}, ""),
-        ({"state": "held"}, {}, "leaves by itself"),
-        ({"state": "failed", "period": "24h"}, {}, "period of the list does not apply"),
+        ({"state": "held"}, {}, "sent automatically"),
+        ({"state": "failed", "period": "24h"}, {}, "period filter does not apply"),
         ({"state": "cancelled"}, {"status": "cancelled"}, ""),
         ({"state": "delivered"}, {}, "Successful deliveries cannot be retried"),
-        ({"q": "evt_1", "last_error": "tls"}, {"error": "tls"}, "does not apply here"),
-        ({"state": "'; --", "last_error": "<b>", "q": "\x00"}, {}, "does not apply here"),
+        ({"q": "evt_1", "last_error": "tls"}, {"error": "tls"}, "search does not apply"),
+        ({"state": "'; --", "last_error": "<b>", "q": "\x00"}, {}, "search does not apply"),
     ],
 )
-def test_what_the_list_shows_is_taken_over_as_far_as_it_can_be(
+def test_supported_filters_are_prefilled(
     boss: Client, query: dict[str, str], initial: dict[str, str], warned: str
 ) -> None:
     answer = boss.get(retry_url(), query)
@@ -118,7 +118,7 @@ def test_what_the_list_shows_is_taken_over_as_far_as_it_can_be(
         ({"since": "soon"}, "since", "Enter a valid date/time."),
     ],
 )
-def test_a_refusal_is_told_at_its_field(
+def test_invalid_value_shows_a_field_error(
     boss: Client, sent: dict[str, str], field: str, fault: str, confirmed: dict[str, str]
 ) -> None:
     dead(rows.endpoint())
@@ -129,7 +129,9 @@ def test_a_refusal_is_told_at_its_field(
     assert not Job.objects.exists()
 
 
-def test_a_disabled_endpoint_and_too_many_are_refused(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_endpoint_and_oversized_selection_are_rejected(
+    boss: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     row = rows.endpoint()
     dead(row)
     with monkeypatch.context() as patch:
@@ -140,9 +142,7 @@ def test_a_disabled_endpoint_and_too_many_are_refused(boss: Client, monkeypatch:
 
 
 @pytest.mark.parametrize("permissions", [(), ("view_delivery",), ("view_delivery", "view_endpoint")])
-def test_who_may_not_change_endpoints_may_not_retry(
-    staff: Callable[..., Client], permissions: tuple[str, ...]
-) -> None:
+def test_retry_requires_change_permission(staff: Callable[..., Client], permissions: tuple[str, ...]) -> None:
     dead(rows.endpoint())
     client = staff(*permissions)
     for answer in (client.get(retry_url()), client.post(retry_url(), CONFIRMED)):
@@ -152,7 +152,7 @@ def test_who_may_not_change_endpoints_may_not_retry(
         assert retry_url() not in text(client.get(list_url("delivery")))
 
 
-def test_it_is_done_by_a_post_with_the_token_alone() -> None:
+def test_retry_requires_post_with_csrf_token() -> None:
     dead(rows.endpoint())
     client = Client(enforce_csrf_checks=True)
     client.force_login(get_user_model().objects.create_superuser("boss", "", "x"))

@@ -1,4 +1,4 @@
-"""Secrets: shown once, in the answer that made them, and nowhere else (B071, B146)."""
+"""A new secret appears only in the response to the request that created it."""
 
 import json
 import sys
@@ -30,7 +30,7 @@ TYPED = "typed-into-a-form"
 
 
 def shown_secret(answer: HttpResponse) -> str:
-    """Return the secret of a page that shows one, having checked that nothing else keeps it."""
+    """Return the secret on a page, after checking that it is not stored elsewhere."""
     assert answer.status_code == 200
     assert "no-store" in answer["Cache-Control"]
     assert "private" in answer["Cache-Control"]
@@ -42,7 +42,7 @@ def shown_secret(answer: HttpResponse) -> str:
 
 
 def kept() -> str:
-    """Return everything that the database keeps about what happened."""
+    """Return the contents of the logs in the database."""
     tables = (LogEntry, AuditEntry, Endpoint, EndpointSecret, ApiKey)
     return json.dumps([list(each.objects.values()) for each in tables], default=str)
 
@@ -59,12 +59,12 @@ def pages(client: Client, endpoint: Endpoint) -> Iterator[str]:
 
 
 def fail(*_: object, **__: object) -> None:
-    """Stand for a slip in a function."""
+    """Simulate a bug by raising an exception."""
     raise RuntimeError("a bug")
 
 
 def reports_of(client: Client, url: str, sent: dict[str, Any]) -> list[str]:
-    """Return what Django would mail of the error that a post raises: as text, and with all variables."""
+    """Return Django's error report for a failing POST request, including local variables."""
     reports: list[str] = []
 
     def report(request: HttpRequest, **_: object) -> None:
@@ -125,7 +125,7 @@ def test_a_new_api_key_is_shown_once_and_works(boss: Client) -> None:
     assert row.sha256 not in page
 
 
-def test_a_refused_api_key_is_told_at_its_field(boss: Client) -> None:
+def test_invalid_api_key_values_show_field_errors(boss: Client) -> None:
     sent = {
         "name": "ci",
         "scope": "platform",
@@ -139,7 +139,7 @@ def test_a_refused_api_key_is_told_at_its_field(boss: Client) -> None:
     assert not ApiKey.objects.exists()
 
 
-def test_nobody_gives_a_key_more_than_he_holds(staff: Callable[..., Client]) -> None:
+def test_api_key_cannot_exceed_its_creators_permissions(staff: Callable[..., Client]) -> None:
     clerk = staff("add_apikey", "add_event")
     sent = {"name": "ci", "scope": "platform", "environment": "live"}
     page = clerk.get(ADD_KEY).content.decode()
@@ -153,13 +153,13 @@ def test_nobody_gives_a_key_more_than_he_holds(staff: Callable[..., Client]) -> 
     assert shown_secret(clerk.post(ADD_KEY, {**sent, "permissions": ["events:write"]}))
 
 
-def test_whoever_has_events_sent_somewhere_may_read_them(staff: Callable[..., Client]) -> None:
+def test_routing_events_requires_permission_to_view_them(staff: Callable[..., Client]) -> None:
     clerk, endpoint = staff("add_endpoint", "change_endpoint"), rows.endpoint()
     sent = fields_of(clerk.get(ADD).content.decode(), url="https://mine.customer.com/", events="*")
     url = settings_url(endpoint.pk)
     moved = fields_of(clerk.get(url).content.decode(), url="https://mine.customer.com/")
     rotated = verb_url(endpoint.pk, "rotate-secret"), {"overlap_hours": "24"}
-    # Nor is it told which names there are inside.
+    # The error must not reveal internal names either.
     unknown = {**sent, "url": "https://nowhere.invalid/"}
     for place, values in ((ADD, sent), (ADD, unknown), (url, moved), rotated):
         assert "webhooks_app.view_event" in clerk.post(place, values).content.decode()
@@ -167,7 +167,7 @@ def test_whoever_has_events_sent_somewhere_may_read_them(staff: Callable[..., Cl
     assert EndpointSecret.objects.count() == 1
 
 
-def test_another_host_gets_no_secret_of_a_header(boss: Client) -> None:
+def test_secret_headers_are_not_kept_when_the_host_changes(boss: Client) -> None:
     endpoint = rows.endpoint(headers=[{"name": "Authorization", "value": "hush-hush"}])
     url = settings_url(endpoint.pk)
     moved = fields_of(boss.get(url).content.decode(), url="https://mine.customer.com/")
@@ -186,7 +186,7 @@ def test_a_key_is_revoked_by_the_action(boss: Client) -> None:
     assert AuditEntry.objects.filter(action="api_key.revoked").count() == 1
 
 
-def test_header_secrets_are_not_even_shown_sealed(boss: Client) -> None:
+def test_encrypted_header_values_are_not_shown(boss: Client) -> None:
     endpoint = rows.endpoint(headers=[{"name": "X-Key", "value": "hush-hush", "secret": True}])
     [header] = endpoint.headers
     for page in pages(boss, endpoint):
@@ -194,7 +194,7 @@ def test_header_secrets_are_not_even_shown_sealed(boss: Client) -> None:
         assert header["sealed"] not in page
 
 
-def test_the_path_of_a_url_is_on_its_own_page_only(boss: Client) -> None:
+def test_url_path_appears_only_on_the_endpoint_page(boss: Client) -> None:
     endpoint = rows.endpoint()
     job = rows.delivery(endpoint)
     seen = rows.attempt(job)
@@ -208,7 +208,7 @@ def test_the_path_of_a_url_is_on_its_own_page_only(boss: Client) -> None:
     assert "https://hooks.customer.com" in boss.get(page_url("attempt", seen.pk)).content.decode()
 
 
-def test_a_refused_form_keeps_no_secret_of_a_header(boss: Client, caplog: Any) -> None:
+def test_invalid_form_does_not_retain_secret_headers(boss: Client, caplog: Any) -> None:
     sent = fields_of(boss.get(ADD).content.decode(), url="http://bad", headers="[1, 2")
     assert boss.post(ADD, sent).status_code == 200
     assert "[1, 2" not in caplog.text
@@ -217,8 +217,8 @@ def test_a_refused_form_keeps_no_secret_of_a_header(boss: Client, caplog: Any) -
 def test_the_report_of_an_error_has_no_new_secret(
     staff: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The page that shows it once may fail, such as for a file that `collectstatic` has missed."""
-    clerk = staff("add_endpoint", "view_event")  # for whom the report has the whole context
+    """Rendering the page can fail, for example if `collectstatic` has missed a file."""
+    clerk = staff("add_endpoint", "view_event")  # The report then includes the whole template context.
     sent = fields_of(clerk.get(ADD).content.decode(), url="https://new.customer.com/", tenant_id="birch")
     real = StaticFilesStorage.url
     monkeypatch.setattr(
@@ -235,7 +235,7 @@ def test_the_report_of_an_error_has_no_new_secret(
 def test_the_report_of_an_error_has_no_secret_header(
     boss: Client, monkeypatch: pytest.MonkeyPatch, settings: Any, page: str, place: str
 ) -> None:
-    """Django mails what was posted to ADMINS; with HTML, the variables of each function too."""
+    """Django emails POST data to ADMINS. The HTML version also includes local variables."""
     settings.ADMINS = [("Operator", "operator@example.com")]
     url = ADD if page == "add" else settings_url(rows.registered().endpoint.pk)
     headers = json.dumps([{"name": "Authorization", "value": f"Bearer {TYPED}"}])

@@ -1,4 +1,4 @@
-"""Tenants and partners are plain rows of the delivery database."""
+"""Managing tenants and partners in the delivery database."""
 
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -20,7 +20,7 @@ ADD_PARTNER = "/admin/webhooks_app/partner/add/"
 
 
 @pytest.mark.django_db
-def test_they_are_added_and_changed(boss: Client) -> None:
+def test_add_and_change(boss: Client) -> None:
     assert boss.post(ADD_PARTNER, {"id": "umbrella"}).status_code == 302
     sent = {"id": "acme", "partner": "umbrella", "retention_days": "7"}
     assert boss.post(ADD_TENANT, sent).status_code == 302
@@ -33,7 +33,7 @@ def test_they_are_added_and_changed(boss: Client) -> None:
 
 
 @pytest.mark.django_db
-def test_a_double_or_an_unknown_partner_is_refused(boss: Client) -> None:
+def test_duplicate_id_and_unknown_partner_are_rejected(boss: Client) -> None:
     Tenant.objects.create(id="acme", retention_days=7)
     for sent in ({"id": "acme"}, {"id": "new", "partner": "nobody"}):
         answer = boss.post(ADD_TENANT, sent)
@@ -43,8 +43,8 @@ def test_a_double_or_an_unknown_partner_is_refused(boss: Client) -> None:
 
 
 @pytest.mark.django_db
-def test_who_may_not_view_events_gives_no_partner_a_tenant(staff: Any) -> None:
-    """A partner's keys and webhooks read what its tenants' events say."""
+def test_assigning_a_partner_requires_event_permission(staff: Any) -> None:
+    """A partner's API keys and endpoints can read its tenants' events."""
     Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme")
     clerk = staff("change_tenant", "add_tenant")
@@ -82,7 +82,7 @@ DELETE = {"action": "delete_selected", "_selected_action": "acme", "post": "yes"
     ],
     ids=["another", "none"],
 )
-def test_a_tenant_that_moves_is_parted_from_its_partner(boss: Client, url: Any, sent: Any) -> None:
+def test_changing_partner_disables_the_former_partners_endpoints(boss: Client, url: Any, sent: Any) -> None:
     for name in ("umbrella", "other"):
         Partner.objects.create(id=name)
     Tenant.objects.create(id="acme", partner_id="umbrella")
@@ -109,8 +109,8 @@ def test_a_tenant_that_moves_is_parted_from_its_partner(boss: Client, url: Any, 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("url", ["/admin/webhooks_app/tenant/acme/delete/", list_url("tenant")])
-def test_nobody_is_deleted_whose_keys_and_webhooks_would_go_on(staff: Any, url: str) -> None:
-    """Deliveries that a suspension holds would leave, and the keys would go on working."""
+def test_owner_with_keys_or_endpoints_cannot_be_deleted(staff: Any, url: str) -> None:
+    """Deleting it would release suspended deliveries and leave its keys active."""
     Tenant.objects.create(id="acme", suspended_at=timezone.now())
     endpoint = rows.endpoint(tenant_id="acme")
     key = create_api_key(operator("command", "c"), scope="tenant", scope_id="acme").api_key
@@ -126,7 +126,7 @@ def test_nobody_is_deleted_whose_keys_and_webhooks_would_go_on(staff: Any, url: 
 
 
 @pytest.mark.django_db
-def test_a_partner_with_many_tenants_is_refused_by_the_first_few(staff: Any) -> None:
+def test_protected_partner_lists_only_its_first_tenants(staff: Any) -> None:
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.bulk_create(Tenant(id=f"t{n:03}", partner=partner) for n in range(200))
     clerk, url = staff("delete_partner", "view_partner"), "/admin/webhooks_app/partner/umbrella/delete/"
@@ -136,7 +136,7 @@ def test_a_partner_with_many_tenants_is_refused_by_the_first_few(staff: Any) -> 
 
 
 @pytest.mark.django_db(databases=["default", "second"])
-def test_the_delivery_database_may_be_another_one(boss: Client, settings: Any) -> None:
+def test_separate_delivery_database(boss: Client, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DATABASE": "second"}
     Partner.objects.using("second").create(id="umbrella")
     Tenant.objects.using("second").create(id="acme")
@@ -149,31 +149,31 @@ def test_the_delivery_database_may_be_another_one(boss: Client, settings: Any) -
 
 
 class Named:
-    """A host's class that knows its tenants by name."""
+    """A tenancy class that provides tenant names."""
 
     def partner_of(self, tenant_id: str) -> None:
-        """None has one."""
+        """No tenant has a partner."""
 
     def is_suspended(self, tenant_id: str | None, partner_id: str | None) -> bool:
-        """None is."""
+        """No tenant is suspended."""
         return False
 
     def retention_days(self, tenant_id: str) -> None:
-        """All have the default."""
+        """All tenants use the default retention period."""
 
     def names_of(self, tenant_ids: Collection[str]) -> dict[str, str]:
-        """Return the names of those that are known."""
+        """Return the names of known tenants."""
         return {
             key: name for key, name in {"t-1": "Acme Trading", "t-2": "Birch"}.items() if key in tenant_ids
         }
 
     def find_tenants(self, text: str) -> Iterator[str]:
-        """Return the ids of those whose name has the text."""
+        """Return the IDs of tenants whose name contains the text."""
         return (key for key, name in self.names_of(["t-1", "t-2"]).items() if text.lower() in name.lower())
 
 
 @pytest.mark.django_db
-def test_staff_see_and_search_names_where_the_host_has_them(boss: Client, settings: Any) -> None:
+def test_tenant_names_are_shown_and_searchable(boss: Client, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANCY": "tests.admin.test_tenancy.Named"}
     mine = rows.endpoint(tenant_id="t-1", description="Orders")
     other = rows.endpoint(tenant_id="t-9", description="Orders")
@@ -189,7 +189,7 @@ def test_staff_see_and_search_names_where_the_host_has_them(boss: Client, settin
 
 
 @pytest.mark.django_db
-def test_without_names_the_ids_are_offered_to_those_who_may_see_webhooks(boss: Client, staff: Any) -> None:
+def test_tenant_id_suggestions_require_view_permission(boss: Client, staff: Any) -> None:
     Tenant.objects.create(id="acme")
     add = "/admin/webhooks_app/endpoint/add/"
     assert '<option value="acme">' in boss.get(add).content.decode()

@@ -1,4 +1,4 @@
-"""Topics in the admin: how each is, what was refused, and pausing them."""
+"""Topic subscriptions and rejected records in the admin."""
 
 from typing import Any
 
@@ -18,13 +18,13 @@ def refused(of: TopicSubscription) -> RefusedRecord:
     return RefusedRecord.objects.create(subscription=of, refused_at=of.created_at, **values)
 
 
-def test_they_are_in_the_menu_where_topics_are_read(boss: Client, settings: Any) -> None:
+def test_menu_entry_requires_topic_sources(boss: Client, settings: Any) -> None:
     assert "Topic subscriptions" not in boss.get("/admin/").content.decode()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "TOPIC_SOURCES": ["redis"]}
     assert "Topic subscriptions" in boss.get("/admin/").content.decode()
 
 
-def test_a_page_shows_how_a_topic_is_and_what_was_refused(boss: Client) -> None:
+def test_page_shows_status_and_rejected_records(boss: Client) -> None:
     row = subscription()
     TopicSubscription.objects.update(owner="node-7:42", lag=1234, error="unauthorized NOAUTH")
     record = refused(row)
@@ -38,15 +38,18 @@ def test_a_page_shows_how_a_topic_is_and_what_was_refused(boss: Client) -> None:
     assert "&lt;script&gt;" in html
 
 
-def test_they_are_paused_resumed_and_deleted(boss: Client) -> None:
+def test_pause_resume_and_delete(boss: Client) -> None:
     row = subscription()
     for action, left in (("pause_selected", [False]), ("resume_selected", [True]), ("delete_chosen", [])):
         sent = {"action": action, "_selected_action": [row.pk]}
-        assert "1 done." in boss.post(list_url("topicsubscription"), sent, follow=True).content.decode()
+        assert (
+            "Action completed for 1 item."
+            in boss.post(list_url("topicsubscription"), sent, follow=True).content.decode()
+        )
         assert list(TopicSubscription.objects.values_list("enabled", flat=True)) == left
 
 
-def test_each_right_opens_its_part(staff: Any) -> None:
+def test_permissions(staff: Any) -> None:
     row = subscription()
     record = refused(row)
     assert staff("view_delivery").get(page_url("topicsubscription", row.pk)).status_code == 403

@@ -1,4 +1,4 @@
-"""The pages also work in django-unfold, whose templates and forms are others than Django's."""
+"""The admin pages work with django-unfold, which replaces Django's templates and forms."""
 
 import os
 import subprocess
@@ -33,7 +33,7 @@ for url in urls:
 """
 
 
-def test_every_kind_of_page_works_there() -> None:
+def test_all_page_types_render() -> None:
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"}
     done = subprocess.run([sys.executable, "-c", SCRIPT], env=environment, capture_output=True, text=True)
     assert done.stdout.count("works") == 8, done.stderr

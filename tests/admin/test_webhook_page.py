@@ -1,4 +1,4 @@
-"""A webhook's page says whose it is, how it does and why, and offers what to press now."""
+"""An endpoint's page shows its owner, status and failure cause, and suggests the next action."""
 
 import re
 from collections.abc import Callable
@@ -36,11 +36,11 @@ def delivered(endpoint: Endpoint, number: int, ago: timedelta) -> None:
     Statistic.objects.create(endpoint_id=endpoint.pk, at=at, latency=14, count=number, **named)
 
 
-def test_it_begins_with_whose_it_is_and_why_it_fails(boss: Client, failing: Endpoint) -> None:
+def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) -> None:
     told = text(boss, page_url("endpoint", failing.pk))
     assert f"acme Order sync Failing {rows.URL} Failing since" in told
     assert "acme's server answers 500 Internal Server Error. 2 failed." in told
-    assert "Last answer What to do order.paid order 4711 Failed" in told
+    assert "Last response Actions order.paid order 4711 Failed" in told
     assert "order.paid, order.sent, user.new and 1 more" in told
 
 
@@ -50,13 +50,13 @@ def test_it_begins_with_whose_it_is_and_why_it_fails(boss: Client, failing: Endp
         (
             {"enabled": False, "disabled_at": NOW, "disabled_reason": "failing"},
             "after days of fail",
-            "Turn on",
+            "Enable",
         ),
         ({"enabled": False, "disabled_reason": "url_changed"}, "its new URL answers a test", "Send a test"),
-        ({"paused_at": NOW}, "2 events are held until it is resumed", "Resume"),
+        ({"paused_at": NOW}, "2 events are held until the webhook is resumed", "Resume"),
         (
             {"consecutive_failures": 0, "last_success_at": NOW},
-            "Works again. 2 events are missing",
+            "Working again. 2 events were not delivered",
             "Recover 2",
         ),
     ],
@@ -72,12 +72,12 @@ def test_the_main_button_follows_the_state(
     assert re.findall(r'class="wh-btn wh-main"[^>]*>([^<]+)<', page) == [button]
 
 
-def test_what_is_well_is_quiet(boss: Client) -> None:
+def test_healthy_endpoint_has_no_banner(boss: Client) -> None:
     row = rows.endpoint()
     state(row, last_success_at=NOW)
     told = text(boss, page_url("endpoint", row.pk))
-    assert "Delivered 0 nothing sent" in told
-    for word in ("Failing", "Not delivered", "Time to answer", "A note for"):
+    assert "Delivered 0 no deliveries" in told
+    for word in ("Failing", "Not delivered", "Time to answer", "Suggested message to"):
         assert word not in told
 
 
@@ -89,9 +89,9 @@ def test_a_period_is_chosen_by_the_url(boss: Client) -> None:
     shown = {"1h": "1", "24h": "21", "7d": "321", "30d": "4,321", "": "21", "for ever": "21"}
     for period, sum_up in shown.items():
         told = text(boss, f"{page}?period={period}")
-        assert f"Delivered {sum_up} 100.0 % of all" in told, period
+        assert f"Delivered {sum_up} 100.0% success rate" in told, period
         assert f"200 OK {sum_up} Time to answer" in told, period
-        assert "Typical answer 128 ms 95 % within 128 ms" in told, period
+        assert "Median response time 128 ms 95% within 128 ms" in told, period
 
 
 def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,7 +103,7 @@ def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pyt
     assert re.findall("<title>(.{6}): nothing sent", page) == days
 
 
-def test_the_form_has_a_tab_of_its_own_where_its_errors_are(boss: Client, failing: Endpoint) -> None:
+def test_settings_tab_shows_form_errors(boss: Client, failing: Endpoint) -> None:
     url = settings_url(failing.pk)
     page = boss.get(url).content.decode()
     assert f'<a href="{url}" aria-current="page">Settings</a>' in page
@@ -113,9 +113,7 @@ def test_the_form_has_a_tab_of_its_own_where_its_errors_are(boss: Client, failin
     assert f'<a href="{url}" aria-current="page">Settings</a>' in answer.content.decode()
 
 
-def test_who_may_only_look_gets_neither_forms_nor_buttons(
-    staff: Callable[..., Client], failing: Endpoint
-) -> None:
+def test_read_only_user_has_no_forms_or_buttons(staff: Callable[..., Client], failing: Endpoint) -> None:
     client = staff("view_endpoint")
     told = text(client, page_url("endpoint", failing.pk))
     assert "Failing since" in told
@@ -127,7 +125,7 @@ def test_who_may_only_look_gets_neither_forms_nor_buttons(
     assert "<form" not in page[page.index('id="content"') :]
 
 
-def test_each_list_and_button_takes_its_permission(staff: Callable[..., Client], failing: Endpoint) -> None:
+def test_lists_and_buttons_require_their_permissions(staff: Callable[..., Client], failing: Endpoint) -> None:
     url = page_url("endpoint", failing.pk)
     told = text(staff("view_endpoint", "view_delivery", "view_auditentry"), url)
     assert "Overview Deliveries Settings Changes" in told
@@ -139,7 +137,7 @@ def test_each_list_and_button_takes_its_permission(staff: Callable[..., Client],
     assert "Resend" in text(staff(*reader), url)
 
 
-def test_a_row_is_sent_again_at_once(boss: Client, failing: Endpoint) -> None:
+def test_resend_button_in_a_row(boss: Client, failing: Endpoint) -> None:
     Event.objects.update(occurred_at=NOW, recorded_at=NOW)
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
     [(url, form), *_] = re.findall(r'<form method="post" action="([^"]*delivery/[^"]*)">(.*?)</form>', page)
@@ -150,27 +148,25 @@ def test_a_row_is_sent_again_at_once(boss: Client, failing: Endpoint) -> None:
 
 
 @pytest.mark.parametrize(("verb", "left"), [("pause", (True, True)), ("disable", (False, False))])
-def test_it_is_paused_or_turned_off(
-    boss: Client, failing: Endpoint, verb: str, left: tuple[bool, bool]
-) -> None:
+def test_pause_and_disable(boss: Client, failing: Endpoint, verb: str, left: tuple[bool, bool]) -> None:
     answer = boss.post(verb_url(failing.pk, verb))
     assert answer["Location"] == page_url("endpoint", failing.pk)
     now = EndpointState.objects.get(pk=failing.pk)
     assert (now.enabled, now.paused) == left
 
 
-def test_the_note_is_for_its_owner_and_tells_no_secret(boss: Client, failing: Endpoint) -> None:
+def test_suggested_message_omits_secrets(boss: Client, failing: Endpoint) -> None:
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
     [note] = re.findall(r'<p class="wh-note">(.*?)</p>', page)
     assert "Your server answers 500 Internal Server Error." in note
-    assert "https://hooks.customer.com fail" in note
+    assert "https://hooks.customer.com have been failing" in note
     assert failing.public_id in note
     assert "S3CRET" not in note
     Attempt.objects.update(error="secret_unavailable", http_status=None)
     assert 'class="wh-note"' not in boss.get(page_url("endpoint", failing.pk)).content.decode()
 
 
-def test_words_of_strangers_stay_text(boss: Client, failing: Endpoint) -> None:
+def test_untrusted_text_is_escaped(boss: Client, failing: Endpoint) -> None:
     Event.objects.update(subject="<b>x</b>\u202e\x1b[31m")
     Endpoint.objects.update(description="<b>x</b>\u202e", events=["<b>x</b>\u202e"])
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
@@ -179,12 +175,12 @@ def test_words_of_strangers_stay_text(boss: Client, failing: Endpoint) -> None:
 
 
 @pytest.mark.parametrize("values", [{}, {"paused_at": NOW}])
-def test_it_costs_few_queries(
+def test_query_count(
     boss: Client,
     failing: Endpoint,
     values: dict[str, object],
     django_assert_max_num_queries: Callable[..., object],
 ) -> None:
     state(failing, **values)
-    with django_assert_max_num_queries(17):  # two of them are Django's, for the session and its user
+    with django_assert_max_num_queries(17):  # This includes Django's session and user queries.
         boss.get(page_url("endpoint", failing.pk))

@@ -1,4 +1,4 @@
-"""Calls a command as a shell would, and keeps its two streams apart."""
+"""Run a management command and capture stdout and stderr separately."""
 
 from dataclasses import dataclass
 from io import StringIO

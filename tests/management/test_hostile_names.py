@@ -1,4 +1,4 @@
-"""Names that customers choose do nothing to an operator's terminal, and add no line that nobody wrote."""
+"""Untrusted names cannot inject control sequences or extra lines into command output."""
 
 import pytest
 from django.utils import timezone
@@ -13,28 +13,28 @@ from webhooks_app.net import guard
 
 pytestmark = pytest.mark.django_db
 
-# Clears the screen, begins a line, and turns what follows around.
+# This clears the screen, starts a new line and reverses the text direction.
 HOSTILE = "acme\x1b[2J\x9b2J\rok\nFORGED \u202eline"
 OPERATOR = operator("command", "test")
 
 
 def check(text: str) -> None:
-    """Assert that a text shows a hostile name, harmless."""
+    """Assert that the output contains the name in escaped form."""
     lines = text.split("\n")
     assert "\\u001b[2J" in text
     assert all(part.isprintable() for line in lines for part in line.split("\t"))
     assert not any(line.startswith("FORGED") for line in lines)
 
 
-def test_in_a_list_of_keys() -> None:
+def test_api_key_list_is_escaped() -> None:
     create_api_key(OPERATOR, scope="tenant", scope_id=HOSTILE, permissions=["webhooks:read"], name=HOSTILE)
     listed = run("webhooks_apikey", "list").out
     check(listed)
     assert (listed.count("\n"), listed.count("\t")) == (1, 6)
 
 
-def test_in_the_findings_of_the_doctor(monkeypatch: pytest.MonkeyPatch, network: None) -> None:
-    """Rows may come from elsewhere than the app."""
+def test_doctor_output_is_escaped(monkeypatch: pytest.MonkeyPatch, network: None) -> None:
+    """Rows may have been written without the app's validation."""
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("93.184.216.34",))
     now = timezone.now()
     OutboxEntry.objects.create(
@@ -44,5 +44,5 @@ def test_in_the_findings_of_the_doctor(monkeypatch: pytest.MonkeyPatch, network:
     check(run("webhooks_doctor").out)
 
 
-def test_in_a_refusal() -> None:
+def test_error_message_is_escaped() -> None:
     check(ActionError(f"there is no {HOSTILE}", fix=f"Take {HOSTILE} out.").told)

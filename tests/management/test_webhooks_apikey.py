@@ -1,4 +1,4 @@
-"""`webhooks_apikey`: the key alone on stdout, the rest on stderr."""
+"""`webhooks_apikey` prints only the key to stdout, and other messages to stderr."""
 
 import pytest
 from django.db import connection
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.django_db
 COMMAND = "webhooks_apikey"
 
 
-def test_create_prints_the_key_alone():
+def test_create_prints_only_the_key():
     ran = run(COMMAND, "create", "--scope", "platform")
     assert ran.out.count("\n") == 1
     actor = authenticate(ran.out.strip())
@@ -45,7 +45,7 @@ def test_create_takes_scope_permissions_environment_name_and_days():
         [],
     ],
 )
-def test_refused_arguments_print_no_key(arguments):
+def test_invalid_arguments_print_no_key(arguments):
     ran = run(COMMAND, "create", *arguments)
     assert ran.code == 1
     assert ran.fault
@@ -54,7 +54,7 @@ def test_refused_arguments_print_no_key(arguments):
 
 
 @pytest.mark.parametrize("scope", ["tenant", "tenant:", "partner:", "platform:x", "galaxy", ""])
-def test_a_wrong_scope_is_told_as_it_is_typed(scope):
+def test_invalid_scope_error_uses_the_option_syntax(scope):
     assert (
         run(COMMAND, "create", "--scope", scope).fault == "--scope must be platform, partner:ID or tenant:ID"
     )
@@ -85,7 +85,7 @@ def test_revoke():
 @pytest.mark.parametrize(
     ("command", "table"), [((COMMAND, "list"), "apikey"), (("webhooks_run",), "endpoint")], ids=str
 )
-def test_a_forgotten_migration_is_told(command: tuple[str, ...], table: str):
+def test_missing_migrations_are_reported(command: tuple[str, ...], table: str):
     with connection.cursor() as cursor:
         cursor.execute(f"ALTER TABLE webhooks_app_{table} RENAME TO elsewhere")
     assert "run manage.py migrate" in run(*command).fault

@@ -1,4 +1,4 @@
-"""`webhooks_erase`: counts first, erases when told to."""
+"""`webhooks_erase` only counts events unless --yes is passed."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def test_without_yes_nothing_changes():
     assert not Job.objects.exists()
 
 
-def test_with_yes_it_waits_for_the_end():
+def test_yes_waits_for_the_job():
     make_event(identity_id="ann"), make_event(identity_id="bob")
     ran = run(COMMAND, "--tenant", "acme", "--identity", "ann", "--yes")
     assert (ran.code, ran.out) == (0, "1 payloads removed\n")
@@ -28,7 +28,7 @@ def test_with_yes_it_waits_for_the_end():
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
 
-def test_beside_another_worker(monkeypatch):
+def test_job_claimed_by_another_worker(monkeypatch):
     make_event()
     answers = [False, False]
     turn = base.take_turn
@@ -37,9 +37,9 @@ def test_beside_another_worker(monkeypatch):
     assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
 
 
-def test_refused_and_failed():
+def test_invalid_arguments_and_failed_job():
     for asked in ([], ["--yes"]):
-        assert run(COMMAND, *asked).fault == "give at least one of --tenant, --identity and --subject"
+        assert run(COMMAND, *asked).fault == "Specify at least one of --tenant, --identity and --subject."
     assert "--tenant must have 1 to 128 characters" in run(COMMAND, "--tenant", "x" * 129).fault
     make_event()
     Event.objects.update(outbox_alias="gone")

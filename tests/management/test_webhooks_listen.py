@@ -1,4 +1,4 @@
-"""`webhooks_listen`: events of a running service reach a receiver on one's own machine, signed."""
+"""`webhooks_listen` signs a running service's events and forwards them to a local receiver."""
 
 import json
 from io import StringIO
@@ -32,7 +32,7 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     receiver, out, polls = Server(answer), StringIO(), iter(range(1000))
 
     def between(seconds: float) -> None:
-        """Time passes: the service goes on."""
+        """Simulate activity in the service between polls."""
         with transaction.atomic():
             emit("order.paid" if next(polls) else "user.made", {"n": 1}, tenant="acme")
         inline.fan_out()
@@ -51,12 +51,12 @@ def test_new_events_are_forwarded(live_server: Any, monkeypatch: pytest.MonkeyPa
     assert out.getvalue().count("order.paid") == 2
 
 
-def test_mistakes_are_told(monkeypatch: pytest.MonkeyPatch):
+def test_errors_are_reported(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.delenv(webhooks_listen.API_KEY_VARIABLE, raising=False)
     for options, said in (
         ({}, "WEBHOOKS_API_KEY"),
         ({"key": "k", "secret": "x"}, "whsec_"),
-        ({"key": "k"}, "does not answer"),
+        ({"key": "k"}, "Could not read events"),
     ):
         with pytest.raises(CommandError, match=said):
             call_command(

@@ -25,7 +25,7 @@ def old_deliveries():
         make_attempt(make_delivery(row, event, state=EXHAUSTED, finished_at=long_ago))
 
 
-def test_it_prints_what_it_deleted(old_deliveries):
+def test_prints_deleted_counts(old_deliveries):
     ran = run("webhooks_prune")
     assert (ran.code, ran.err) == (0, "")
     deleted = "deleted: 3 events, 3 deliveries, 3 attempts, 3 outbox, 0 endpoints"
@@ -36,20 +36,20 @@ def test_it_prints_what_it_deleted(old_deliveries):
     assert ran.out == f"{deleted}, " + ", ".join(f"0 {name}" for name in others.split(", ")) + "\n"
 
 
-def test_it_tells_how_far_it_has_come(old_deliveries, monkeypatch):
+def test_reports_progress(old_deliveries, monkeypatch):
     seconds = count(step=10)
     monkeypatch.setattr(webhooks_prune.time, "monotonic", lambda: next(seconds))
     assert "2 deliveries" in run("webhooks_prune", "--batch", "1").err
 
 
-def test_it_says_when_it_was_cut_short(old_deliveries, monkeypatch):
+def test_reports_reaching_the_time_limit(old_deliveries, monkeypatch):
     seconds = count()
     monkeypatch.setattr(prune_rows.time, "monotonic", lambda: next(seconds))
     ran = run("webhooks_prune", "--batch", "1", "--max-seconds", "12")
     assert ran.code == 3
-    assert "run it again" in ran.fault
+    assert "Run the command again" in ran.fault
     assert 0 < Delivery.objects.count() < 3
 
 
-def test_refused_arguments():
+def test_invalid_arguments():
     assert run("webhooks_prune", "--batch", "0").code == 1

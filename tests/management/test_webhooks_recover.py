@@ -1,4 +1,4 @@
-"""`webhooks_recover`: what a webhook lacks, done here or left to the workers."""
+"""`webhooks_recover` queues missed events in the foreground or as a background job."""
 
 from datetime import timedelta
 
@@ -23,7 +23,7 @@ def lacking() -> Endpoint:
     return row
 
 
-def test_it_prints_what_was_queued():
+def test_prints_queued_count():
     row = lacking()
     assert run(COMMAND, row.public_id, "--since", "4h").out == "1\n"
     assert run(COMMAND, row.public_id, "--since", "12h", "--until", "8h").out == "1\n"
@@ -33,7 +33,7 @@ def test_it_prints_what_was_queued():
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
 
-def test_in_the_background_it_prints_the_job():
+def test_background_prints_the_job_id():
     ran = run(COMMAND, lacking().public_id, "--since", "1d", "--background")
     job = Job.objects.get()
     assert (ran.code, ran.out, job.state) == (0, f"{job.public_id}\n", "queued")
@@ -43,7 +43,7 @@ def test_in_the_background_it_prints_the_job():
     "arguments",
     [["--since", "yesterday"], ["--earliest", "--until", "1h"], ["--since", "1h", "--until", "2h"]],
 )
-def test_refused_arguments(arguments):
+def test_invalid_arguments(arguments):
     ran = run(COMMAND, make_endpoint().public_id, *arguments)
     assert (ran.code, ran.out) == (1, "")
     assert ran.fault

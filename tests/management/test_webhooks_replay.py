@@ -1,4 +1,4 @@
-"""`webhooks_replay`: ids or a window, and what became of them on stdout."""
+"""`webhooks_replay` selects events by ID or time range and prints the result."""
 
 from datetime import timedelta
 
@@ -24,7 +24,7 @@ def test_by_ids():
     assert AuditEntry.objects.latest("pk").actor_id == COMMAND
 
 
-def test_by_a_window_and_status():
+def test_by_time_range_and_status():
     row = make_endpoint()
     dead = make_delivery(row, make_event(age=timedelta(hours=3)), state=EXHAUSTED)
     make_delivery(row, make_event(age=timedelta(hours=9)), state=EXHAUSTED)
@@ -49,7 +49,7 @@ def test_by_a_window_and_status():
         ["--since", "1h", "--status", "lost"],
     ],
 )
-def test_refused_arguments(arguments):
+def test_invalid_arguments(arguments):
     ran = run(COMMAND, make_endpoint().public_id, *arguments)
     assert (ran.code, ran.out) == (1, "")
     assert ran.fault

@@ -1,4 +1,4 @@
-"""`webhooks_reseal`: progress on stderr, the sum on stdout, exit codes for what remains."""
+"""`webhooks_reseal`: progress on stderr, totals on stdout, and exit statuses."""
 
 import base64
 
@@ -15,14 +15,14 @@ OLD, NEW = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2)
 
 @pytest.fixture
 def two_keys(network):
-    """Three secrets under the old key; the new one comes first now."""
+    """Three secrets encrypted with the old key, with a new key first in MASTER_KEYS."""
     network(MASTER_KEYS=[OLD])
     for _ in range(3):
         make_endpoint()
     network(MASTER_KEYS=[NEW, OLD])
 
 
-def test_all_at_once(two_keys):
+def test_reencrypts_all_values(two_keys):
     ran = run("webhooks_reseal")
     assert (ran.code, ran.out) == (0, "resealed: 3, remaining: 0, do not open: 0\n")
 
@@ -33,13 +33,13 @@ def test_progress_after_each_batch(two_keys):
     assert ran.out == "resealed: 3, remaining: 0, do not open: 0\n"
 
 
-def test_a_limit_leaves_the_rest_and_says_so(two_keys):
+def test_limit_reports_remaining_values(two_keys):
     ran = run("webhooks_reseal", "--limit", "2", "--batch", "1")
     assert (ran.code, ran.out) == (3, "resealed: 2, remaining: 1, do not open: 0\n")
     assert run("webhooks_reseal").code == 0
 
 
-def test_what_does_not_open_is_a_failure_and_the_rest_is_done(two_keys):
+def test_undecryptable_value_fails_after_the_others_are_done(two_keys):
     EndpointSecret.objects.filter(pk=EndpointSecret.objects.earliest("pk").pk).update(sealed="whs1.broken")
     ran = run("webhooks_reseal", "--batch", "1")
     assert (ran.code, ran.out) == (1, "resealed: 2, remaining: 1, do not open: 1\n")

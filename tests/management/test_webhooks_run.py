@@ -1,4 +1,4 @@
-"""`webhooks_run` does what beat does elsewhere; whatever fails in that is tried again."""
+"""`webhooks_run` runs the periodic tasks without Celery beat, and continues after errors."""
 
 import signal
 import threading
@@ -14,7 +14,7 @@ from webhooks_app.worker import standalone
 pytestmark = pytest.mark.django_db
 
 
-def test_alerts_are_looked_for_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
     looks, seen_thrice = [], threading.Event()
 
     def tell_people() -> None:

@@ -1,4 +1,4 @@
-"""Names that resolve without DNS, and no broker, for the tests of the doctor."""
+"""Fixtures that let these tests run without DNS or a broker."""
 
 from tests.actions.conftest import network
 

@@ -45,7 +45,7 @@ def test_recovered_endpoint_is_not_reported_for_the_failures_of_another(
     [message] = mail.outbox
     assert "answers 500" not in message.body
     assert fixed.public_id not in message.body
-    assert "3 events given up" in message.body
+    assert "3 events failed permanently" in message.body
     assert f"- {broken.public_id} is failing.\n{link(broken)}\n" in message.body
 
 
@@ -57,7 +57,7 @@ def test_fixed_endpoint_is_not_described_as_failing(receiver: Receiver, pass_by:
     pass_by(20, step=5)
     [message] = mail.outbox
     assert "Deliveries are succeeding again. Recover the missing events." in message.body
-    assert "has to mend" not in message.body
+    assert "must fix" not in message.body
 
 
 def test_410_alert_says_that_the_endpoint_was_disabled(receiver: Receiver, pass_by: Call) -> None:
@@ -97,7 +97,7 @@ def test_failing_subscription_is_reported_until_it_is_resolved(pass_by: Call) ->
     assert f"{subscription.public_id}: The topic cannot be read: connect." in mail.outbox[0].body
     subscription.delete()
     pass_by(25, step=5)
-    assert [each.subject for each in mail.outbox[1:]] == ["Topic subscriptions: well again."]
+    assert [each.subject for each in mail.outbox[1:]] == ["Topic subscriptions: resolved."]
 
 
 def test_chat_messages_have_working_links_and_fit_the_length_limit(

@@ -1,4 +1,4 @@
-"""Operators are told of a cause once, wherever they want to be told, and of nothing that cures itself."""
+"""Each cause is reported once per channel, and transient failures cause no alert."""
 
 import json
 import logging
@@ -34,7 +34,7 @@ OPERATOR = operator("command", "tests")
 
 @pytest.fixture
 def chat(monkeypatch: pytest.MonkeyPatch) -> Receiver:
-    """The operators' chat, without a network."""
+    """A fake chat channel."""
     scripted = Receiver()
     monkeypatch.setattr(channels, "build_transport", lambda options: scripted)
     return scripted
@@ -42,7 +42,7 @@ def chat(monkeypatch: pytest.MonkeyPatch) -> Receiver:
 
 @pytest.fixture(autouse=True)
 def wanted(network: Callable[..., None]) -> None:
-    """Mail is wanted; strangers' retries are not slowed down."""
+    """Enable email alerts and remove the rate limit on unproven endpoints."""
     network(ALERT_EMAILS=["ops@example.com"], UNPROVEN_RATE_LIMIT=None)
 
 
@@ -52,7 +52,7 @@ def said(chat: Receiver) -> list[str]:
 
 @pytest.fixture
 def pass_by(clock: Clock) -> Callable[..., None]:
-    """Let time pass, with the path at work and a look for alerts after each step."""
+    """Advance time, running the pipeline and sending alerts after each step."""
 
     def go_on(minutes: int, *, step: int = 1) -> None:
         for _ in range(0, minutes, step):
@@ -65,7 +65,7 @@ def pass_by(clock: Clock) -> Callable[..., None]:
 
 
 def webhooks(count: int, receiver: Receiver, answer: Any = None, **values: Any) -> list[Endpoint]:
-    """Make webhooks of a customer, acme, each with an event that waits."""
+    """Create endpoints for a customer, each with a pending event."""
     made = [EndpointFactory(**{"tenant_id": "acme", **values}) for _ in range(count)]
     for each in made:
         receiver.always(each, answer or reply(500))
@@ -73,7 +73,7 @@ def webhooks(count: int, receiver: Receiver, answer: Any = None, **values: Any) 
     return made
 
 
-def test_forty_webhooks_of_one_customer_are_one_message(
+def test_endpoints_of_one_customer_share_an_alert(
     receiver: Receiver, pass_by: Callable[..., None], network: Callable[..., None]
 ) -> None:
     network(SITE_URL="https://shop.example/")
@@ -85,12 +85,12 @@ def test_forty_webhooks_of_one_customer_are_one_message(
     assert message.subject == "acme's server answers 500 Internal Server Error."
     assert message.to == ["ops@example.com"]
     assert "40 webhooks have failed since 20" in message.body
-    assert "40 events waiting, 0 events given up. The receiver has to mend it: " in message.body
+    assert "40 events waiting, 0 events failed permanently. The receiver must fix this: " in message.body
     assert message.body.endswith("\n\nhttps://shop.example/admin/webhooks_app/")
 
 
-def test_when_everybody_fails_few_messages_tell_it(receiver: Receiver, pass_by: Callable[..., None]) -> None:
-    """As when our own network is down."""
+def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Callable[..., None]) -> None:
+    """This simulates an outage of the sender's own network."""
     for number in range(6):
         webhooks(1, receiver, tenant_id=f"customer-{number}")
         pass_by(2)
@@ -101,7 +101,7 @@ def test_when_everybody_fails_few_messages_tell_it(receiver: Receiver, pass_by: 
     assert all(f"customer-{number}'s server answers 500" in told for number in range(6))
 
 
-def test_what_retries_cure_wakes_nobody(receiver: Receiver, pass_by: Callable[..., None]) -> None:
+def test_transient_failure_sends_no_alert(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     [row] = webhooks(1, receiver, reply(200))
     receiver.script(row, *[reply(503)] * 3)
     pass_by(20)
@@ -109,19 +109,19 @@ def test_what_retries_cure_wakes_nobody(receiver: Receiver, pass_by: Callable[..
     assert not Alert.objects.exists()
 
 
-def test_it_works_again(receiver: Receiver, pass_by: Callable[..., None]) -> None:
+def test_resolution_is_reported(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     rows = webhooks(3, receiver)
     pass_by(20, step=5)
     for row in rows:
         receiver.always(row, reply(200))
     pass_by(60, step=5)
     [_, message] = mail.outbox
-    assert message.subject.startswith("acme: webhooks work again since 20")
-    assert "Nothing is missing." in message.body
+    assert message.subject.startswith("acme: webhooks have been working again since 20")
+    assert "No events were not delivered." in message.body
     assert not Alert.objects.exists()
 
 
-def test_what_is_missing_then_is_told(receiver: Receiver, pass_by: Callable[..., None]) -> None:
+def test_resolution_includes_missed_events(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     [row] = webhooks(1, receiver, policy="strict")
     pass_by(20, step=5)
     receiver.script(row, reply(404), reply(404))
@@ -130,10 +130,10 @@ def test_what_is_missing_then_is_told(receiver: Receiver, pass_by: Callable[...,
     receiver.always(row, reply(200))
     waiting(row)
     pass_by(40, step=5)
-    assert "2 events missing: recover them." in "".join(each.body for each in mail.outbox)
+    assert "2 events missing. Recover them." in "".join(each.body for each in mail.outbox)
 
 
-def test_events_that_nobody_was_asked_to_take_are_told_in_one_message(
+def test_failures_without_an_attempt_share_one_alert(
     receiver: Receiver, pass_by: Callable[..., None]
 ) -> None:
     """Their webhook was disabled, or they expired while it was paused."""
@@ -147,24 +147,22 @@ def test_events_that_nobody_was_asked_to_take_are_told_in_one_message(
     pass_by(40, step=5)
     assert receiver.requests == []
     body = "".join(each.body for each in mail.outbox)
-    assert "acme: 7 events given up since 20" in body
-    assert "The webhook is disabled. You can mend it: Enable it." in body
-    assert "umbrella: 5 events given up since 20" in body
+    assert "acme: 7 events failed permanently since 20" in body
+    assert "The webhook is disabled. You can fix this: Enable it." in body
+    assert "umbrella: 5 events failed permanently since 20" in body
     assert "The events were held until they were too old." in body
     assert len(mail.outbox) == 2
 
 
-def test_a_webhook_that_is_gone_is_told_with_its_reason(
-    receiver: Receiver, pass_by: Callable[..., None]
-) -> None:
+def test_gone_endpoint_is_reported_with_the_reason(receiver: Receiver, pass_by: Callable[..., None]) -> None:
     webhooks(1, receiver, reply(410))
     pass_by(20, step=4)
     [message] = mail.outbox
-    assert message.subject.startswith("acme: 1 event given up since 20")
+    assert message.subject.startswith("acme: 1 event failed permanently since 20")
     assert "acme's server says that this address is gone (410 Gone)." in message.body
 
 
-def test_a_reason_for_which_events_go_on_being_lost_is_told_once_a_day(
+def test_ongoing_failures_are_reported_once_a_day(
     receiver: Receiver, pass_by: Callable[..., None], clock: Clock
 ) -> None:
     [row] = webhooks(1, receiver, policy="strict")
@@ -177,24 +175,24 @@ def test_a_reason_for_which_events_go_on_being_lost_is_told_once_a_day(
     clock.advance(days=1)
     pass_by(2)
     assert len(mail.outbox) == 2
-    assert "4 events given up" in mail.outbox[1].subject
+    assert "4 events failed permanently" in mail.outbox[1].subject
 
 
-def test_what_is_wrong_with_us_is_told_by_a_worker_that_lives(pass_by: Callable[..., None]) -> None:
+def test_internal_problems_are_reported(pass_by: Callable[..., None]) -> None:
     entry = waiting(EndpointFactory())[0].event
     OutboxEntry.objects.filter(event_id=entry.public_id).update(
         dispatched_at=None, set_aside_at=db_now("default")
     )
     pass_by(40, step=5)
     [message] = mail.outbox
-    assert message.subject.startswith("Outbox default: 1 events were set aside after three failures")
-    assert "Mend the cause, then release them" in message.body
+    assert message.subject.startswith("Outbox default: events quarantined after three failed fan-outs: 1")
+    assert "fix the cause, then retry the outbox entries" in message.body
     OutboxEntry.objects.update(dispatched_at=db_now("default"))
     pass_by(20, step=5)
-    assert mail.outbox[1].subject == "Outbox default: well again."
+    assert mail.outbox[1].subject == "Outbox default: resolved."
 
 
-def test_the_chat_is_told_the_same_and_its_address_stays_secret(
+def test_chat_receives_alerts_without_leaking_its_url(
     receiver: Receiver,
     chat: Receiver,
     pass_by: Callable[..., None],
@@ -206,19 +204,19 @@ def test_the_chat_is_told_the_same_and_its_address_stays_secret(
     chat.always(CHAT, reply(404))
     webhooks(2, receiver)
     pass_by(20, step=5)
-    assert "no alert could be sent by chat: ChatDeliveryError" in caplog.text
+    assert "Could not send an alert by chat (ChatDeliveryError)" in caplog.text
     chat.always(CHAT, reply(200))
     pass_by(30, step=5)
     assert "S3CRET" not in caplog.text
     assert len(mail.outbox) == 1
     told = said(chat)
-    assert len(told) == 2  # refused, and taken
+    assert len(told) == 2  # One request was rejected and one accepted.
     assert told[1].startswith(
         "acme's server answers 500 Internal Server Error.\n2 webhooks have failed since"
     )
 
 
-def test_a_mail_server_that_was_down_misses_nothing(
+def test_alert_is_retried_after_an_email_failure(
     receiver: Receiver, pass_by: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     webhooks(2, receiver)
@@ -233,14 +231,14 @@ def fail(*_: Any, **__: Any) -> None:
     raise OSError("password S3CRET is wrong")
 
 
-def test_a_mail_server_that_hangs_is_left_alone(
+def test_unresponsive_mail_server_times_out(
     receiver: Receiver,
     pass_by: Callable[..., None],
     settings: Any,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Django itself would wait for ever."""
+    """By default, Django would wait indefinitely."""
     monkeypatch.setattr(channels, "TIMEOUT_SECONDS", 0.1)
     webhooks(1, receiver)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -250,10 +248,10 @@ def test_a_mail_server_that_hangs_is_left_alone(
         if not hasattr(mail, "mailers"):
             settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = smtp, host, port
         pass_by(20, step=5)
-    assert caplog.text.count("no alert could be sent by mail") == 1
+    assert caplog.text.count("Could not send an alert by mail") == 1
 
 
-def test_a_worker_that_dies_before_it_has_noted_it_has_it_repeated(
+def test_alert_is_resent_if_the_worker_dies_before_recording_it(
     receiver: Receiver, pass_by: Callable[..., None], monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
     webhooks(2, receiver)
@@ -268,7 +266,7 @@ def test_a_worker_that_dies_before_it_has_noted_it_has_it_repeated(
     assert len(mail.outbox) == 2
 
 
-def test_two_workers_at_once_tell_it_once(
+def test_concurrent_workers_send_one_alert(
     receiver: Receiver, pass_by: Callable[..., None], clock: Clock
 ) -> None:
     webhooks(2, receiver)
@@ -281,7 +279,7 @@ def test_two_workers_at_once_tell_it_once(
     assert len(mail.outbox) == 1
 
 
-def test_nobody_is_told_anything_by_default(
+def test_alerts_are_disabled_by_default(
     receiver: Receiver, pass_by: Callable[..., None], network: Callable[..., None]
 ) -> None:
     network(ALERT_EMAILS=[])
@@ -291,7 +289,9 @@ def test_nobody_is_told_anything_by_default(
     assert not Alert.objects.exists()
 
 
-def test_beat_does_it_every_minute(receiver: Receiver, pass_by: Callable[..., None], clock: Clock) -> None:
+def test_beat_schedules_alerts_every_minute(
+    receiver: Receiver, pass_by: Callable[..., None], clock: Clock
+) -> None:
     entry = beat_schedule(queue="mine")["webhooks-alert"]
     assert (entry["task"], entry["schedule"], entry["options"]["queue"]) == (tasks.alert.name, 60.0, "mine")
     webhooks(1, receiver)

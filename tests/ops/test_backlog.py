@@ -1,4 +1,4 @@
-"""What is open at an endpoint, and how long it waits."""
+"""The size and age of an endpoint's backlog."""
 
 from datetime import timedelta
 
@@ -25,14 +25,14 @@ def ago(**amount: float):
     return NOW - timedelta(**amount)
 
 
-def test_nothing_is_open(endpoint):
+def test_empty_backlog(endpoint):
     make_delivery(endpoint, state="delivered")
     make_delivery(endpoint, state="exhausted")
     make_delivery(make_endpoint(tenant_id="other"))
     assert backlog(ALIAS, endpoint.pk, NOW) == Backlog(0, more=False, seconds=0.0)
 
 
-def test_everything_open_is_counted_and_the_longest_due_one_says_how_long(endpoint):
+def test_backlog_counts_pending_deliveries_and_reports_the_oldest(endpoint):
     make_delivery(endpoint, due_at=ago(seconds=5))
     make_delivery(endpoint, due_at=ago(seconds=90), priority=Delivery.Priority.RETRY)
     make_delivery(endpoint, due_at=NOW + timedelta(hours=1), priority=Delivery.Priority.RETRY)
@@ -41,19 +41,19 @@ def test_everything_open_is_counted_and_the_longest_due_one_says_how_long(endpoi
 
 
 @pytest.mark.parametrize("priority", Delivery.Priority.values)
-def test_whatever_its_priority(endpoint, priority):
+def test_age_covers_all_priorities(endpoint, priority):
     make_delivery(endpoint, due_at=ago(seconds=30), priority=priority)
     make_delivery(endpoint, due_at=ago(seconds=20), priority=priority)
     assert backlog_seconds(ALIAS, endpoint.pk, NOW) == 30.0
 
 
-def test_what_is_due_later_waits_for_nobody(endpoint):
+def test_future_deliveries_do_not_affect_the_age(endpoint):
     make_delivery(endpoint, due_at=NOW + timedelta(seconds=1))
     assert backlog_seconds(ALIAS, endpoint.pk, NOW) == 0.0
 
 
 @pytest.mark.parametrize(("rows", "expected"), [(2, (2, False)), (3, (3, False)), (4, (3, True))])
-def test_counting_ends_somewhere(endpoint, monkeypatch, rows, expected):
+def test_count_is_capped(endpoint, monkeypatch, rows, expected):
     monkeypatch.setattr(asked, "MAX_COUNTED", 3)
     event = make_event()
     for _ in range(rows):

@@ -1,4 +1,4 @@
-"""The doctor: each fault is found, named with its remedy, and hides no other."""
+"""The doctor reports each problem with a fix, and one failing check does not hide the others."""
 
 import base64
 import re
@@ -41,10 +41,10 @@ OTHER_KEY = base64.b64encode(bytes(32)).decode()
 
 @pytest.fixture(autouse=True)
 def healthy(network: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An installation without a fault: names resolve, a tick was seen, loopback is refused."""
+    """A healthy installation: DNS works, the periodic sweep has run and loopback is blocked."""
     network(STATIC_HOSTS={}, ALLOW_NETWORKS=[])
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("93.184.216.34",))
-    for name in ("parse_cookie", "parse_header_parameters"):  # the Python of the tests may be a slow one
+    for name in ("parse_cookie", "parse_header_parameters"):  # The tests may run on an unpatched Python.
         monkeypatch.setattr(environment, name, len)
     PipelineLock.objects.create(name="tick", value=int(time.time()))
 
@@ -55,12 +55,12 @@ def of(subject: str) -> list[Finding]:
 
 
 def worst(subject: str) -> Finding:
-    """Return the only finding about a subject that is not good."""
+    """Return the only finding about a subject that is not OK."""
     (finding,) = [finding for finding in of(subject) if finding.level is not Level.OK]
     return finding
 
 
-def test_a_proxy_that_does_not_answer(network):
+def test_unreachable_proxy(network):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         network(PROXY_URL=f"http://127.0.0.1:{closed.getsockname()[1]}")
@@ -82,14 +82,14 @@ def test_a_python_that_is_slow_with_headers(monkeypatch):
     assert "Update Python" in worst("headers").fix
 
 
-def test_the_command_prints_each_line_and_ends_well():
+def test_command_prints_findings_and_exits_with_zero():
     ran = run("webhooks_doctor")
     assert ran.code == 0
     assert all(line.startswith("ok    ") for line in ran.out.splitlines())
     assert "all migrations are applied" in ran.out
 
 
-def test_the_command_fails_with_a_remedy_for_each_fault():
+def test_command_fails_and_suggests_a_fix():
     PipelineLock.objects.all().delete()
     ran = run("webhooks_doctor")
     assert ran.code == 1
@@ -100,7 +100,7 @@ def test_the_command_fails_with_a_remedy_for_each_fault():
     assert "1 of the checks failed" in ran.fault
 
 
-def test_wrong_settings_stop_the_examination(network):
+def test_invalid_settings_skip_the_other_checks(network):
     network(SPEED="fast")
     first, *_, last = examine()
     assert (first.level, first.subject) == (Level.FAILED, "settings")
@@ -108,13 +108,13 @@ def test_wrong_settings_stop_the_examination(network):
     assert last.level is Level.SKIPPED
 
 
-def test_a_doubtful_setting_does_not(network):
+def test_missing_master_keys_do_not_skip_the_other_checks(network):
     network(MASTER_KEYS=[])
     assert worst("settings").level is Level.FAILED
     assert of("tick")
 
 
-def test_a_database_that_is_away(monkeypatch):
+def test_unreachable_database(monkeypatch):
     def refuse() -> None:
         raise OperationalError("password of pr0d refused")
 
@@ -123,7 +123,7 @@ def test_a_database_that_is_away(monkeypatch):
     assert (finding.level, finding.message) == (Level.FAILED, "cannot be reached (OperationalError)")
 
 
-def test_a_database_that_fails_later_hides_no_other_check(monkeypatch):
+def test_database_error_does_not_stop_later_checks(monkeypatch):
     def fail(alias: str) -> None:
         raise OperationalError
 
@@ -154,14 +154,14 @@ def test_a_missing_table(monkeypatch):
 
 
 @pytest.mark.django_db(databases=["default", "second"])
-def test_every_outbox_database_is_looked_at(network):
+def test_every_outbox_database_is_checked(network):
     network(OUTBOX_DATABASES=["default", "second"])
     assert len(of("database second")) == len(of("database default"))
     assert of("outbox second")
 
 
 def levels(findings: Iterable[Finding]) -> list[Level]:
-    """Return the levels of findings that are not good."""
+    """Return the levels of the findings that are not OK."""
     return [finding.level for finding in findings if finding.level is not Level.OK]
 
 
@@ -174,7 +174,7 @@ def levels(findings: Iterable[Finding]) -> list[Level]:
         ((15, 0), "read committed", True, [Level.FAILED]),
     ],
 )
-def test_what_is_wrong_with_a_postgresql(version, isolation, replica, bad):
+def test_postgresql_problems(version, isolation, replica, bad):
     assert levels(database.check_postgresql("database", version, isolation, replica=replica)) == bad
 
 
@@ -187,21 +187,21 @@ def test_what_is_wrong_with_a_postgresql(version, isolation, replica, bad):
         ((3, 40, 0), "delete", "None", [Level.WARNING, Level.WARNING]),
     ],
 )
-def test_what_is_wrong_with_an_sqlite(version, journal, mode, bad):
+def test_sqlite_problems(version, journal, mode, bad):
     assert levels(database.check_sqlite("database", version, journal, mode)) == bad
 
 
-def test_another_database_is_refused():
+def test_unsupported_database():
     (finding,) = database._report_unsupported("database", SimpleNamespace(vendor="mysql"))
     assert (finding.level, finding.message) == (Level.FAILED, "mysql is not supported")
 
 
-def test_a_broker_that_is_there(network):
+def test_reachable_broker(network):
     network(QUEUE="celery")
     assert of("broker")[0].message == "reachable"
 
 
-def test_a_broker_that_is_away(network, monkeypatch):
+def test_unreachable_broker(network, monkeypatch):
     network(QUEUE="celery")
     monkeypatch.setenv("CELERY_BROKER_URL", "redis://:pr0d@127.0.0.1:1/0")
     finding = worst("broker")
@@ -221,7 +221,7 @@ def test_a_broker_whose_transport_cannot_be_imported(network, monkeypatch):
     assert finding.fix == "Run: pip install packaging"
 
 
-def test_a_broker_that_never_answers_is_given_up(network, monkeypatch):
+def test_unresponsive_broker_times_out(network, monkeypatch):
     network(QUEUE="celery")
     monkeypatch.setattr(environment, "BROKER_TIMEOUT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as frozen:
@@ -231,7 +231,7 @@ def test_a_broker_that_never_answers_is_given_up(network, monkeypatch):
         assert time.monotonic() - started < 30
 
 
-def test_a_ping_that_hangs_is_given_up(network, monkeypatch):
+def test_hanging_ping_times_out(network, monkeypatch):
     network(QUEUE="celery")
     monkeypatch.setattr(environment, "BROKER_TIMEOUT_SECONDS", 0.05)
     release = threading.Event()
@@ -242,7 +242,7 @@ def test_a_ping_that_hangs_is_given_up(network, monkeypatch):
 
 
 @pytest.mark.parametrize("header", [True, False])
-def test_a_key_that_is_missing(network, header):
+def test_missing_master_key(network, header):
     network(STATIC_HOSTS={"*.customer.com": ["127.0.0.1"]}, ALLOW_NETWORKS=["127.0.0.0/8"])
     row = make_endpoint(headers=[{"name": "X-Key", "value": "x", "secret": True}])
     make_endpoint()
@@ -259,13 +259,13 @@ def test_a_key_that_is_missing(network, header):
 @pytest.mark.parametrize(
     ("seconds", "level"), [(1, Level.OK), (-1, Level.OK), (-9, Level.WARNING), (300, Level.FAILED)]
 )
-def test_clocks_that_differ(monkeypatch, seconds, level):
+def test_clock_skew(monkeypatch, seconds, level):
     monkeypatch.setattr(transactions, "translate", lambda moment: moment + timedelta(seconds=seconds))
     (finding,) = of("clock")
     assert finding.level is level
 
 
-def test_a_resolver_that_does_not_answer(monkeypatch):
+def test_dns_timeout(monkeypatch):
     def fail(host: str, timeout: float) -> None:
         raise guard.ResolutionError("dns_timeout")
 
@@ -277,13 +277,13 @@ def test_a_resolver_that_does_not_answer(monkeypatch):
     )
 
 
-def test_the_name_looked_up_is_the_newest_endpoints(monkeypatch):
+def test_dns_check_uses_the_newest_endpoint(monkeypatch):
     make_endpoint(url="https://old.receiver.com/")
     make_endpoint(url="https://new.receiver.com/T0P?token=S3CRET")
     assert of("DNS")[0].message == "new.receiver.com resolves to 1 address"
 
 
-def test_loopback_is_admitted_on_purpose_only(network):
+def test_loopback_is_allowed_only_in_development(network):
     network(ALLOW_NETWORKS=["127.0.0.0/8"])
     assert worst("guard").level is Level.WARNING
     network(TESTING=False)
@@ -291,7 +291,7 @@ def test_loopback_is_admitted_on_purpose_only(network):
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING), (600, Level.FAILED)])
-def test_events_that_wait(age, level):
+def test_outbox_delay(age, level):
     make_event(age=timedelta(seconds=age))
     make_event(age=timedelta(days=1))
     newest = OutboxEntry.objects.latest("recorded_at")
@@ -299,7 +299,7 @@ def test_events_that_wait(age, level):
     assert of("outbox default")[0].level is level
 
 
-def test_events_that_were_set_aside():
+def test_quarantined_events():
     event = make_event(age=timedelta(days=1))
     OutboxEntry.objects.update(dispatched_at=None, set_aside_at=timezone.now())
     finding = worst("outbox default")
@@ -332,7 +332,7 @@ def test_a_rate_limit_that_holds_deliveries_back_is_named():
     assert "HOST_RATE_LIMIT" in finding.fix
 
 
-def test_who_has_never_succeeded_hides_nobody_who_waits():
+def test_unproven_endpoint_does_not_hide_overdue_deliveries():
     never, row = make_endpoint(), make_endpoint()
     EndpointState.objects.filter(pk=never.pk).update(retried=3)
     now = timezone.now()
@@ -348,7 +348,7 @@ def test_nothing_is_overdue():
     assert [finding.level for finding in of("deliveries")] == [Level.OK]
 
 
-def test_a_tick_of_long_ago():
+def test_stale_periodic_sweep():
     PipelineLock.objects.update(value=int(time.time()) - 3600)
     assert worst("tick").level is Level.FAILED
 
@@ -368,7 +368,7 @@ def make_job(*, age: float, **values: Any) -> Job:
         ({"age": 60, "state": "succeeded"}, Level.OK),
     ],
 )
-def test_a_job_that_stands_still(ages, level, network):
+def test_stalled_job(ages, level, network):
     network(BULK_QUEUE_NAME="webhooks.bulk")
     values = dict(ages)
     claimed = values.pop("claimed", None)
@@ -380,7 +380,7 @@ def test_a_job_that_stands_still(ages, level, network):
 
 
 @pytest.mark.parametrize("sign", [{"state": "succeeded"}, {"state": "running"}])
-def test_jobs_wait_for_others_that_move(sign):
+def test_progress_on_any_job_counts_as_activity(sign):
     make_job(age=60)
     column = "finished_at" if sign["state"] == "succeeded" else "claimed_until"
     make_job(age=50, **sign, **{column: timezone.now()})
@@ -388,7 +388,7 @@ def test_jobs_wait_for_others_that_move(sign):
 
 
 @pytest.mark.parametrize(("age", "level"), [(1, Level.OK), (60, Level.WARNING)])
-def test_inbound_webhooks_that_wait(age, level, network):
+def test_overdue_inbound_events(age, level, network):
     assert not of("inbound webhooks"), "no provider is expected"
     network(INBOUND_SECRETS={"stripe": "whsec_x"})
     assert [finding.level for finding in of("inbound webhooks")] == [Level.OK]
@@ -408,7 +408,7 @@ def test_topics(age, error, level, network):
     assert [finding.level for finding in of("topics")] == [level]
 
 
-def test_webhooks_that_failed():
+def test_automatically_disabled_endpoints():
     row = make_endpoint()
     disable(OPERATOR, make_endpoint())
     disable(OPERATOR, row, reason="failing")
@@ -417,7 +417,7 @@ def test_webhooks_that_failed():
     assert row.public_id in finding.message
 
 
-def test_a_check_that_breaks_is_a_finding(monkeypatch):
+def test_exception_in_a_check_is_reported_as_a_finding(monkeypatch):
     def fail() -> None:
         raise RuntimeError("S3CRET")
 

@@ -19,7 +19,7 @@ ALIAS = "default"
 
 
 def known(endpoint: Endpoint | None = None, **values: Any) -> Endpoint:
-    """An endpoint with its state as the path has left it."""
+    """Return an endpoint with the specified state."""
     row = endpoint or make_endpoint()
     EndpointState.objects.filter(pk=row.pk).update(**values)
     return Endpoint.objects.select_related("state").get(pk=row.pk)
@@ -33,22 +33,22 @@ def seen(row: Endpoint | None = None, **values: Any) -> Health:
     ("owner", "until", "shown"),
     [("n-1", SOON, "n-1"), ("n-1", BEFORE, None), ("n-1", None, None), ("", SOON, None)],
 )
-def test_the_owner_is_told_while_the_claim_lasts(owner, until, shown):
+def test_owner_is_reported_while_its_claim_is_valid(owner, until, shown):
     assert seen(owner=owner, owner_until=until).owner == shown
 
 
-def test_somebody_sends_as_long_as_a_claim_lives():
+def test_delivering_is_true_while_a_claim_is_valid():
     lapsed, alive = {"a": [BEFORE.timestamp(), 3]}, {"b": [NOW.timestamp(), 1]}
     assert [seen(claims=each).delivering for each in (None, lapsed, lapsed | alive)] == [False, False, True]
 
 
-def test_the_owner_is_told_while_requests_are_under_way():
+def test_owner_is_reported_while_requests_are_in_flight():
     row = known(owner="n-1", owner_until=BEFORE, claims={"token": [SOON.timestamp(), 1]})
     found = seen(row)
     assert (found.owner, found.delivering) == ("n-1", True)
 
 
-def test_one_that_has_done_nothing():
+def test_new_endpoint():
     found = seen()
     assert (found.delivering, found.owner, found.ever_matched, found.lag.deliveries) == (
         False,
@@ -71,7 +71,7 @@ def test_one_that_has_done_nothing():
         ({"policy": "quick"}, 1000, timedelta(days=30), None),
     ],
 )
-def test_how_near_the_end_is(policy, failures, since, expected):
+def test_disable_progress(policy, failures, since, expected):
     start = None if since is None else NOW - since
     last = None if since is None else NOW
     row = known(
@@ -84,19 +84,19 @@ def test_how_near_the_end_is(policy, failures, since, expected):
     assert seen(row).disable_progress == (None if expected is None else pytest.approx(expected))
 
 
-def test_a_hold_that_is_over_is_none():
+def test_expired_hold_is_not_reported():
     assert seen(hold_until=SOON).hold_until == SOON
     assert seen(hold_until=BEFORE).hold_until is None
 
 
-def test_what_waits():
+def test_backlog():
     row = known()
     make_delivery(row, due_at=BEFORE)
     found = seen(row)
     assert (found.backlog_seconds, found.lag.seconds, found.sample.attempts) == (60.0, 60.0, 0)
 
 
-def test_what_they_cost(django_assert_num_queries):
+def test_query_count(django_assert_num_queries):
     found = seen()
     with django_assert_num_queries(0):
         assert (found.disable_progress, found.window, found.hold_until, found.owner) == (0.0, 4, None, None)
@@ -106,10 +106,10 @@ def test_what_they_cost(django_assert_num_queries):
         assert found.lag.deliveries == 0
 
 
-def test_why_it_fails_is_told_with_the_reply_of_an_earlier_failure_of_the_same_kind(
+def test_cause_uses_the_response_of_an_earlier_matching_failure(
     django_assert_num_queries,
 ):
-    """Of many failures in a row only the first few replies are kept."""
+    """Only the first few consecutive failures store their response."""
     row = known(consecutive_failures=3, last_error="status_4xx")
     values = {"status": "failed", "error": "status_4xx", "http_status": 403}
     attempt(row, **values, reply_headers=[["CF-Mitigated", "challenge"]])
@@ -121,13 +121,13 @@ def test_why_it_fails_is_told_with_the_reply_of_an_earlier_failure_of_the_same_k
     assert cause.message == "The receiver's firewall (Cloudflare) turns our requests away with 403 Forbidden."
 
 
-def test_without_any_attempt_the_last_error_says_why():
+def test_cause_falls_back_to_the_last_error():
     cause = seen(consecutive_failures=1, last_error="timeout").cause
     assert cause is not None
     assert cause.code == "timeout"
 
 
-def test_one_that_works_has_no_cause(django_assert_num_queries):
+def test_healthy_endpoint_has_no_cause(django_assert_num_queries):
     row = known(last_error="timeout")
     with django_assert_num_queries(0):
         assert seen(row).cause is None

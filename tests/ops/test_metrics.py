@@ -1,4 +1,4 @@
-"""Metrics: what the tables tell Prometheus, and that the board and the alerts ask for nothing else."""
+"""Prometheus metrics, and the dashboard and alert rules that use them."""
 
 import json
 import re
@@ -41,7 +41,7 @@ def test_attempts_are_counted_by_result_and_duration() -> None:
     assert found["webhook_attempts_total{timeout}"] == 2
     assert found["webhook_attempts_total{dns}"] == 0
     assert found["webhook_dead_total"] == 2
-    # Step 10 are 27 to 38 ms, step 28 are 13.8 to 19.5 s.
+    # Step 10 covers 27 to 38 ms, and step 28 covers 13.8 to 19.5 s.
     buckets = {
         name: found[f"webhook_attempt_duration_seconds_bucket{{{name}}}"] for name in ("0.019", "0.038")
     }
@@ -63,7 +63,7 @@ def test_webhooks_by_state() -> None:
     assert counts == {"working": 2, "failing": 1, "paused": 1, "off": 1}
 
 
-def test_what_waits_and_for_how_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backlog_size_and_age(monkeypatch: pytest.MonkeyPatch) -> None:
     now = timezone.now()
     endpoint = make_endpoint()
     make_delivery(endpoint, due_at=now - timedelta(seconds=90))
@@ -75,7 +75,7 @@ def test_what_waits_and_for_how_long(monkeypatch: pytest.MonkeyPatch) -> None:
         OutboxEntry.objects.create(event_id=f"evt_{place}", recorded_at=recorded_at, **columns)
     OutboxEntry.objects.create(event_id="evt_aside", set_aside_at=now, **columns)
     Job.objects.create(public_id="job_1", kind="recover", actor_kind="key", created_at=now)
-    # One that keeps to a rate of its own is not late.
+    # A delay caused by the endpoint's own rate limit does not count.
     slow = make_endpoint(rate_limit={"per_second": 1, "burst": 1})
     make_delivery(slow, due_at=now - timedelta(hours=1), state="pending")
     EndpointState.objects.filter(pk=slow.pk).update(due_at=now - timedelta(hours=1))
@@ -90,7 +90,9 @@ def test_what_waits_and_for_how_long(monkeypatch: pytest.MonkeyPatch) -> None:
     assert scrape()["webhook_outbox_undispatched{default}"] == 2
 
 
-def test_another_outbox_that_does_not_answer_hides_nothing(monkeypatch: pytest.MonkeyPatch, settings) -> None:
+def test_unavailable_outbox_database_does_not_hide_other_metrics(
+    monkeypatch: pytest.MonkeyPatch, settings
+) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
 
     def count(rows: object) -> int:
@@ -105,7 +107,7 @@ def test_another_outbox_that_does_not_answer_hides_nothing(monkeypatch: pytest.M
 
 
 def expressions() -> Iterator[str]:
-    """Yield every query of the alert rules and of the board."""
+    """Yield every query in the alert rules and the dashboard."""
     for group in yaml.safe_load((FILES / "alerts.yml").read_text())["groups"]:
         for rule in group["rules"]:
             assert "record" in rule or rule["labels"]["severity"] in ("page", "ticket")
@@ -114,7 +116,7 @@ def expressions() -> Iterator[str]:
         yield from (target["expr"] for target in panel["targets"])
 
 
-def test_the_board_and_the_alerts_ask_for_metrics_that_exist() -> None:
+def test_dashboard_and_alert_rules_use_existing_metrics() -> None:
     tick("default")
     found = {name.partition("{")[0] for name in scrape()}
     asked = {name for each in expressions() for name in re.findall(r"\bwebhook_\w+", each)}

@@ -1,4 +1,4 @@
-"""Status and health read a bounded part of an index each, in its order, however many rows there are."""
+"""Status and health queries read a bounded part of an index, regardless of table size."""
 
 from datetime import timedelta
 from typing import Any
@@ -29,7 +29,7 @@ FROM generate_series(1, %s) n"""
 
 @pytest.fixture
 def endpoint() -> Endpoint:
-    """One endpoint that has nearly all rows of the tables: the worst there is for an index by endpoint."""
+    """An endpoint that owns nearly all rows, which is the worst case for an index on endpoint."""
     row = make_endpoint()
     make_attempt(make_delivery(make_endpoint(tenant_id="other")))
     with connection.cursor() as cursor:
@@ -40,14 +40,14 @@ def endpoint() -> Endpoint:
 
 
 def plans(asked: tuple[str, ...], endpoint: Endpoint) -> list[str]:
-    """The plans of the queries that these properties put, with what was really read."""
+    """Return the analyzed plans of the queries that these properties run."""
     health = Health("default", endpoint, timezone.now())
     with CaptureQueriesContext(connection) as captured:
         for name in asked:
             getattr(health, name)
     found = []
     with connection.cursor() as cursor:
-        # A table of two rows is read whole or by its index, as the statistics happen to be.
+        # The planner may or may not use the index on a table with two rows.
         cursor.execute("SET LOCAL enable_seqscan = off")
         for query in captured.captured_queries:
             cursor.execute("EXPLAIN (ANALYZE, BUFFERS, COSTS OFF, TIMING OFF) " + query["sql"])
@@ -65,10 +65,10 @@ def plans(asked: tuple[str, ...], endpoint: Endpoint) -> list[str]:
         ),
     ],
 )
-def test_every_question_has_its_index(
+def test_every_query_uses_its_index(
     endpoint: Endpoint, asked: tuple[str, ...], indexes: list[str], settings: Any
 ) -> None:
-    # That of its rate limits is for the keys of two rows.
+    # The rate limit query looks up two rows by primary key.
     settings.WEBHOOKS = {**settings.WEBHOOKS, "HOST_RATE_LIMIT": None}
     found = plans(asked, endpoint)
     assert len(found) == len(indexes)
@@ -82,7 +82,7 @@ def test_every_question_has_its_index(
         assert "Rows Removed by Filter" not in plan, plan
 
 
-def test_alerts_read_the_newest_lost_deliveries_only(endpoint: Endpoint) -> None:
+def test_alerts_read_only_recent_failed_deliveries(endpoint: Endpoint) -> None:
     lose = """UPDATE webhooks_app_delivery SET state = 'exhausted',
     finished_at = now() - n * interval '1 minute' FROM generate_series(1, 5000) n WHERE event_id = -n"""
     with connection.cursor() as cursor:

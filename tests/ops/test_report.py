@@ -1,4 +1,4 @@
-"""Report: what was counted for a webhook appears once, in the span of the period when it was."""
+"""An endpoint's report counts each attempt once, in the correct interval."""
 
 from datetime import UTC, datetime, timedelta, timezone
 from itertools import pairwise
@@ -19,7 +19,7 @@ OFFSETS = st.integers(-48, 56).map(lambda quarters: timezone(timedelta(minutes=1
 
 @pytest.mark.parametrize("name", PERIODS)
 @given(now=MOMENTS, zone=OFFSETS)
-def test_spans_follow_each_other_up_to_now(name: str, now: datetime, zone: timezone) -> None:
+def test_intervals_are_contiguous_and_end_now(name: str, now: datetime, zone: timezone) -> None:
     period = PERIODS[name]
     with present.override(zone):
         moments = period.moments(now)
@@ -36,7 +36,7 @@ def test_days_begin_at_midnight() -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", PERIODS)
-def test_each_count_is_in_its_span(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     now, period, endpoint = NOON + timedelta(minutes=59), PERIODS[name], EndpointFactory()
     monkeypatch.setattr(transactions, "db_now", lambda alias: now)
     moments = period.moments(now)

@@ -1,4 +1,4 @@
-"""The newest attempts: which of them count, and what they come to."""
+"""Selecting and summarizing an endpoint's recent attempts."""
 
 from datetime import datetime, timedelta
 from itertools import count
@@ -23,18 +23,18 @@ def row(error: str = "", ms: int = 10, at: datetime = NOW) -> Any:
     return SimpleNamespace(error=error, duration_ms=ms, created_at=at)
 
 
-def test_nothing_comes_to_nothing():
+def test_empty_sample():
     assert summary([]) == Sample()
 
 
-def test_the_rate_is_that_of_the_successes():
+def test_success_rate():
     assert summary([row(), row("timeout"), row(), row("status_5xx")]).success_rate == 0.5
     assert summary([row()]).success_rate == 1.0
     assert summary([row("dns")]).success_rate == 0.0
 
 
 @pytest.mark.parametrize("error", sorted(OURS))
-def test_faults_of_ours_are_not_the_receivers(error):
+def test_internal_errors_do_not_count_against_the_receiver(error):
     found = summary([row(), row(error, ms=99_999)])
     assert (found.success_rate, found.latency.p99_ms, found.attempts) == (1.0, 10, 2)
     assert found.errors == (ErrorCount(error, 1, NOW),)
@@ -80,11 +80,11 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def attempts(endpoint: Endpoint, *ages: float, **values: Any) -> None:
-    """Store attempts that were made so many hours ago, the first of them first."""
+    """Store attempts with the specified ages in hours, in order."""
     job = make_delivery(endpoint)
     Attempt.objects.bulk_create(
         Attempt(
-            # In the order they are made in, as those of leases a millisecond apart are.
+            # The IDs follow creation order, as they do for leases a millisecond apart.
             id=UUID(int=next(_ids)),
             delivery=job,
             endpoint=endpoint,
@@ -113,7 +113,7 @@ def attempts(endpoint: Endpoint, *ages: float, **values: Any) -> None:
         ([30, 29, 28, 1], 2, 28),
     ],
 )
-def test_a_day_of_them_but_a_few_at_least_and_not_too_many(endpoint, ages, counted, oldest):
+def test_sample_covers_a_day_within_its_size_limits(endpoint, ages, counted, oldest):
     attempts(endpoint, *ages)
     found = sample("default", endpoint.pk, NOW)
     assert found.attempts == counted

@@ -1,4 +1,4 @@
-"""Statistics: every attempt is counted once, when it is recorded, and minutes become hours later."""
+"""Each attempt is counted once, and per-minute counters are later rolled up into hours."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -37,7 +37,7 @@ def count(at: datetime = NOON, number: int = 1, **values: Any) -> None:
     Statistic.objects.create(at=at, count=number, **{**named, "http_status": 200, "latency": 10, **values})
 
 
-def test_what_became_of_attempts_is_counted(receiver: Receiver) -> None:
+def test_attempt_outcomes_are_counted(receiver: Receiver) -> None:
     endpoint = EndpointFactory(policy_overrides={"waits": [60], "jitter": 0})
     receiver.script(endpoint, reply(500), reply(200))
     waiting(endpoint, 3)
@@ -51,7 +51,7 @@ def test_what_became_of_attempts_is_counted(receiver: Receiver) -> None:
     assert told == {(None, 200): 2, ("status_5xx", 500): 1}
 
 
-def test_figures_by_hour_and_by_whatever_divides_them() -> None:
+def test_grouping_by_hour_and_dimension() -> None:
     first, second = EndpointFactory(tenant_id="acme"), EndpointFactory(tenant_id="globex")
     count(endpoint_id=first.pk, number=5)
     count(endpoint_id=first.pk, at=NOON + timedelta(minutes=59), number=2, latency=20)
@@ -69,7 +69,9 @@ def test_figures_by_hour_and_by_whatever_divides_them() -> None:
     assert (by_owner[0].latency.p50_ms, by_owner[0].latency.p95_ms) == (32, 1024)
 
 
-def test_ever_new_types_are_counted_together(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_types_above_the_limit_share_a_group(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An overview reads every row of the day."""
     monkeypatch.setattr(counting, "MAX_GROUPS_PER_ENDPOINT", 2)
     monkeypatch.setattr(counting, "limiter", counting.GroupLimiter())
@@ -81,7 +83,7 @@ def test_ever_new_types_are_counted_together(receiver: Receiver, monkeypatch: py
     assert list(rows) == [("", 3), ("order.n0", 1), ("order.n1", 1)]
 
 
-def test_an_owners_new_webhooks_count_no_further_kinds(
+def test_group_limit_applies_across_an_owners_endpoints(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(counting, "MAX_GROUPS_PER_OWNER", 2)
@@ -93,7 +95,7 @@ def test_an_owners_new_webhooks_count_no_further_kinds(
     assert sorted(Statistic.objects.values_list("event_type", flat=True)) == ["", "", "order.n0", "order.n1"]
 
 
-def test_too_many_figures_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_result_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_ROWS", 1)
     count()
     count(event_type="order.sent")
@@ -102,7 +104,7 @@ def test_too_many_figures_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         statistics(Statistic.objects.all(), by=("event_type",), bounded=True)
 
 
-def test_after_an_hour_minutes_are_hours_and_after_the_retention_nothing() -> None:
+def test_counters_are_rolled_up_and_pruned() -> None:
     for minutes, number in ((0, 1), (1, 2), (59, 4), (60, 8), (61, 16)):
         count(NOON + timedelta(minutes=minutes), number)
     count(NOON + timedelta(minutes=5), 32, error="timeout")
@@ -121,8 +123,8 @@ def test_after_an_hour_minutes_are_hours_and_after_the_retention_nothing() -> No
     assert kept(NOON + timedelta(days=30)) == [(NOON + HOUR, "", 24)]
 
 
-def test_counts_go_with_a_tenants_own_retention() -> None:
-    """An event's type may say much: `patient.admitted`."""
+def test_counters_follow_the_tenants_retention_period() -> None:
+    """An event type such as `patient.admitted` can be sensitive."""
     Tenant.objects.create(id="brief", retention_days=1)
     for endpoint in (EndpointFactory(tenant_id="brief"), EndpointFactory()):
         count(NOON, endpoint_id=endpoint.pk)

@@ -1,4 +1,4 @@
-"""The demo as a whole: it proves everything, and leaves nothing behind however it ends."""
+"""The demo passes its checks, and cleans up however it exits."""
 
 import fcntl
 import os
@@ -25,7 +25,7 @@ def folders() -> set[Path]:
 
 
 def processes_of(folder: Path) -> list[str]:
-    """Return the command lines that still work in a run's folder."""
+    """Return the command lines of processes that still use a run's directory."""
     found = []
     for path in Path("/proc").glob("[0-9]*"):
         try:
@@ -48,7 +48,7 @@ def wait_until_gone(folder: Path, seconds: float) -> None:
 
 @pytest.fixture(autouse=True)
 def alone() -> Iterator[None]:
-    """One of these tests at a time, among all test processes: they look at the folders of all runs."""
+    """Serialize these tests across processes, because they inspect the directories of all runs."""
     with (Path(tempfile.gettempdir()) / "webhooks-demo-tests.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
@@ -56,7 +56,7 @@ def alone() -> Iterator[None]:
 
 @pytest.fixture
 def demo() -> Iterator[subprocess.Popen[str]]:
-    """The demo, started for good."""
+    """The demo, running in interactive mode."""
     environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
     command = [sys.executable, "-u", "manage.py", "webhooks_demo"]
     with subprocess.Popen(
@@ -67,7 +67,7 @@ def demo() -> Iterator[subprocess.Popen[str]]:
 
 
 def folder_of_running(demo: subprocess.Popen[str], before: set[Path]) -> Path:
-    """Read the demo's output until its programs run; return its folder."""
+    """Wait until the demo's processes are running, and return its directory."""
     assert demo.stdout is not None
     for line in demo.stdout:
         if line.startswith("Registering endpoints"):
@@ -77,7 +77,7 @@ def folder_of_running(demo: subprocess.Popen[str], before: set[Path]) -> Path:
     return folder
 
 
-def test_it_runs_through_and_proves_everything() -> None:
+def test_demo_passes_all_checks() -> None:
     before = folders()
     environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
     started = time.monotonic()
@@ -102,7 +102,7 @@ def test_it_runs_through_and_proves_everything() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.chaos)])
-def test_a_signal_ends_everything(demo: subprocess.Popen[str], number: signal.Signals) -> None:
+def test_signal_stops_all_processes(demo: subprocess.Popen[str], number: signal.Signals) -> None:
     folder = folder_of_running(demo, folders())
     demo.send_signal(number)
     assert demo.stdout is not None

@@ -1,4 +1,4 @@
-"""Secrets that development makes once."""
+"""Generated development secrets."""
 
 import base64
 import threading
@@ -8,7 +8,7 @@ from project.dev_secrets import get_or_create_secret
 from tests.patience import PATIENCE
 
 
-def test_a_secret_is_made_once_for_its_owner_only(tmp_path: Path) -> None:
+def test_secret_is_created_once_with_private_permissions(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "key"
     first = get_or_create_secret(path)
     assert len(base64.b64decode(first)) == 32
@@ -21,7 +21,7 @@ def test_two_files_hold_two_secrets(tmp_path: Path) -> None:
     assert get_or_create_secret(tmp_path / "a") != get_or_create_secret(tmp_path / "b")
 
 
-def test_whoever_starts_at_the_same_moment_agrees(tmp_path: Path) -> None:
+def test_concurrent_callers_get_the_same_secret(tmp_path: Path) -> None:
     start, found = threading.Barrier(8), set()
 
     def make() -> None:

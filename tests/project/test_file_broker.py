@@ -1,4 +1,4 @@
-"""The file broker: a reader never meets half a message."""
+"""The filesystem broker never exposes a partially written message."""
 
 import os
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ def test_messages_come_out_in_order_once_and_by_queue(channel: Any) -> None:
     assert channel._get("webhooks.slow") == {"number": 9}
 
 
-def test_a_message_is_not_there_before_it_is_whole(channel: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_is_invisible_until_fully_written(channel: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     real, seen = os.replace, []
 
     def replace(hidden: Path, final: Path) -> None:
@@ -58,7 +58,7 @@ def test_an_exchange_that_is_being_made_has_no_bindings_yet(channel: Any, tmp_pa
     assert channel.get_table("webhooks") == []
 
 
-def test_the_name_stands_for_it_in_this_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_filesystem_alias_uses_the_atomic_transport(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_broker, "TRANSPORT_ALIASES", {})
     file_broker.install()
     assert file_broker.TRANSPORT_ALIASES == {"filesystem": "project.file_broker:Transport"}

@@ -1,4 +1,4 @@
-"""The customers of the demo: they check as a customer would."""
+"""The demo's receiver verifies signatures and simulates failures."""
 
 import http.client
 import json
@@ -33,7 +33,7 @@ def headers(*, number: int = 1, secret: str = SECRET, event: str = "evt_1") -> d
 
 @pytest.fixture
 def seen() -> list[ReceivedRequest]:
-    """What the receiver told."""
+    """The requests that the receiver reported."""
     return []
 
 
@@ -62,19 +62,19 @@ def test_a_signed_message_is_accepted(receiver: Receiver, seen: list[ReceivedReq
 
 
 @pytest.mark.parametrize("body", [BODY.replace("1", "2").encode(), b"", b"\xff"])
-def test_another_body_is_refused(receiver: Receiver, body: bytes) -> None:
+def test_modified_body_is_rejected(receiver: Receiver, body: bytes) -> None:
     assert receiver.handle(HOST, headers(), body) == 401
     assert not receiver.requests()[0].verified
 
 
-def test_another_secret_host_or_no_signature_is_refused(receiver: Receiver) -> None:
+def test_wrong_secret_wrong_host_and_missing_signature_are_rejected(receiver: Receiver) -> None:
     assert receiver.handle(HOST, headers(secret="whsec_" + "A" * 32), BODY.encode()) == 401
     assert receiver.handle("hooks.birch.localhost", headers(), BODY.encode()) == 401
     assert receiver.handle(HOST, {}, BODY.encode()) == 401
     assert receiver.handle(HOST, {**headers(), "webhook-timestamp": "1"}, BODY.encode()) == 401
 
 
-def test_a_broken_customer_refuses_each_message_twice(receiver: Receiver) -> None:
+def test_failures_per_event(receiver: Receiver) -> None:
     receiver.configure_failures(HOST, failures_per_event=2)
     for event in ("evt_1", "evt_2"):
         answers = [
@@ -83,15 +83,13 @@ def test_a_broken_customer_refuses_each_message_twice(receiver: Receiver) -> Non
         assert answers == [503, 503, 200]
 
 
-def test_one_that_stumbles_refuses_the_first_request_only(receiver: Receiver) -> None:
+def test_initial_failures(receiver: Receiver) -> None:
     receiver.configure_failures(HOST, initial_failures=1)
     answers = [receiver.handle(HOST, headers(event=each), BODY.encode()) for each in ("evt_1", "evt_2")]
     assert answers == [503, 200]
 
 
-def test_one_that_broke_down_refuses_until_it_is_mended(
-    receiver: Receiver, seen: list[ReceivedRequest]
-) -> None:
+def test_requests_fail_during_an_outage(receiver: Receiver, seen: list[ReceivedRequest]) -> None:
     receiver.start_outage(HOST)
     answers = [receiver.handle(HOST, headers(), BODY.encode()) for _ in range(2)]
     receiver.end_outage(HOST)
@@ -100,7 +98,7 @@ def test_one_that_broke_down_refuses_until_it_is_mended(
     assert [each.ends_outage for each in seen] == [False, False, True, False]
 
 
-def test_nobody_answers_at_the_dead_port_until_it_is_switched_on(receiver: Receiver) -> None:
+def test_dead_port_refuses_connections_until_opened(receiver: Receiver) -> None:
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", receiver.dead_port), timeout=5)
     receiver.open_dead_port()

@@ -1,4 +1,4 @@
-"""What the demo writes: lines in a log, one line rewritten in place on a terminal."""
+"""The demo's output on a terminal and in a log."""
 
 import io
 
@@ -13,7 +13,7 @@ class Terminal(io.StringIO):
 
 
 def told(out: io.StringIO) -> str:
-    """Let a screen tell a small workload; return what it wrote."""
+    """Write lines and progress updates, and return the output."""
     screen = Screen(out)
     screen.progress("0 of 2")
     screen.progress("0 of 2")
@@ -24,16 +24,16 @@ def told(out: io.StringIO) -> str:
     return out.getvalue()
 
 
-def test_a_log_gets_plain_lines() -> None:
+def test_log_gets_only_the_final_progress_line() -> None:
     assert told(io.StringIO()) == "first\n1 of 2\nend\n"
 
 
-def test_a_terminal_gets_one_line_in_place_below_the_news() -> None:
+def test_terminal_updates_progress_in_place() -> None:
     clear = "\r\033[2K"
     assert told(Terminal()) == f"{clear}0 of 2{clear}first\n0 of 2{clear}1 of 2\nend\n"
 
 
-def test_a_terminal_that_knows_no_sign_gets_a_question_mark() -> None:
+def test_unencodable_characters_are_replaced() -> None:
     raw = io.BytesIO()
     out = io.TextIOWrapper(raw, encoding="ascii")
     Screen(out).write_line("✓ done")

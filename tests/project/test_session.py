@@ -1,4 +1,4 @@
-"""The session of the documentation: its commands are run one after another, and answer as the page says."""
+"""Run the commands in the API walkthrough and compare their output with the documented responses."""
 
 import contextlib
 import json
@@ -29,7 +29,7 @@ SECONDS = 60
 
 
 def steps() -> list[tuple[str, list[Any]]]:
-    """Return each shell block of the page with the answers that it shows."""
+    """Return each shell block on the page with its documented responses."""
     found: list[tuple[str, list[Any]]] = []
     for kind, text in BLOCK.findall(PAGE.read_text("utf-8")):
         if kind == "sh":
@@ -40,13 +40,13 @@ def steps() -> list[tuple[str, list[Any]]]:
 
 
 def complete(shortened: str) -> str:
-    """Return JSON in which … stands as a member or a value of its own."""
+    """Convert abbreviated JSON to valid JSON by turning each … into a field or a value."""
     text = re.sub(r"…(?=\s*\})", '"…": 0', shortened)
     return re.sub(r"…(?=\s*\])", '"…"', text)
 
 
 def values(text: str) -> list[Any]:
-    """Return the JSON values that follow one another in a text; what is no JSON is left out."""
+    """Return the JSON values in the text, skipping anything else."""
     decoder, found, place = json.JSONDecoder(), [], 0
     while match := re.compile(r"[\[{]").search(text, place):
         value, place = decoder.raw_decode(text, match.start())
@@ -55,7 +55,7 @@ def values(text: str) -> list[Any]:
 
 
 def fits(shown: Any, real: Any) -> bool:
-    """Whether an answer is as the page shows it; … in a text stands for any, as a member for more members."""
+    """Return whether a response matches the documented one, where … matches any text or extra fields."""
     if isinstance(shown, dict):
         is_whole = "…" not in shown
         expected = {name: value for name, value in shown.items() if name != "…"}
@@ -73,7 +73,7 @@ def fits(shown: Any, real: Any) -> bool:
 
 @pytest.fixture
 def environment(tmp_path: Path) -> dict[str, str]:
-    """The environment of the shell: nothing of ours that is set outside, temporary files in a folder."""
+    """The shell's environment, without inherited project settings and with its own temporary directory."""
     others = (*OURS, "DJANGO_SETTINGS_MODULE")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(others)}
     return {**kept, "TMPDIR": str(tmp_path), "PYTHONUNBUFFERED": "1"}
@@ -81,7 +81,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
 
 @contextlib.contextmanager
 def shell(environment: dict[str, str]) -> Iterator[subprocess.Popen[str]]:
-    """Start a shell; afterwards it ends, with all that it has started."""
+    """Start a shell, and kill it and its children on exit."""
     with subprocess.Popen(
         ["bash", "-u"],
         cwd=ROOT,
@@ -99,7 +99,7 @@ def shell(environment: dict[str, str]) -> Iterator[subprocess.Popen[str]]:
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-def test_every_command_answers_as_the_page_says(environment: dict[str, str]) -> None:
+def test_commands_return_the_documented_responses(environment: dict[str, str]) -> None:
     for program in ("bash", "curl"):
         if shutil.which(program) is None:
             pytest.skip(f"not run: the session of the documentation (package {program})")
@@ -134,5 +134,5 @@ def test_every_command_answers_as_the_page_says(environment: dict[str, str]) -> 
         ('{"a": 1}', {"a": True}, False),
     ],
 )
-def test_shortened_answers_still_say_something(shown: str, real: Any, expected: bool) -> None:
+def test_abbreviated_response_matching(shown: str, real: Any, expected: bool) -> None:
     assert fits(values(complete(shown))[0], real) is expected

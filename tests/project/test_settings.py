@@ -1,4 +1,4 @@
-"""The demo project's settings: nothing needed for development, everything protected in production."""
+"""The example project needs no configuration in development and is secure in production."""
 
 import os
 import re
@@ -21,7 +21,7 @@ OURS = ("DATABASE_URL", "CELERY_BROKER_URL", "CACHE_URL", "ALLOWED_HOSTS", "DEBU
 
 @pytest.fixture(autouse=True)
 def environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Set none of our variables, whatever is set outside."""
+    """Remove the project's variables from the environment."""
     for name in os.environ:
         if name.startswith(OURS):
             monkeypatch.delenv(name)
@@ -41,7 +41,7 @@ def check(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_without_environment_it_is_a_checkout_with_debug(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_defaults_enable_debug(monkeypatch: pytest.MonkeyPatch) -> None:
     found = settings_for(monkeypatch)
     assert found["DEBUG"]
     assert found["DATABASES"]["default"]["NAME"] == str(ROOT / "data" / "db.sqlite3")
@@ -51,14 +51,14 @@ def test_without_environment_it_is_a_checkout_with_debug(monkeypatch: pytest.Mon
     assert (done.returncode, done.stdout) == (0, "System check identified no issues (0 silenced).\n")
 
 
-def test_development_keeps_the_keys_it_made(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_generated_keys_are_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = settings_for(monkeypatch), settings_for(monkeypatch)
     assert first["WEBHOOKS"]["MASTER_KEYS"] == second["WEBHOOKS"]["MASTER_KEYS"] != []
     assert first["SECRET_KEY"] == second["SECRET_KEY"]
     assert first["SECRET_KEY"] not in first["WEBHOOKS"]["MASTER_KEYS"]
 
 
-def test_production_has_nothing_to_complain_of() -> None:
+def test_production_passes_system_checks() -> None:
     done = check("--deploy", "--fail-level", "WARNING", **PRODUCTION)
     assert done.returncode == 0, done.stderr
 
@@ -78,7 +78,7 @@ def test_production_needs_a_secret_key(monkeypatch: pytest.MonkeyPatch) -> None:
         ("WEBHOOKS_TRANSPORT", "telnet", "webhooks_app.E001"),
     ],
 )
-def test_production_complains_of(
+def test_production_checks_report_misconfiguration(
     monkeypatch: pytest.MonkeyPatch, variable: str, value: str, complaint: str
 ) -> None:
     found = settings_for(monkeypatch, **{**PRODUCTION, variable: value})

@@ -1,4 +1,4 @@
-"""Keys in URLs and in what is selected, which no row can have: no page breaks on them."""
+"""Invalid primary keys in URLs and selections do not cause server errors."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ ACTIONS = [
 STRANGE = ["x", "\x00", "", "9" * 30, "9" * 5000, "-", "1,2"]
 
 
-def test_there_is_no_page_of_a_nul(boss: Client) -> None:
+def test_nul_in_object_id_returns_404(boss: Client) -> None:
     for model in MODELS:
         for page in ("change", "delete", "history"):
             url = reverse(f"admin:webhooks_app_{model}_{page}", args=["x"]).replace("/x/", "/%00/")
@@ -42,7 +42,7 @@ def test_there_is_no_page_of_a_nul(boss: Client) -> None:
 
 @pytest.mark.parametrize(("model", "action"), ACTIONS)
 @pytest.mark.parametrize("more", [{"index": "0"}, {}], ids=["of the list", "confirmed"])
-def test_what_is_no_key_is_not_selected(boss: Client, model: str, action: str, more: dict[str, Any]) -> None:
+def test_invalid_selected_key_is_ignored(boss: Client, model: str, action: str, more: dict[str, Any]) -> None:
     asked = {"action": action, ACTION_CHECKBOX_NAME: STRANGE, **more}
     answer = boss.post(list_url(model), asked, follow=True)
     assert answer.status_code == 200
@@ -50,12 +50,12 @@ def test_what_is_no_key_is_not_selected(boss: Client, model: str, action: str, m
 
 
 @pytest.mark.parametrize("given", STRANGE)
-def test_nor_is_it_when_it_is_alone(boss: Client, given: str) -> None:
+def test_selection_with_only_an_invalid_key_is_ignored(boss: Client, given: str) -> None:
     asked = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: given}
     assert "done." not in boss.post(list_url("delivery"), asked, follow=True).content.decode()
 
 
-def test_what_is_selected_besides_is_acted_upon(boss: Client) -> None:
+def test_valid_keys_are_processed_alongside_invalid_ones(boss: Client) -> None:
     job = rows.delivery(rows.endpoint())
     asked = {"action": "cancel_selected", ACTION_CHECKBOX_NAME: ["x", str(job.pk), "\x00"], "index": "0"}
     boss.post(list_url("delivery"), asked)
@@ -63,11 +63,11 @@ def test_what_is_selected_besides_is_acted_upon(boss: Client) -> None:
 
 
 @pytest.mark.parametrize("partner", ["\x00", "nobody", "x" * 500])
-def test_a_tenant_of_no_partner_is_refused(boss: Client, partner: str) -> None:
+def test_invalid_partner_id_is_rejected(boss: Client, partner: str) -> None:
     answer = boss.post(reverse("admin:webhooks_app_tenant_add"), {"id": "acme", "partner": partner})
     assert answer.status_code == 200
     assert not Tenant.objects.exists()
 
 
-def test_an_unknown_key_is_told_as_everywhere_in_the_admin(boss: Client) -> None:
+def test_unknown_key_shows_the_standard_admin_message(boss: Client) -> None:
     assert boss.get(page_url("tenant", "nobody")).status_code == 302

@@ -1,4 +1,4 @@
-"""The operators' chat gets one JSON body over HTTPS, at whatever port; a customer could not register it."""
+"""Chat alerts are posted as JSON over HTTPS, even to an address that endpoints may not use."""
 
 import json
 from collections.abc import Callable
@@ -18,7 +18,7 @@ __all__ = ["authority", "serve"]
 HOST = "chat.customer.com"
 
 
-def test_the_chat_is_reached_where_customers_are_not_let(
+def test_chat_url_can_use_an_address_that_is_blocked_for_endpoints(
     serve: Callable[..., Any], authority: Authority, network: Callable[..., None]
 ) -> None:
     server = serve(answers(OK), context=authority.context(HOST))

@@ -1,4 +1,4 @@
-"""What staff do to one endpoint: asked for by GET, done by POST, told afterwards."""
+"""Endpoint actions show a form on GET, run on POST and report the result."""
 
 from datetime import timedelta
 from typing import Any
@@ -23,20 +23,20 @@ def said(answer: Any) -> list[str]:
     return [str(message) for message in answer.context["messages"]]
 
 
-def test_a_test_is_sent_and_its_outcome_told(boss: Client) -> None:
+def test_send_test_reports_the_result(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = verb_url(endpoint.pk, "test")
     assert boss.get(url).status_code == 200
     assert not Attempt.objects.exists()
     answer = boss.post(url, follow=True)
-    # Nobody listens on this machine's HTTPS port.
+    # No server is listening on the local HTTPS port.
     [attempt] = Attempt.objects.all()
     assert (attempt.trigger, attempt.error) == ("test", "connect")
     assert said(answer) == [f"Test failed: no response after {attempt.duration_ms} ms (connect)."]
     assert LogEntry.objects.get().change_message == "Send a test"
 
 
-def test_a_server_that_waits_for_too_many_says_so(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_concurrent_tests_show_an_error(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint()
     monkeypatch.setattr(quotas._places, "_taken", [None] * conf.current().MAX_WAITING_REQUESTS)
     [told] = boss.post(verb_url(endpoint.pk, "test")).context["form"].non_field_errors()
@@ -44,18 +44,18 @@ def test_a_server_that_waits_for_too_many_says_so(boss: Client, monkeypatch: pyt
     assert not Attempt.objects.exists()
 
 
-def test_a_few_are_tested_from_the_list(boss: Client) -> None:
+def test_send_test_from_the_changelist(boss: Client) -> None:
     endpoints = [rows.endpoint() for _ in range(6)]
     sent = {"action": "test_selected", "_selected_action": [each.pk for each in endpoints[:2]]}
     told = said(boss.post(list_url("endpoint"), sent, follow=True))
     assert [": failed: no response" in line for line in told] == [True, True]
     assert Attempt.objects.count() == 2
     sent["_selected_action"] = [each.pk for each in endpoints]
-    assert said(boss.post(list_url("endpoint"), sent, follow=True)) == ["Select at most 5."]
+    assert said(boss.post(list_url("endpoint"), sent, follow=True)) == ["Select at most 5 items."]
     assert Attempt.objects.count() == 2
 
 
-def test_a_window_of_events_is_sent_again(boss: Client) -> None:
+def test_replay_time_range(boss: Client) -> None:
     endpoint, moment = rows.endpoint(), timezone.now() - timedelta(hours=1)
     about = rows.event(occurred_at=moment, recorded_at=moment)
     job = rows.delivery(endpoint, about, state="exhausted", finished_at=moment)
@@ -68,7 +68,7 @@ def test_a_window_of_events_is_sent_again(boss: Client) -> None:
     assert AuditEntry.objects.latest("id").action == "webhook.replayed"
 
 
-def test_a_refusal_is_told_on_the_page(boss: Client) -> None:
+def test_action_error_is_shown_on_the_page(boss: Client) -> None:
     endpoint = rows.endpoint()
     EndpointState.objects.update(enabled=False)
     answer = boss.post(verb_url(endpoint.pk, "replay"), {"since": "2026-10-01 00:00:00"})
@@ -77,7 +77,7 @@ def test_a_refusal_is_told_on_the_page(boss: Client) -> None:
     assert not Delivery.objects.exists()
 
 
-def test_a_window_needs_a_beginning(boss: Client) -> None:
+def test_time_range_requires_a_start(boss: Client) -> None:
     answer = boss.post(verb_url(rows.endpoint().pk, "replay"), {"since": "", "until": "soon"})
     assert set(answer.context["form"].errors) == {"since", "until"}
 
@@ -90,7 +90,7 @@ def test_pages_need_the_csrf_token() -> None:
         assert client.post(url, {"overlap_hours": "0"}).status_code == 403
 
 
-def test_the_page_leads_to_what_belongs_to_the_endpoint(boss: Client) -> None:
+def test_page_links_to_related_lists(boss: Client) -> None:
     endpoint = rows.endpoint()
     html = boss.get(page_url("endpoint", endpoint.pk)).content.decode()
     for model in ("delivery", "auditentry"):

@@ -166,7 +166,7 @@ def test_missing_workers_are_reported(boss: Client) -> None:
     state(rows.endpoint(), next_at=NOW - HOUR)
     told = text(boss)
     assert "no worker has claimed them" in told
-    assert "Tick was never seen" in told
+    assert "Tick: the scheduler has never run" in told
     assert told.index("Deliveries are delayed") < told.index("Delivered in 24 h")
 
 

@@ -61,7 +61,7 @@ def test_the_doctor_names_it_and_the_admin_releases_it(
     assert delivery().state == "delivered"
     assert [request.headers["webhook-id"] for request in consumer.requests] == [entry.event_id]
     (finding,) = check_set_aside()
-    assert "no event was set aside" in finding.message
+    assert "no events are quarantined" in finding.message
 
 
 def test_who_may_only_look_releases_nothing(

@@ -89,7 +89,26 @@ def test_command_prints_findings_and_exits_with_zero():
     assert "all migrations are applied" in ran.out
 
 
-def test_command_fails_and_suggests_a_fix():
+@pytest.mark.parametrize("last_run", [0, 1_000_000])
+@pytest.mark.parametrize(("queue", "eager"), [("inline", False), ("celery", True)])
+def test_inline_delivery_needs_no_scheduler(network, settings, queue, eager, last_run):
+    network(QUEUE=queue)
+    settings.CELERY_TASK_ALWAYS_EAGER = eager
+    PipelineLock.objects.update(value=last_run)
+    ran = run("webhooks_doctor")
+    assert ran.code == 0
+    assert "ok    tick: events are sent on commit; run 'manage.py webhooks_run' for retries" in ran.out
+
+
+def test_polling_mode_does_not_suggest_celery(network):
+    network(QUEUE="poll")
+    PipelineLock.objects.all().delete()
+    finding = worst("tick")
+    assert (finding.level, finding.fix) == (Level.FAILED, "Run 'manage.py webhooks_run'.")
+
+
+def test_command_fails_and_suggests_a_fix(network):
+    network(QUEUE="celery")
     PipelineLock.objects.all().delete()
     ran = run("webhooks_doctor")
     assert ran.code == 1
@@ -369,7 +388,7 @@ def make_job(*, age: float, **values: Any) -> Job:
     ],
 )
 def test_stalled_job(ages, level, network):
-    network(BULK_QUEUE_NAME="webhooks.bulk")
+    network(QUEUE="celery", BULK_QUEUE_NAME="webhooks.bulk")
     values = dict(ages)
     claimed = values.pop("claimed", None)
     moved = claimed and timezone.now() - timedelta(minutes=claimed)

@@ -19,6 +19,7 @@ from ...models import (
     TopicSubscription,
 )
 from ...models.endpoint import UNPROVEN
+from ...pipeline import publisher
 from ...pipeline.fan_out.entries import waiting_since
 from ..backlog import find_oldest_due, limited_by
 from .database import get_aliases
@@ -32,8 +33,16 @@ MAX_TICK_AGE = timedelta(seconds=60)
 MAX_JOB_IDLE_TIME = timedelta(minutes=3)
 
 
+def _sends_inline() -> bool:
+    """Return whether the emitting process sends events itself, which makes a worker optional."""
+    queue = current().QUEUE
+    return queue == "inline" or (queue == "celery" and publisher.is_eager())
+
+
 def _format_worker_hint(queue: str) -> str:
     """Return instructions for starting a worker on the queue."""
+    if current().QUEUE != "celery" or publisher.is_eager():
+        return "Run 'manage.py webhooks_run'."
     return (
         f"Run 'celery -A yourproject worker -Q {queue}' (-Q is required) and 'celery -A yourproject beat'. "
         "Without Celery, run 'manage.py webhooks_run'."
@@ -111,14 +120,17 @@ def check_tick(now: datetime | None = None) -> Iterator[Finding]:
     """Check when the periodic sweep last ran. Passing `now` saves a query."""
     alias = current().DATABASE
     last_run = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
-    if not last_run:
-        yield failed("tick", "the scheduler has never run", _format_delivery_worker_hint())
-        return
-    age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
-    message = f"the scheduler last ran {max(0.0, age.total_seconds()):.0f} s ago"
-    yield (
-        failed("tick", message, _format_delivery_worker_hint()) if age > MAX_TICK_AGE else ok("tick", message)
-    )
+    message = "the scheduler has never run"
+    if last_run:
+        age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
+        message = f"the scheduler last ran {max(0.0, age.total_seconds()):.0f} s ago"
+        if age <= MAX_TICK_AGE:
+            yield ok("tick", message)
+            return
+    if _sends_inline():
+        yield ok("tick", "events are sent on commit; run 'manage.py webhooks_run' for retries")
+    else:
+        yield failed("tick", message, _format_delivery_worker_hint())
 
 
 def check_jobs() -> Iterator[Finding]:

@@ -46,7 +46,7 @@ def test_scales_end_with_round_numbers() -> None:
 
 def test_chart_without_deliveries() -> None:
     drawn = chart([("a", 0, 0, 0)])
-    assert (drawn.down, drawn.columns[0].bars, drawn.columns[0].title) == (None, [], "a: nothing sent")
+    assert (drawn.down, drawn.columns[0].bars, drawn.columns[0].title) == (None, [], "a: no deliveries")
 
 
 TIMES = st.none() | st.integers(1, 60_000).flatmap(lambda ms: st.tuples(st.just(ms), st.integers(ms, 60_000)))

@@ -33,7 +33,7 @@ def lost() -> Delivery:
 
 def test_failed_delivery(boss: Client, lost: Delivery) -> None:
     told = text(boss, page_url("delivery", lost.pk))
-    assert "Not delivered: acme's server answers 500 Internal Server Error." in told
+    assert "Not delivered: acme's server returned 500 Internal Server Error." in told
     assert "order.paid to acme · Order sync" in told
     assert 'Response 500 Internal Server Error Server: nginx { "error":' in told
     assert re.search(r'Request https://\S+ webhook-id: \S+ { "data": { "n": 1 } }', told)
@@ -95,7 +95,7 @@ def test_responses_and_payloads_require_event_permission(
     }
     for client, seen in clerks.items():
         told = text(client, page_url("delivery", lost.pk))
-        assert "server answers" in told
+        assert "server returned" in told
         assert ("after 1" in told, "nginx" in told, '"n": 1' in told) == seen
         assert "Resend" not in told
 

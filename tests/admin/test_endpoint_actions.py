@@ -33,7 +33,7 @@ def test_send_test_reports_the_result(boss: Client) -> None:
     [attempt] = Attempt.objects.all()
     assert (attempt.trigger, attempt.error) == ("test", "connect")
     assert said(answer) == [f"Test failed: no response after {attempt.duration_ms} ms (connect)."]
-    assert LogEntry.objects.get().change_message == "Send a test"
+    assert LogEntry.objects.get().change_message == "Send test event"
 
 
 def test_too_many_concurrent_tests_show_an_error(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -260,7 +260,7 @@ def test_wildcard_subscription_shows_a_warning(boss: Client) -> None:
     endpoint = rows.endpoint(events=["order.*"])
     url = settings_url(endpoint.pk)
     page = boss.post(url, form(boss, url, events="*"), follow=True)
-    assert "including those that are added later." in page.content.decode()
+    assert "including any added later." in page.content.decode()
 
 
 def test_a_deleted_endpoint_is_shown_and_cannot_be_changed(boss: Client) -> None:

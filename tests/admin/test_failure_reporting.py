@@ -128,7 +128,7 @@ def test_endpoint_disabled_by_410_is_shown_with_the_reason(
     run_path()
     page = text(boss)
     assert "1 webhook was disabled automatically" in page
-    assert "the address is gone. New events are not sent. 3 failed" in page
+    assert "returned 410 Gone. New events are not sent. 3 failed" in page
     assert "webhooks are working" not in page
     boss.post(verb_url(endpoint.pk, "ignore"))
     assert "Orders" not in text(boss)

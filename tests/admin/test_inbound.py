@@ -38,7 +38,7 @@ def test_selected_events_are_processed_again(boss: Client) -> None:
     done, failed, waiting = rows.inbound(**DONE), rows.inbound(**{**DONE, "state": "failed"}), rows.inbound()
     html = act(boss, "process_selected", done, failed, waiting)
     assert "Action completed for 2 items." in html
-    assert "still to be processed" in html
+    assert "is still pending" in html
     done.refresh_from_db()
     assert (done.state, done.attempts) == (State.PENDING, 0)
     assert done.next_at is not None

@@ -43,7 +43,7 @@ def test_lists_failed_and_never_sent_events(boss: Client) -> None:
     for told in (
         dead.event.public_id,
         f'<a href="{page_url("delivery", dead.pk)}">Failed</a>',
-        "No answer in time",
+        "Timed out",
         never.public_id,
         "Never sent",
         f"{never.occurred_at:%Y-%m-%d %H:%M:%S}",

@@ -66,9 +66,9 @@ def failing() -> Endpoint:
 def test_failing_endpoint_is_shown_first(boss: Client, failing: Endpoint) -> None:
     told = text(boss)
     assert "1 of 1 webhooks is failing" in told
-    assert "acme · Order sync acme's server answers 500 Internal Server Error." in told
+    assert "acme · Order sync acme's server returned 500 Internal Server Error." in told
     assert "2 failed since" in told
-    assert "Send a test" in told
+    assert "Send test event" in told
     assert "Recover 2" in told
 
 
@@ -121,17 +121,17 @@ def test_ignored_endpoint_reappears_after_a_new_outage(boss: Client, failing: En
     told = text(boss)
     assert "All other webhooks are working" in told
     assert "1 ignored" in told
-    assert "Send a test" not in told
+    assert "Send test event" not in told
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
     assert "Ignored, but failing" in page
     [button] = re.findall(r'action="([^"]+/do/show/)"', page)
     boss.post(button)
-    assert "Send a test" in text(boss)
+    assert "Send test event" in text(boss)
     ignore(operator("command", "c"), failing)
     state(failing, consecutive_failures=0, last_success_at=NOW)
     assert "Recover" not in text(boss)
     state(failing, consecutive_failures=1, first_failure_at=timezone.now() + HOUR)
-    assert "Send a test" in text(boss)
+    assert "Send test event" in text(boss)
 
 
 def test_paused_and_disabled_endpoints_are_counted(boss: Client) -> None:
@@ -157,9 +157,9 @@ def test_overview_without_problems(boss: Client) -> None:
     rows.endpoint()
     PipelineLock.objects.create(name="tick", value=int(timezone.now().timestamp()))
     told = text(boss)
-    assert "All 1 webhooks are working" in told
+    assert "1 webhook is working" in told
     assert "Events are being processed without delay." in told
-    assert "Send a test" not in told
+    assert "Send test event" not in told
 
 
 def test_missing_workers_are_reported(boss: Client) -> None:

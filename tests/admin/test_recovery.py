@@ -108,7 +108,7 @@ def test_recovery_job_shows_delivery_outcomes(
     assert "At least 1 of 4 delivered" in boss.get(url).content.decode()
     Delivery.objects.filter(pk=rows_[0].pk).update(started_at=timezone.now())
     monkeypatch.undo()
-    assert "1 sent anew since" in boss.get(url).content.decode()
+    assert "1 replayed later" in boss.get(url).content.decode()
 
 
 def test_recovery_presets(boss: Client) -> None:

@@ -136,7 +136,7 @@ def test_disabled_endpoint_and_oversized_selection_are_rejected(
     dead(row)
     with monkeypatch.context() as patch:
         patch.setattr(jobs, "MAX_TOTAL", 0)
-        assert "choose less" in text(boss.post(retry_url(), {}))
+        assert "narrow the selection" in text(boss.post(retry_url(), {}))
     EndpointState.objects.update(enabled=False)
     assert "the webhook is disabled. Enable it" in text(boss.post(retry_url(), {"webhook_id": row.public_id}))
 

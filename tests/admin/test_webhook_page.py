@@ -39,7 +39,7 @@ def delivered(endpoint: Endpoint, number: int, ago: timedelta) -> None:
 def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) -> None:
     told = text(boss, page_url("endpoint", failing.pk))
     assert f"acme Order sync Failing {rows.URL} Failing since" in told
-    assert "acme's server answers 500 Internal Server Error. 2 failed." in told
+    assert "acme's server returned 500 Internal Server Error. 2 failed." in told
     assert "Last response Actions order.paid order 4711 Failed" in told
     assert "order.paid, order.sent, user.new and 1 more" in told
 
@@ -52,7 +52,11 @@ def test_heading_shows_owner_and_failure_cause(boss: Client, failing: Endpoint) 
             "after days of fail",
             "Enable",
         ),
-        ({"enabled": False, "disabled_reason": "url_changed"}, "its new URL answers a test", "Send a test"),
+        (
+            {"enabled": False, "disabled_reason": "url_changed"},
+            "a test event to the new URL succeeds",
+            "Send test event",
+        ),
         ({"paused_at": NOW}, "2 events are held until the webhook is resumed", "Resume"),
         (
             {"consecutive_failures": 0, "last_success_at": NOW},
@@ -77,7 +81,7 @@ def test_healthy_endpoint_has_no_banner(boss: Client) -> None:
     state(row, last_success_at=NOW)
     told = text(boss, page_url("endpoint", row.pk))
     assert "Delivered 0 no deliveries" in told
-    for word in ("Failing", "Not delivered", "Time to answer", "Suggested message to"):
+    for word in ("Failing", "Not delivered", "Response time", "Suggested message to"):
         assert word not in told
 
 
@@ -90,8 +94,8 @@ def test_a_period_is_chosen_by_the_url(boss: Client) -> None:
     for period, sum_up in shown.items():
         told = text(boss, f"{page}?period={period}")
         assert f"Delivered {sum_up} 100.0% success rate" in told, period
-        assert f"200 OK {sum_up} Time to answer" in told, period
-        assert "Median response time 128 ms 95% within 128 ms" in told, period
+        assert f"200 OK {sum_up} Response time" in told, period
+        assert "Median response time 128 ms 95th percentile: 128 ms" in told, period
 
 
 def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,7 +104,7 @@ def test_a_month_has_each_day_once(boss: Client, settings: Any, monkeypatch: pyt
     monkeypatch.setattr(transactions, "db_now", lambda alias: datetime(2026, 4, 5, 21, 59, tzinfo=UTC))
     page = boss.get(page_url("endpoint", rows.endpoint().pk) + "?period=30d").content.decode()
     days = [f"{datetime(2026, 3, 7) + timedelta(days=back):%d %b}" for back in range(30)]
-    assert re.findall("<title>(.{6}): nothing sent", page) == days
+    assert re.findall("<title>(.{6}): no deliveries", page) == days
 
 
 def test_settings_tab_shows_form_errors(boss: Client, failing: Endpoint) -> None:
@@ -158,7 +162,7 @@ def test_pause_and_disable(boss: Client, failing: Endpoint, verb: str, left: tup
 def test_suggested_message_omits_secrets(boss: Client, failing: Endpoint) -> None:
     page = boss.get(page_url("endpoint", failing.pk)).content.decode()
     [note] = re.findall(r'<p class="wh-note">(.*?)</p>', page)
-    assert "Your server answers 500 Internal Server Error." in note
+    assert "Your server returned 500 Internal Server Error." in note
     assert "https://hooks.customer.com have been failing" in note
     assert failing.public_id in note
     assert "S3CRET" not in note

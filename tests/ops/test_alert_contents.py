@@ -87,7 +87,7 @@ def test_failures_after_an_alert_are_reported_when_the_endpoint_is_paused(
     run_path()
     EndpointState.objects.update(paused_at=db_now("default"))
     pass_by(25, step=5)
-    assert mail.outbox[1].subject.startswith("acme: 1 event given up")
+    assert mail.outbox[1].subject.startswith("acme: 1 event failed permanently")
 
 
 def test_failing_subscription_is_reported_until_it_is_resolved(pass_by: Call) -> None:

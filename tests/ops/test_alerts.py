@@ -82,7 +82,7 @@ def test_endpoints_of_one_customer_share_an_alert(
     assert mail.outbox == []
     pass_by(30, step=5)
     [message] = mail.outbox
-    assert message.subject == "acme's server answers 500 Internal Server Error."
+    assert message.subject == "acme's server returned 500 Internal Server Error."
     assert message.to == ["ops@example.com"]
     assert "40 webhooks have failed since 20" in message.body
     assert "40 events waiting, 0 events failed permanently. The receiver must fix this: " in message.body
@@ -98,7 +98,7 @@ def test_widespread_outage_sends_few_messages(receiver: Receiver, pass_by: Calla
     assert len(mail.outbox) == 2
     assert mail.outbox[1].subject.endswith("And 4 more")
     told = "".join(each.body for each in mail.outbox)
-    assert all(f"customer-{number}'s server answers 500" in told for number in range(6))
+    assert all(f"customer-{number}'s server returned 500" in told for number in range(6))
 
 
 def test_transient_failure_sends_no_alert(receiver: Receiver, pass_by: Callable[..., None]) -> None:
@@ -117,7 +117,7 @@ def test_resolution_is_reported(receiver: Receiver, pass_by: Callable[..., None]
     pass_by(60, step=5)
     [_, message] = mail.outbox
     assert message.subject.startswith("acme: webhooks have been working again since 20")
-    assert "No events were not delivered." in message.body
+    assert "No events are missing." in message.body
     assert not Alert.objects.exists()
 
 
@@ -148,9 +148,9 @@ def test_failures_without_an_attempt_share_one_alert(
     assert receiver.requests == []
     body = "".join(each.body for each in mail.outbox)
     assert "acme: 7 events failed permanently since 20" in body
-    assert "The webhook is disabled. You can fix this: Enable it." in body
+    assert "The webhook is disabled. You can fix this: Enable the webhook." in body
     assert "umbrella: 5 events failed permanently since 20" in body
-    assert "The events were held until they were too old." in body
+    assert "The events expired before they could be sent." in body
     assert len(mail.outbox) == 2
 
 
@@ -159,7 +159,7 @@ def test_gone_endpoint_is_reported_with_the_reason(receiver: Receiver, pass_by: 
     pass_by(20, step=4)
     [message] = mail.outbox
     assert message.subject.startswith("acme: 1 event failed permanently since 20")
-    assert "acme's server says that this address is gone (410 Gone)." in message.body
+    assert "acme's server reported that this URL no longer exists (410 Gone)." in message.body
 
 
 def test_ongoing_failures_are_reported_once_a_day(
@@ -212,7 +212,7 @@ def test_chat_receives_alerts_without_leaking_its_url(
     told = said(chat)
     assert len(told) == 2  # One request was rejected and one accepted.
     assert told[1].startswith(
-        "acme's server answers 500 Internal Server Error.\n2 webhooks have failed since"
+        "acme's server returned 500 Internal Server Error.\n2 webhooks have failed since"
     )
 
 

@@ -118,7 +118,7 @@ def test_cause_uses_the_response_of_an_earlier_matching_failure(
     with django_assert_num_queries(1):
         cause = seen(row).cause
     assert cause is not None
-    assert cause.message == "The receiver's firewall (Cloudflare) turns our requests away with 403 Forbidden."
+    assert cause.message == "The receiver's firewall (Cloudflare) blocked the request with 403 Forbidden."
 
 
 def test_cause_falls_back_to_the_last_error():

@@ -8,6 +8,7 @@ from django.utils import timezone as present
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.actions.builders import make_delivery
 from tests.ops.test_statistics import NOON, count
 from tests.pipeline.factories import EndpointFactory
 from webhooks_app.db import transactions
@@ -37,7 +38,7 @@ def test_days_begin_at_midnight() -> None:
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", PERIODS)
 def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    now, period, endpoint = NOON + timedelta(minutes=59), PERIODS[name], EndpointFactory()
+    now, period, endpoint = NOON + timedelta(minutes=59, seconds=30), PERIODS[name], EndpointFactory()
     monkeypatch.setattr(transactions, "db_now", lambda alias: now)
     moments = period.moments(now)
     count(at=moments[0] - timedelta(minutes=1), endpoint_id=endpoint.pk, number=10_000)
@@ -48,10 +49,11 @@ def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.M
         for event_type in ("order.paid", "order.sent"):
             late = {"outcome": "failed", "error": "timeout", "http_status": 0, "latency": 28}
             count(at=moments[place], endpoint_id=endpoint.pk, event_type=event_type, **late)
+            make_delivery(endpoint, state="exhausted", finished_at=moments[place] + timedelta(seconds=1))
     found = report("default", endpoint, period)
     assert [each.at for each in found.spans] == moments
     for place, each in enumerate(found.spans):
-        assert each.outcomes == ({"delivered": place + 1, "failed": 2} if place in places else {})
+        assert +each.outcomes == ({"delivered": place + 1, "failed": 2} if place in places else {})
     assert (found.spans[0].latency.p50_ms, found.spans[7].latency.p50_ms) == (16_384, 64)
     answers = [(each.http_status, each.error, each.attempts) for each in found.answers]
     assert answers == [(200, None, sum(places) + 3), (None, "timeout", 6)]

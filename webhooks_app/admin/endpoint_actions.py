@@ -163,7 +163,7 @@ ACTIONS = {
         run=_resume,
     ),
     "test": Action(
-        title="Send a test",
+        title="Send test event",
         text=(
             "Sends a webhook.test event now. Scheduled retries are not affected. If the webhook was "
             "disabled because its URL changed, a successful test enables it."

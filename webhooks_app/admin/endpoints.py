@@ -314,8 +314,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     pause_selected = make_bulk_action("Pause", pause)
     resume_selected = make_bulk_action("Resume", resume)
 
-    @admin.action(description="Send a test", permissions=["change"])
+    @admin.action(description="Send test event", permissions=["change"])
     def test_selected(self, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
-        """Send a test event to each selected endpoint and wait for the responses."""
+        """Send test event event to each selected endpoint and wait for the responses."""
         rows = get_selected_rows(request, queryset, MAX_TESTED)
         run_for_each(request, rows, send_test)

@@ -230,7 +230,8 @@ def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
 
 def _describe_endpoint(endpoint: Endpoint) -> Affected:
     """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
-    status = f"is {situation_of(endpoint).lower()}."
+    situation = situation_of(endpoint)
+    status = "is disabled." if situation is Situation.OFF else f"is {situation.lower()}."
     if is_auto_disabled(endpoint):
         status = "was disabled automatically and receives no events until it is enabled."
     return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))

@@ -1,4 +1,4 @@
-"""A client of the API that holds every answer against the OpenAPI document."""
+"""An API test client that validates every response against the OpenAPI document."""
 
 import json
 from collections.abc import Mapping
@@ -29,7 +29,7 @@ PROBLEM = {
 
 
 class Api:
-    """Calls with one API key (None: without any); answers are checked and JSON."""
+    """Sends JSON requests with an optional API key and validates the responses."""
 
     def __init__(self, key: str | None = None, client: Client | None = None) -> None:
         self.client = client or Client(raise_request_exception=False)
@@ -50,7 +50,7 @@ class Api:
     def send(
         self, method: str, path: str, body: Any, content_type: str = "application/json", **extra: Any
     ) -> HttpResponse:
-        """Send a body: bytes as they are, anything else as JSON, None as no body at all."""
+        """Send a request. Bytes are sent unchanged, None as no body, and other values as JSON."""
         raw = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
         response = self.client.generic(
             method, ROOT + path, raw, content_type=content_type, **self.headers, **extra
@@ -66,7 +66,7 @@ class Api:
 
 
 def check_problem(response: HttpResponse) -> None:
-    """Assert that an answer is a whole problem (RFC 9457)."""
+    """Assert that the response contains complete problem details (RFC 9457)."""
     body = response.json()
     assert response["Content-Type"] == "application/problem+json"
     assert set(body) == PROBLEM
@@ -77,7 +77,7 @@ def check_problem(response: HttpResponse) -> None:
 
 
 def check_documented(method: str, path: str, response: HttpResponse) -> None:
-    """Assert that the OpenAPI document knows this answer of this operation, down to its members."""
+    """Assert that the response and its fields match the operation's OpenAPI description."""
     route = resolve(ROOT + path).route.removeprefix("webhooks").replace("<str:id>", "{id}")
     operation = document()["paths"].get(f"/{route.lstrip('/')}", {}).get(method.lower())
     if operation is None:
@@ -96,7 +96,7 @@ def check_documented(method: str, path: str, response: HttpResponse) -> None:
 
 
 def _choices(name: str) -> list[Mapping[str, Any]]:
-    """Return the component, or those that it is one of."""
+    """Return the component, or its alternatives if it is a union."""
     component = document()["components"]["schemas"][name]
     if "oneOf" not in component:
         return [component]

@@ -1,4 +1,4 @@
-"""Keys of three scopes, and a host name that resolves without asking anybody."""
+"""Fixtures for API keys of each scope and a hostname that resolves without DNS."""
 
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +21,7 @@ def known_hosts(settings: Any) -> None:
 
 @pytest.fixture
 def tenants(db: None) -> None:
-    """Tenants a and b of the partner p; tenant c of the partner q; d of none."""
+    """Tenants a and b belong to partner p, c belongs to partner q, and d has no partner."""
     p, q = Partner.objects.create(id="p"), Partner.objects.create(id="q")
     Tenant.objects.create(id="a", partner=p)
     Tenant.objects.create(id="b", partner=p)
@@ -31,7 +31,7 @@ def tenants(db: None) -> None:
 
 @pytest.fixture
 def api(tenants: None) -> Callable[..., Api]:
-    """Return a maker of clients: `api("tenant:a")`, `api("platform", permissions=[...])`."""
+    """Return a client factory: `api("tenant:a")`, `api("platform", permissions=[...])`."""
 
     def make(scope: str = "tenant:a", *, permissions: Any = PERMISSIONS, environment: str = "live") -> Api:
         kind, _, scope_id = scope.partition(":")

@@ -1,4 +1,4 @@
-"""Every operation of the API with a request that works, made from the examples of its document."""
+"""A valid request for every API operation, built from the OpenAPI examples."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from webhooks_app.api.urls import router
 from webhooks_app.api.views import deliveries, webhooks
 from webhooks_app.models import Endpoint
 
-# What only the platform's keys have.
+# These require a key with platform scope.
 PLATFORM = {"subscriptions"}
 HOSTS = {"*.test": ["127.0.0.1"], "*.example.com": ["127.0.0.1"]}
 
@@ -30,7 +30,7 @@ def operations() -> Iterator[tuple[str, str, Operation]]:
 
 @dataclass(frozen=True)
 class Call:
-    """One request; `path` has a place for an id, if any."""
+    """One request. `path` may contain an ID placeholder."""
 
     operation: str
     method: str
@@ -50,7 +50,7 @@ def authenticated_paths() -> dict[str, Any]:
 
 
 def calls() -> Iterator[Call]:
-    """Yield every operation, one with several kinds of bodies once for each."""
+    """Yield every operation, once for each media type that it accepts."""
     for path, methods in authenticated_paths().items():
         for method, operation in methods.items():
             route = path.removeprefix("/v1")
@@ -65,7 +65,7 @@ ALL = list(calls())
 
 
 def ids_of(endpoint: Endpoint) -> dict[str, str]:
-    """Return an id for every noun of the paths; of objects of the endpoint's tenant."""
+    """Return an ID for each resource type. The objects belong to the endpoint's tenant."""
     about = rows.event(endpoint.tenant_id, occurred_at=timezone.now())
     delivery = rows.delivery(endpoint, about, attempts=1)
     return {
@@ -80,6 +80,6 @@ def ids_of(endpoint: Endpoint) -> dict[str, str]:
 
 
 def call_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the operations that send a request at once send none."""
+    """Stub the operations that send a request synchronously."""
     monkeypatch.setattr(webhooks, "send_test", lambda _, endpoint, **__: rows.attempt(endpoint))
     monkeypatch.setattr(deliveries, "resend", lambda _, delivery: rows.attempt(delivery.endpoint))

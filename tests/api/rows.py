@@ -1,4 +1,4 @@
-"""Rows as the path would have left them."""
+"""Factories for the rows that the delivery pipeline creates."""
 
 import uuid
 from datetime import UTC, datetime
@@ -25,7 +25,7 @@ def endpoint(tenant_id: str | None = "a", **fields: Any) -> Endpoint:
 
 
 def event(tenant_id: str | None = "a", **fields: Any) -> Event:
-    """Return an event of the index that carries its own body."""
+    """Return an Event that stores its own body."""
     values = {
         "public_id": f"evt_{next(_numbers)}",
         "type": "order.paid",
@@ -45,7 +45,7 @@ def delivery(of: Endpoint, about: Event | None = None, **fields: Any) -> Deliver
 
 
 def attempt(of: Endpoint, job: Delivery | None = None, **fields: Any) -> Attempt:
-    """Return an attempt, of a test when there is no delivery."""
+    """Return an attempt. Without a delivery, it is a test attempt."""
     values = {
         "id": uuid.UUID(int=(1 << 100) + next(_numbers)),
         "event_id": "evt_1",
@@ -63,7 +63,7 @@ def attempt(of: Endpoint, job: Delivery | None = None, **fields: Any) -> Attempt
 
 
 def attempt_at(of: Endpoint, moment: datetime) -> Attempt:
-    """Return the attempt of a test that was made at a moment, as its id tells too."""
+    """Return a test attempt whose creation time and ID both reflect the specified time."""
     millis = int(moment.timestamp() * 1000)
     return attempt(of, id=uuid.UUID(int=millis << 80 | next(_numbers)), created_at=moment)
 
@@ -76,20 +76,20 @@ def job(of: Endpoint, **fields: Any) -> Job:
 
 
 def subscription() -> TopicSubscription:
-    """Return a subscription to a topic, which is the platform's."""
+    """Return a topic subscription, which belongs to the platform."""
     url = "redis://localhost/stock"
     times = dict.fromkeys(("next_at", "created_at", "updated_at"), NOW)
     return TopicSubscription.objects.create(public_id=new_id("sub"), url=url, **times)
 
 
 def snapshot() -> dict[str, list[Any]]:
-    """Return everything the app has stored, but when a key was last used, and what is left of budgets."""
+    """Return a snapshot of the app's tables, excluding key usage times and rate limit counters."""
     left_out = {"ApiKey", "RateBucket"}
     found = {}
     with connection.cursor() as cursor:
         for model in apps.get_app_config("webhooks_app").get_models():
             if model.__name__ not in left_out:
-                # Not through the models: hundreds of tests compare two of these.
+                # Bypass the ORM for speed, because hundreds of tests compare snapshots.
                 cursor.execute(f"SELECT * FROM {model._meta.db_table}")
                 found[model.__name__] = sorted(cursor.fetchall(), key=repr)
     return found

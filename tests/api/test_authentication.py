@@ -1,4 +1,4 @@
-"""Who may call: keys, staff, the host's own way in; everybody else gets 401."""
+"""Authentication by API key, staff session and ACTOR_RESOLVER. Other callers get a 401."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 
 
 def resolve(request: HttpRequest) -> Actor | None:
-    """A host's resolver: it believes a header."""
+    """A resolver that trusts a header."""
     tenant = request.META.get("HTTP_X_TENANT")
     permissions = frozenset({"webhooks:manage"})
     return Actor("host", "u1", "tenant", tenant, permissions=permissions) if tenant else None
@@ -48,7 +48,7 @@ BAD = {
 WRONG = {
     "a long id": "not 129 characters",
     "no such scope": "scope must be one of platform, partner, tenant, not 'everybody'",
-    "a tenant without id": "scope_id of a tenant or partner must be a text",
+    "a tenant without id": "scope_id of a tenant or partner must be a string",
     "a platform with id": "scope_id must be None",
     "no such environment": "environment must be live, test or None",
     "a text of permissions": "permissions must be a set of names",
@@ -57,12 +57,12 @@ WRONG = {
 
 
 def resolve_badly(request: HttpRequest) -> Any:
-    """A host's resolver that says what the header asks for."""
+    """A resolver whose result is selected by a header."""
     return BAD[request.META["HTTP_X_FAULT"]]()
 
 
 def refuse(request: HttpRequest) -> Any:
-    """A host's resolver that turns everybody away."""
+    """A resolver that rejects every caller."""
     raise PermissionDenied("not you")
 
 
@@ -84,7 +84,7 @@ def csrf(client: Client) -> dict[str, str]:
     return {"HTTP_X_CSRFTOKEN": "a" * 32}
 
 
-def test_without_credentials() -> None:
+def test_missing_credentials_return_401() -> None:
     response = Api().get("/webhooks")
     assert response.status_code == 401
     assert response.json()["code"] == "unauthenticated"
@@ -92,14 +92,14 @@ def test_without_credentials() -> None:
 
 
 @pytest.mark.parametrize("given", ["", "x", "key_", "\xe9", "a b", "x" * 5000, "\x00", "Bearer"])
-def test_a_wrong_key(given: str) -> None:
+def test_invalid_key_returns_401(given: str) -> None:
     response = Api(given).get("/webhooks")
     assert response.status_code == 401
     assert response["WWW-Authenticate"] == 'Bearer realm="webhooks", error="invalid_token"'
 
 
 @pytest.mark.parametrize("given", ["Basic YTpi", "Bearer", "", "Token abc"])
-def test_other_schemes_are_nobody(given: str) -> None:
+def test_other_schemes_are_unauthenticated(given: str) -> None:
     assert Api().get("/webhooks", HTTP_AUTHORIZATION=given).status_code == 401
 
 
@@ -115,7 +115,7 @@ def test_wrong_revoked_and_expired_keys_look_alike() -> None:
     assert bodies[0] == bodies[1] == bodies[2]
 
 
-def test_the_scheme_is_read_in_any_case() -> None:
+def test_bearer_scheme_is_case_insensitive() -> None:
     made = create_api_key(OPERATOR, scope="platform", permissions=["webhooks:read"])
     assert Api().get("/webhooks", HTTP_AUTHORIZATION=f"bearer  {made.key} ").status_code == 200
 
@@ -154,7 +154,7 @@ def test_staff_reads_with_djangos_permission() -> None:
     assert Api(client=client).post("/webhooks", {}, **csrf(client)).status_code == 403
 
 
-def test_staff_without_djangos_permissions_may_nothing() -> None:
+def test_staff_without_permissions_is_denied() -> None:
     response = Api(client=signed_in()).get("/webhooks")
     assert response.json()["details"] == {"required": ["webhooks_app.view_endpoint"]}
 
@@ -169,13 +169,13 @@ def test_an_unsafe_method_needs_the_csrf_token() -> None:
     assert (entry.actor_kind, entry.actor_id) == ("staff", str(User.objects.get().pk))
 
 
-def test_a_session_without_staff_is_nobody() -> None:
+def test_non_staff_session_is_unauthenticated() -> None:
     client = Client(raise_request_exception=False)
     client.force_login(User.objects.create_user("eve", is_superuser=True))
     assert Api(client=client).get("/webhooks").status_code == 401
 
 
-def test_the_hosts_resolver_comes_first(resolver: None, api: Callable[..., Api]) -> None:
+def test_project_resolver_takes_precedence(resolver: None, api: Callable[..., Api]) -> None:
     body = {"url": "https://x.hooks.test/", "events": ["*"]}
     made = Api().post("/webhooks", body, HTTP_X_TENANT="b")
     assert made.json()["tenant_id"] == "b"
@@ -188,8 +188,8 @@ def test_the_hosts_resolver_comes_first(resolver: None, api: Callable[..., Api])
 @pytest.mark.parametrize(
     "more", [{}, {"HTTP_AUTHORIZATION": "Basic YTpi"}], ids=["plain", "behind a password"]
 )
-def test_a_resolver_that_may_go_by_a_cookie_is_held_to_csrf(resolver: None, cookie: str, more: Any) -> None:
-    """Another site's page can make the browser send both, and a body that says nothing."""
+def test_resolver_with_cookies_requires_csrf_token(resolver: None, cookie: str, more: Any) -> None:
+    """Another site can make the browser send these credentials with an empty body."""
     path = f"/webhooks/{rows.endpoint('b').public_id}/rotate-secret"
     client = Client(enforce_csrf_checks=True, raise_request_exception=False)
     client.cookies[cookie] = "x"
@@ -216,7 +216,7 @@ def test_another_site_cannot_use_up_a_visitors_rate_limit(resolver: None, settin
     assert [trusted.status_code, own.status_code] == [200, 200]
 
 
-def test_a_token_that_no_other_site_can_add_needs_no_csrf(resolver: None) -> None:
+def test_resolver_with_bearer_token_skips_csrf(resolver: None) -> None:
     path = f"/webhooks/{rows.endpoint('b').public_id}/rotate-secret"
     client = Client(enforce_csrf_checks=True, raise_request_exception=False)
     assert Api(client=client).post(path, HTTP_X_TENANT="b").status_code == 200
@@ -225,7 +225,7 @@ def test_a_token_that_no_other_site_can_add_needs_no_csrf(resolver: None) -> Non
 
 
 @pytest.mark.parametrize("fault", BAD)
-def test_what_a_resolver_says_wrong_is_logged_and_a_problem_of_its_own(
+def test_invalid_resolver_result_is_logged_as_misconfiguration(
     settings: Any, caplog: pytest.LogCaptureFixture, fault: str
 ) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": f"{__name__}.resolve_badly"}
@@ -239,18 +239,18 @@ def test_what_a_resolver_says_wrong_is_logged_and_a_problem_of_its_own(
     assert "resolve" not in response.content.decode()
 
 
-def test_a_resolver_that_is_not_there_is_a_problem_of_the_same_kind(settings: Any) -> None:
+def test_missing_resolver_is_a_misconfiguration(settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "nowhere.resolve"}
     assert Api().get("/webhooks").json()["code"] == "misconfigured"
 
 
-def test_a_resolver_may_turn_a_caller_away(settings: Any) -> None:
+def test_resolver_can_reject_a_caller(settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": f"{__name__}.refuse"}
     response = Api().get("/webhooks")
     assert (response.status_code, response.json()["code"]) == (403, "permission_denied")
 
 
-def test_the_longest_id_that_an_actor_may_have_fits_everywhere(settings: Any) -> None:
+def test_maximum_length_actor_id_is_stored(settings: Any) -> None:
     longest = Actor("k" * 16, "ü" * 128, "tenant", "ü" * 128, permissions={"webhooks:manage"})
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(BAD, "none", lambda: longest)  # type: ignore[arg-type]
@@ -273,14 +273,14 @@ def test_the_request_id_is_in_the_audit(mine: Api) -> None:
 
 
 @pytest.mark.parametrize("content_type", ["multipart/form-data", "multipart/form-data; boundary=x"])
-def test_a_broken_form_in_a_session_is_the_callers_fault(content_type: str) -> None:
+def test_malformed_session_form_is_a_client_error(content_type: str) -> None:
     client = signed_in(is_superuser=True)
     response = Api(client=client).post("/webhooks", b"--x", content_type=content_type)
     assert 400 <= response.status_code < 500
 
 
-def test_a_sessions_files_are_not_read_to_look_for_its_csrf_token() -> None:
-    """They would be on the disk before any limit is asked."""
+def test_csrf_check_does_not_read_uploads() -> None:
+    """Django would write the uploads to disk before any limit is checked."""
     client = signed_in(is_superuser=True)
     for headers in ({}, csrf(client)):
         sent = client.post("/webhooks/v1/events", {"file": SimpleUploadedFile("x", b"x")}, **headers)

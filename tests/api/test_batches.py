@@ -1,4 +1,4 @@
-"""Several events at once: all or none, and errors that name the one."""
+"""Event batches are atomic, and errors identify the invalid event."""
 
 from collections.abc import Callable
 from typing import Any
@@ -32,7 +32,7 @@ def test_a_batch_is_recorded_in_its_order(mine: Api) -> None:
     assert OutboxEntry.objects.count() == 2
 
 
-def test_500_are_taken_and_501_are_not(mine: Api) -> None:
+def test_batch_limit_is_500_events(mine: Api) -> None:
     assert len(mine.post("/events/batch", {"events": [GOOD] * 500}).json()["data"]) == 500
     assert list(errors(mine.post("/events/batch", {"events": [GOOD] * 501}))) == ["events"]
     assert list(errors(mine.post("/events/batch", {"events": []}))) == ["events"]
@@ -54,7 +54,7 @@ def test_500_are_taken_and_501_are_not(mine: Api) -> None:
         ({"identity_id": ""}, "events/2/identity_id"),
     ],
 )
-def test_one_bad_event_spoils_all_and_is_named(mine: Api, bad: Any, path: str) -> None:
+def test_invalid_event_rejects_batch_with_its_index(mine: Api, bad: Any, path: str) -> None:
     before = rows.snapshot()
     response = mine.post("/events/batch", {"events": [GOOD, GOOD, {**GOOD, **bad}]})
     assert response.status_code == 400
@@ -62,7 +62,7 @@ def test_one_bad_event_spoils_all_and_is_named(mine: Api, bad: Any, path: str) -
     assert rows.snapshot() == before
 
 
-def test_a_large_event_is_named(mine: Api, settings: Any) -> None:
+def test_oversized_event_is_identified(mine: Api, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_BODY_BYTES": 1000}
     response = mine.post("/events/batch", {"events": [GOOD, {**GOOD, "data": {"a": "x" * 1000}}]})
     assert (response.status_code, response.json()["code"]) == (413, "payload_too_large")
@@ -74,7 +74,7 @@ def test_many_tenants_cost_no_more_queries_than_one(api: Callable[..., Api]) -> 
     partner = api("partner:p")
     Tenant.objects.bulk_create([Tenant(id=f"t{n}", partner_id="p") for n in range(500)])
     cost = []
-    # The first request of a key notes that it is used.
+    # A key's first request also updates its last-used time.
     for tenants in (1, 1, 500):
         events = [{**GOOD, "tenant_id": f"t{n % tenants}"} for n in range(500)]
         with CaptureQueriesContext(connection) as queries:
@@ -85,7 +85,7 @@ def test_many_tenants_cost_no_more_queries_than_one(api: Callable[..., Api]) -> 
 
 
 @pytest.mark.parametrize("scope", ["tenant:a", "partner:p"])
-def test_somebody_elses_tenant_spoils_all(api: Callable[..., Api], scope: str) -> None:
+def test_out_of_scope_tenant_rejects_batch(api: Callable[..., Api], scope: str) -> None:
     mine = {**GOOD, "tenant_id": "a"}
     response = api(scope).post("/events/batch", {"events": [mine, {**GOOD, "tenant_id": "c"}]})
     assert (response.status_code, response.json()["code"]) == (404, "tenant_not_found")
@@ -93,7 +93,7 @@ def test_somebody_elses_tenant_spoils_all(api: Callable[..., Api], scope: str) -
     assert not OutboxEntry.objects.exists()
 
 
-def test_a_partner_asks_for_each_tenant_once(
+def test_partner_batch_looks_up_each_tenant_once(
     api: Callable[..., Api], django_assert_max_num_queries: Any
 ) -> None:
     caller, events = api("partner:p"), [{**GOOD, "tenant_id": "a"}, {**GOOD, "tenant_id": "b"}] * 20

@@ -1,4 +1,4 @@
-"""The document and the API agree on bodies: what the one refuses the other does not take."""
+"""The OpenAPI document and the API agree on which bodies are valid."""
 
 from typing import Any
 
@@ -68,7 +68,7 @@ REFUSED = [
 
 
 def verdicts(api: Api, path: str, kind: str, body: Any) -> tuple[bool, bool]:
-    """Return whether the body fits the document, and whether the API took it."""
+    """Return whether the body matches the schema and whether the API accepted it."""
     method = "patch" if path.endswith("{id}") else "post"
     described = document()["paths"][f"/v1{path}"][method]["requestBody"]["content"][kind]["schema"]
     fits = Draft202012Validator({**described, "components": document()["components"]}).is_valid(body)
@@ -79,10 +79,10 @@ def verdicts(api: Api, path: str, kind: str, body: Any) -> tuple[bool, bool]:
 
 
 @pytest.mark.parametrize(("path", "kind", "body"), TAKEN)
-def test_what_is_taken_fits_the_document(path: str, kind: str, body: Any, mine: Api) -> None:
+def test_accepted_bodies_match_the_schema(path: str, kind: str, body: Any, mine: Api) -> None:
     assert verdicts(mine, path, kind, body) == (True, True)
 
 
 @pytest.mark.parametrize(("path", "kind", "body"), REFUSED)
-def test_what_is_refused_does_not_fit_it(path: str, kind: str, body: Any, mine: Api) -> None:
+def test_rejected_bodies_violate_the_schema(path: str, kind: str, body: Any, mine: Api) -> None:
     assert verdicts(mine, path, kind, body) == (False, False)

@@ -1,4 +1,4 @@
-"""The catalogue of events: a page for people, and documents for programs."""
+"""The event catalog in HTML, AsyncAPI and OpenAPI."""
 
 import json
 import re
@@ -60,7 +60,7 @@ def test_the_page_has_everything_a_receiver_needs() -> None:
     assert "webhook.disabled" in page
 
 
-def test_the_asyncapi_document_is_whole() -> None:
+def test_asyncapi_document_is_complete() -> None:
     document = Client().get(f"{ROOT}/asyncapi.json").json()
     assert document["asyncapi"] == "3.0.0"
     messages = document["channels"]["webhook"]["messages"]

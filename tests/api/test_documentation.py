@@ -1,4 +1,4 @@
-"""The OpenAPI document and the page made of it."""
+"""The OpenAPI document and the HTML reference generated from it."""
 
 import base64
 import copy
@@ -44,7 +44,7 @@ urlpatterns = [path("", include("webhooks_app.urls"))]
 
 
 class TwoPlaces:
-    """A URLconf of a host that mounts the API twice."""
+    """A URLconf that mounts the API twice."""
 
     urlpatterns = [path(f"{place}/", include("webhooks_app.urls")) for place in ("one", "two b")]
 
@@ -58,13 +58,13 @@ def operations(document: Any) -> list[Any]:
     return [operation for methods in document["paths"].values() for operation in methods.values()]
 
 
-def test_it_is_valid_openapi_3_1(document: Any) -> None:
+def test_document_is_valid_openapi_3_1(document: Any) -> None:
     assert document["openapi"] == "3.1.0"
     validate(document)
 
 
-def test_another_validator_agrees(document: Any) -> None:
-    """Classes written from the specification, where the other one goes by its JSON Schema."""
+def test_document_passes_openapi_pydantic(document: Any) -> None:
+    """This validator models the specification's text, while the other uses its JSON Schema."""
     read = OpenAPI.model_validate(document)
     assert set(read.paths or {}) == set(document["paths"])
     assert set(read.webhooks or {}) == set(document["webhooks"])
@@ -76,13 +76,13 @@ def test_another_validator_agrees(document: Any) -> None:
         OpenAPI.model_validate(broken)
 
 
-def test_every_reference_leads_somewhere(document: Any) -> None:
+def test_every_reference_resolves(document: Any) -> None:
     used = set(re.findall(r'"\$ref": "#/components/schemas/([^"]+)"', json.dumps(document)))
     assert used <= set(document["components"]["schemas"])
 
 
 def contents(operation: Any) -> Iterator[tuple[str, Any]]:
-    """Yield what each body and each success of an operation is said to be."""
+    """Yield the description of each request body and successful response."""
     for kind, media in operation.get("requestBody", {}).get("content", {}).items():
         yield f"request {kind}", media
     for status, answer in operation["responses"].items():
@@ -91,7 +91,7 @@ def contents(operation: Any) -> Iterator[tuple[str, Any]]:
                 yield status, media
 
 
-def test_every_operation_has_examples_that_fit(document: Any) -> None:
+def test_examples_match_their_schemas(document: Any) -> None:
     hooks = [each["post"] for each in document["webhooks"].values()]
     for operation in operations(document) + hooks:
         for where, media in contents(operation):
@@ -119,7 +119,7 @@ def test_every_operation_has_examples_that_fit(document: Any) -> None:
         *("whsk_" + base64.b64encode(bytes(size)).decode() for size in (0, 31, 33, 63, 65)),
     ],
 )
-def test_its_pattern_of_a_secret_is_what_is_taken(text: str, document: Any) -> None:
+def test_secret_pattern_matches_validation(text: str, document: Any) -> None:
     try:
         taken = bool(parse_key(text))
     except SecretError:
@@ -134,13 +134,13 @@ def test_its_pattern_of_a_secret_is_what_is_taken(text: str, document: Any) -> N
     ("key", "taken"),
     [("k", True), ("a b", True), ("", False), (" a", False), ("é", False), ("x" * 256, False)],
 )
-def test_its_pattern_of_an_idempotency_key(key: str, taken: bool, document: Any) -> None:
+def test_idempotency_key_pattern(key: str, taken: bool, document: Any) -> None:
     told = document["paths"]["/v1/events"]["post"]["parameters"]
     (header,) = (each["schema"] for each in told if each["name"] == "Idempotency-Key")
     assert Draft202012Validator(header).is_valid(key) is taken
 
 
-def test_events_of_the_sender_tell_their_data() -> None:
+def test_operational_events_have_data_schemas() -> None:
     hooks = build_webhooks_section(())
     assert (
         {f"webhook.{name}" for name in ("disabled", "warning", "recovered", "attempt_exhausted")}
@@ -153,7 +153,7 @@ def test_events_of_the_sender_tell_their_data() -> None:
     assert set(media["example"]["data"]) == set(data["properties"])
 
 
-def test_events_of_the_host_are_webhooks_of_the_document(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_project_events_appear_in_webhooks_section(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_types, "_types", {})
     assert list(Client().get(f"{ROOT}/openapi.json").json()["webhooks"]) == OPERATIONAL_TYPES
     event_type("order.paid", description="The customer has paid.", example={"order_id": 7})
@@ -168,7 +168,7 @@ def test_events_of_the_host_are_webhooks_of_the_document(monkeypatch: pytest.Mon
     assert media["example"]["data"] == {"order_id": 7}
 
 
-def test_a_hook_is_the_envelope_that_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_webhook_schema_matches_sent_envelope(monkeypatch: pytest.MonkeyPatch) -> None:
     media = build_webhooks_section(())["webhook.test"]["post"]["requestBody"]["content"]["application/json"]
     example = media["example"]
     given = {**example, "occurred_at": rows.NOW, "data": {"message": "hello"}}
@@ -177,19 +177,19 @@ def test_a_hook_is_the_envelope_that_is_sent(monkeypatch: pytest.MonkeyPatch) ->
     assert list(json.loads(sent)) == list(example) == media["schema"]["required"]
 
 
-def test_it_is_made_without_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_generation_emits_no_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schema, "_document_cache", [])
     schema.document()
     assert not GENERATOR_STATS
 
 
-def test_it_has_every_operation_once(document: Any) -> None:
+def test_each_operation_appears_once(document: Any) -> None:
     declared = [each.id for _, _, each in described()] + RECEIVERS
     assert sorted(each["operationId"] for each in operations(document)) == sorted(declared)
     assert len(set(declared)) == len(declared) >= 14
 
 
-def test_every_operation_is_told_whole(document: Any) -> None:
+def test_every_operation_is_fully_documented(document: Any) -> None:
     tags = {tag["name"] for tag in document["tags"]}
     for operation in operations(document):
         assert set(operation["tags"]) <= tags
@@ -203,18 +203,18 @@ def test_every_operation_is_told_whole(document: Any) -> None:
         assert {"411", "413", "415"} <= set(operation["responses"]) or "requestBody" not in operation
 
 
-def test_secrets_are_in_two_answers_only(document: Any) -> None:
+def test_only_two_responses_contain_secrets(document: Any) -> None:
     schemas = document["components"]["schemas"]
     showing = {name for name, each in schemas.items() if "secret" in each.get("properties", {})}
     requests = {"WebhookCreate", "RotateSecret", "HeaderInput", "HeaderShown"}
     assert showing - requests == {"WebhookCreated", "WebhookRotated"}
 
 
-def test_nothing_of_the_maker_is_left_in_it(document: Any) -> None:
+def test_document_has_no_generator_artifacts(document: Any) -> None:
     assert "x-spec" not in str(document)
 
 
-def test_it_says_where_the_host_mounts_the_api(document: Any) -> None:
+def test_server_url_is_the_mount_path(document: Any) -> None:
     assert document["servers"] == [{"url": "/webhooks"}]
     with override_settings(ROOT_URLCONF=__name__):
         at_root = Client().get("/v1/openapi.json").json()
@@ -227,7 +227,7 @@ PAGES = ("openapi.json", "docs/")
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_it_is_open_to_all_and_may_be_kept_a_while(page: str) -> None:
+def test_documentation_is_public_and_cacheable(page: str) -> None:
     first = Client().get(f"{ROOT}/{page}")
     assert (first.status_code, first["Cache-Control"]) == (200, "public, max-age=300")
     again = Client().get(f"{ROOT}/{page}", HTTP_IF_NONE_MATCH=first["ETag"])
@@ -236,8 +236,8 @@ def test_it_is_open_to_all_and_may_be_kept_a_while(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_strangers_cannot_have_it_rendered_again(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes fifty milliseconds. Some servers let a header say where the app is mounted."""
+def test_requests_cannot_force_rerendering(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rendering takes 50 ms, and some servers let a request header set the mount path."""
     first = Client().get(f"{ROOT}/{page}").content
     monkeypatch.setattr(docs, "_document", None)
     assert Client().get(f"{ROOT}/{page}", {"x": "1"}, HTTP_ACCEPT="x/y").content == first
@@ -246,7 +246,7 @@ def test_strangers_cannot_have_it_rendered_again(page: str, monkeypatch: pytest.
 
 
 @override_settings(ROOT_URLCONF=TwoPlaces)
-def test_each_place_of_the_api_has_its_own() -> None:
+def test_each_mount_path_has_its_own_links() -> None:
     for place in ("one", "two%20b", "one"):
         assert Client().get(f"/{place}/v1/openapi.json").json()["servers"] == [{"url": f"/{place}"}]
         page = Client().get(f"/{place}/v1/docs/").content.decode()
@@ -255,7 +255,7 @@ def test_each_place_of_the_api_has_its_own() -> None:
 
 
 class Page(HTMLParser):
-    """Collects what a page loads, links to, and can be linked to."""
+    """Collects a page's resources, links and anchors."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -278,7 +278,7 @@ def page() -> str:
     return Client().get(f"{ROOT}/docs/").content.decode()
 
 
-def test_the_page_loads_nothing_from_elsewhere(page: str) -> None:
+def test_page_loads_no_external_resources(page: str) -> None:
     seen = Page(page)
     assert all(
         re.match(r"(#|/webhooks/v1/|/static/webhooks_app/|data:,$)", target) for target in seen.targets
@@ -288,7 +288,7 @@ def test_the_page_loads_nothing_from_elsewhere(page: str) -> None:
     assert "//" not in re.sub(r"<pre>.*?</pre>", "", page, flags=re.DOTALL).replace("<!doctype html>", "")
 
 
-def test_the_page_has_its_style_sheet_which_loads_nothing_either() -> None:
+def test_stylesheet_loads_no_external_resources() -> None:
     sheet = finders.find("webhooks_app/docs.css")
     assert sheet
     text = Path(sheet).read_text()
@@ -296,7 +296,7 @@ def test_the_page_has_its_style_sheet_which_loads_nothing_either() -> None:
     assert "@import" not in text
 
 
-def test_the_page_tells_every_operation_and_error(page: str, document: Any) -> None:
+def test_page_lists_every_operation_and_error(page: str, document: Any) -> None:
     seen = Page(page)
     named = {operation["operationId"] for operation in operations(document)}
     assert named | set(ERROR_CATALOG) <= set(seen.ids)
@@ -312,7 +312,7 @@ def test_the_page_tells_every_operation_and_error(page: str, document: Any) -> N
     assert "array of string | null" in page
 
 
-def test_a_post_to_it_is_refused_before_its_files_are_read() -> None:
+def test_post_is_rejected_before_reading_uploads() -> None:
     """Django's CSRF check would write them to the disk."""
     for place in ("/docs", "/docs/", "/openapi.json", "/anything", "/events"):
         client = Client(enforce_csrf_checks=True)
@@ -322,7 +322,7 @@ def test_a_post_to_it_is_refused_before_its_files_are_read() -> None:
         assert not sent.wsgi_request._read_started
 
 
-def test_without_its_slash_it_is_found() -> None:
+def test_missing_trailing_slash_redirects() -> None:
     response = Client().get(f"{ROOT}/docs")
     assert (response.status_code, response["Location"]) == (302, f"{ROOT}/docs/")
 
@@ -375,7 +375,7 @@ print(json.dumps({
 """
 
 
-def test_a_hosts_own_settings_change_nothing(document: Any) -> None:
+def test_project_settings_do_not_affect_the_api(document: Any) -> None:
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY)}
     environment.pop("DJANGO_SETTINGS_MODULE", None)
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""The catalogue of errors: complete, consistent, and the same in the documentation."""
+"""The error catalog is complete and consistent, and matches the documentation."""
 
 import ast
 import re
@@ -20,7 +20,7 @@ PACKAGE = Path(webhooks_app.__file__).parent
 PAGE = PACKAGE.parent / "docs" / "reference" / "errors.md"
 
 
-def test_the_page_has_every_code_as_the_catalogue_has_it() -> None:
+def test_reference_page_matches_the_catalog() -> None:
     rows = [
         f"| {kind.status} | `{code}` | {'yes' if kind.retryable else 'no'} | {kind.title} | {kind.fix} |"
         for code, kind in ERROR_CATALOG.items()
@@ -29,7 +29,7 @@ def test_the_page_has_every_code_as_the_catalogue_has_it() -> None:
 
 
 def codes_in(folder: Path) -> set[str]:
-    """Return every text given as `code=` in the modules of a folder."""
+    """Return every string passed as `code=` in a directory's modules."""
     calls = (
         node
         for module in folder.rglob("*.py")
@@ -117,7 +117,7 @@ def test_names_are_shown_short_and_printable(name: str, expected: str) -> None:
     assert shown(name) == expected
 
 
-def test_a_fix_of_the_actions_own_comes_first() -> None:
+def test_action_fix_overrides_catalog_fix() -> None:
     assert (
         convert_to_problem(exceptions.Conflict("x", code="deliveries_pending", fix="Do this.")).fix
         == "Do this."

@@ -23,17 +23,17 @@ def etag(api: Api, path: str) -> str:
     return str(api.get(path)["ETag"])
 
 
-def test_it_is_strong_and_stays_while_nothing_changes(mine: Api, path: str) -> None:
+def test_etag_is_strong_and_stable(mine: Api, path: str) -> None:
     assert etag(mine, path) == etag(mine, path)
     assert etag(mine, path).startswith('"1-')
 
 
-def test_a_new_one_has_it_too(mine: Api) -> None:
+def test_create_returns_etag(mine: Api) -> None:
     response = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": []})
     assert response["ETag"] == etag(mine, f"/webhooks/{response.json()['id']}")
 
 
-def test_every_change_gives_another(mine: Api, path: str) -> None:
+def test_every_change_updates_etag(mine: Api, path: str) -> None:
     endpoint, seen = Endpoint.objects.get(), [etag(mine, path)]
 
     def look() -> None:
@@ -52,7 +52,7 @@ def test_every_change_gives_another(mine: Api, path: str) -> None:
     look()
 
 
-def test_a_change_on_condition(mine: Api, path: str) -> None:
+def test_conditional_update(mine: Api, path: str) -> None:
     tag = etag(mine, path)
     first = mine.patch(path, {"description": "one"}, HTTP_IF_MATCH=tag)
     assert first.status_code == 200
@@ -85,13 +85,13 @@ def test_forms_of_if_match(mine: Api, path: str, form: str, status: int) -> None
     assert mine.patch(path, {"description": "x"}, HTTP_IF_MATCH=given).status_code == status
 
 
-def test_a_webhook_that_is_not_there_meets_no_condition(mine: Api) -> None:
+def test_if_match_on_missing_webhook(mine: Api) -> None:
     for given in ("*", '"x"'):
         assert mine.patch("/webhooks/whk_x", {"description": "x"}, HTTP_IF_MATCH=given).status_code == 404
         assert mine.delete("/webhooks/whk_x", HTTP_IF_MATCH=given).status_code == 404
 
 
-def test_other_mistakes_come_first(mine: Api, path: str) -> None:
+def test_other_errors_take_precedence_over_412(mine: Api, path: str) -> None:
     assert mine.patch(path, {"nope": 1}, HTTP_IF_MATCH='"x"').status_code == 400
 
 

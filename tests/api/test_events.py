@@ -1,4 +1,4 @@
-"""Events: the way in, and what can be read of them."""
+"""Creating and retrieving events."""
 
 import json
 from collections.abc import Callable
@@ -24,7 +24,7 @@ def envelope() -> Any:
     return json.loads(bytes(OutboxEntry.objects.get().body))
 
 
-def test_ingest_with_little(mine: Api) -> None:
+def test_ingest_with_required_fields(mine: Api) -> None:
     response = mine.post("/events", BODY)
     assert response.status_code == 202
     entry = OutboxEntry.objects.get()
@@ -33,7 +33,7 @@ def test_ingest_with_little(mine: Api) -> None:
     assert envelope()["data"] == BODY["data"]
 
 
-def test_ingest_with_everything(mine: Api) -> None:
+def test_ingest_with_all_fields(mine: Api) -> None:
     now = timezone.now()
     body = {
         **BODY,
@@ -56,8 +56,8 @@ def test_ingest_with_everything(mine: Api) -> None:
     assert OutboxEntry.objects.count() == 1
 
 
-def test_a_partner_cannot_use_up_the_ids_of_its_tenants(api: Callable[..., Api]) -> None:
-    """The tenant may move on, and its own event would count as known."""
+def test_partner_and_tenant_event_ids_do_not_collide(api: Callable[..., Api]) -> None:
+    """Otherwise, the tenant's own event would count as a duplicate, even after it changes partners."""
     Tenant.objects.create(id="mover", partner=Partner.objects.create(id="former"))
     given = {**BODY, "event_id": "order-1000"}
     partners = api("partner:former").post("/events", {**given, "tenant_id": "mover"}).json()
@@ -75,7 +75,7 @@ def test_two_tenants_may_use_one_id(api: Callable[..., Api]) -> None:
     assert [answer["created"] for answer in answers] == [True, True]
 
 
-def test_a_test_key_uses_up_no_live_id(api: Callable[..., Api]) -> None:
+def test_event_ids_are_scoped_by_environment(api: Callable[..., Api]) -> None:
     body = {**BODY, "event_id": "e1"}
     test, live = (api(environment=name).post("/events", body).json() for name in ("test", "live"))
     assert (test["created"], live["created"]) == (True, True)
@@ -92,7 +92,7 @@ def test_a_test_key_uses_up_no_live_id(api: Callable[..., Api]) -> None:
         ("platform", None, None),
     ],
 )
-def test_for_whom_a_key_may_speak(
+def test_key_can_emit_within_its_scope(
     api: Callable[..., Api], scope: str, given: str | None, tenant: str | None
 ) -> None:
     body = BODY if given is None else {**BODY, "tenant_id": given}
@@ -103,18 +103,18 @@ def test_for_whom_a_key_may_speak(
 @pytest.mark.parametrize(
     ("scope", "given"), [("tenant:a", "b"), ("tenant:d", "x"), ("partner:p", "c"), ("partner:p", "nobody")]
 )
-def test_for_whom_it_may_not(api: Callable[..., Api], scope: str, given: str) -> None:
+def test_key_cannot_emit_outside_its_scope(api: Callable[..., Api], scope: str, given: str) -> None:
     response = api(scope).post("/events", {**BODY, "tenant_id": given})
     assert (response.status_code, response.json()["code"]) == (404, "tenant_not_found")
     assert not OutboxEntry.objects.exists()
 
 
-def test_a_partner_names_a_tenant(api: Callable[..., Api]) -> None:
+def test_partner_must_specify_tenant(api: Callable[..., Api]) -> None:
     assert set(errors(api("partner:p").post("/events", BODY))) == {"tenant_id"}
 
 
 @pytest.mark.parametrize(("environment", "given", "status"), [("test", None, 202), ("live", "test", 400)])
-def test_the_environment_is_the_keys(
+def test_environment_follows_the_api_key(
     api: Callable[..., Api], environment: str, given: str | None, status: int
 ) -> None:
     body = BODY if given is None else {**BODY, "environment": given}
@@ -124,7 +124,7 @@ def test_the_environment_is_the_keys(
         assert OutboxEntry.objects.get().environment == environment
 
 
-def test_numbers_travel_exactly(mine: Api) -> None:
+def test_numbers_are_preserved_exactly(mine: Api) -> None:
     raw = b'{"type":"x.y","data":{"n":123456789012345678901234567890,"f":0.1,"s":"\\ud83d\\ude0a\\u2028"}}'
     assert mine.post("/events", raw).status_code == 202
     assert b'"n":123456789012345678901234567890,"f":0.1' in bytes(OutboxEntry.objects.get().body)
@@ -149,7 +149,7 @@ def test_numbers_travel_exactly(mine: Api) -> None:
         (b'{"type":"x.y","data":{},"expires_at":"2001-01-01T00:00:00Z"}', "expires_at"),
     ],
 )
-def test_what_cannot_travel_is_named(mine: Api, raw: bytes, path: str) -> None:
+def test_unsendable_values_are_identified(mine: Api, raw: bytes, path: str) -> None:
     response = mine.post("/events", raw)
     assert response.status_code == 400
     assert list(errors(response)) == [path]
@@ -162,7 +162,7 @@ def test_an_envelope_above_the_limit(mine: Api, settings: Any) -> None:
     assert (response.status_code, response.json()["code"]) == (413, "payload_too_large")
 
 
-def test_an_event_can_be_read_at_once(mine: Api) -> None:
+def test_event_is_readable_before_fan_out(mine: Api) -> None:
     made = mine.post("/events", {**BODY, "owner": {"kind": "order", "id": "1"}}).json()
     shown = mine.get(f"/events/{made['id']}").json()
     assert (shown["id"], shown["sequence"], shown["data"]) == (made["id"], 1, BODY["data"])
@@ -182,7 +182,7 @@ def test_an_event_can_be_read_at_once(mine: Api) -> None:
     ],
 )
 @pytest.mark.parametrize("indexed", [True, False])
-def test_who_may_read_it(
+def test_event_visibility_by_scope(
     api: Callable[..., Api], scope: str, environment: str, status: int, *, indexed: bool
 ) -> None:
     event_id = api().post("/events", BODY).json()["id"]
@@ -191,7 +191,7 @@ def test_who_may_read_it(
     assert api(scope, environment=environment).get(f"/events/{event_id}").status_code == status
 
 
-def test_an_indexed_event(mine: Api) -> None:
+def test_get_event_after_fan_out(mine: Api) -> None:
     event = rows.event(owner_kind="order", owner_id="9", sequence=3, subject="s", identity_id="u")
     assert mine.get(f"/events/{event.public_id}").json() == {
         "id": event.public_id,
@@ -215,8 +215,8 @@ def test_an_event_whose_body_is_gone(mine: Api) -> None:
     assert mine.get(f"/events/{event.public_id}").json()["data"] is None
 
 
-def test_an_event_stays_that_of_the_partner_of_its_time(api: Callable[..., Api]) -> None:
-    """Also where the outbox still has it, whose rows say nothing of partners."""
+def test_event_keeps_its_partner_after_tenant_moves(api: Callable[..., Api]) -> None:
+    """This also holds while the event is still in the outbox, which does not store partners."""
     for name in ("p", "q"):
         Partner.objects.get_or_create(id=name)
     tenant = Tenant.objects.create(id="moving", partner_id="p")
@@ -230,5 +230,5 @@ def test_an_event_stays_that_of_the_partner_of_its_time(api: Callable[..., Api])
 
 
 @pytest.mark.parametrize("event_id", ["evt_x", "%00", "a%00b", "%ed%a0%80", "x" * 65, "ä", "a b"])
-def test_ids_that_no_event_has(mine: Api, event_id: str) -> None:
+def test_unknown_event_ids(mine: Api, event_id: str) -> None:
     assert mine.get(f"/events/{event_id}").json()["code"] == "event_not_found"

@@ -1,4 +1,4 @@
-"""What holds for every operation: examples work, answers repeat, ids in bodies, methods, permissions."""
+"""Checks for every operation: examples, idempotency, ID scoping, methods and permissions."""
 
 from collections.abc import Callable
 from typing import Any
@@ -43,7 +43,7 @@ def ids(tenants: None) -> dict[str, str]:
 
 @pytest.fixture
 def entitled(api: Callable[..., Api], call: Call) -> Api:
-    """A client that may do it."""
+    """Return a client that is authorized for the operation."""
     return api(_scope(call))
 
 
@@ -57,7 +57,7 @@ def send(api: Api, call: Call, ids: dict[str, str], **extra: Any) -> Any:
 
 
 @pytest.mark.parametrize("call", ALL, ids=named)
-def test_its_example_works(entitled: Api, ids: dict[str, str], call: Call) -> None:
+def test_example_request_succeeds(entitled: Api, ids: dict[str, str], call: Call) -> None:
     response = send(entitled, call, ids)
     assert response.status_code < 300, response.content
     if call.method == "GET":
@@ -85,7 +85,7 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
 
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
-def test_it_takes_a_permission(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
+def test_operation_requires_permission(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
     caller = api(permissions=["other:thing"])
     before = rows.snapshot()
     response = send(caller, call, ids)
@@ -96,7 +96,7 @@ def test_it_takes_a_permission(api: Callable[..., Api], ids: dict[str, str], cal
 
 @pytest.mark.once
 @pytest.mark.parametrize("call", ALL, ids=named)
-def test_a_reader_changes_nothing(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
+def test_read_only_key_cannot_write(api: Callable[..., Api], ids: dict[str, str], call: Call) -> None:
     caller = api(_scope(call), permissions=["webhooks:read"])
     before = rows.snapshot()
     assert send(caller, call, ids).status_code in (200, 403)
@@ -129,7 +129,7 @@ IDS_IN_BODIES = [
 
 
 @pytest.mark.parametrize(("path", "body", "code"), IDS_IN_BODIES)
-def test_foreign_ids_in_bodies_are_missing(
+def test_out_of_scope_ids_in_bodies_are_not_found(
     api: Callable[..., Api], ids: dict[str, str], path: str, body: Any, code: str
 ) -> None:
     caller, own = api("tenant:d"), rows.endpoint("d").public_id
@@ -157,18 +157,18 @@ def filled(part: Any, values: dict[str, str]) -> Any:
     return part.format(**values) if isinstance(part, str) else part
 
 
-def test_foreign_events_are_replayed_by_nobody(api: Callable[..., Api], ids: dict[str, str]) -> None:
+def test_out_of_scope_events_cannot_be_replayed(api: Callable[..., Api], ids: dict[str, str]) -> None:
     caller, own = api("tenant:d"), rows.endpoint("d").public_id
     before = rows.snapshot()["Delivery"]
     answer = caller.post(f"/webhooks/{own}/replay", {"event_ids": [ids["events"], "evt_nope"]})
-    # Foreign and missing are told alike.
+    # Out-of-scope and missing events get the same result.
     reasons = [each["reason"] for each in answer.json()["skipped"]]
     assert (answer.json()["queued"], reasons) == (0, ["event_not_found"] * 2)
     assert rows.snapshot()["Delivery"] == before
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_a_cursor_is_of_one_caller_and_one_list(api: Callable[..., Api], path: str) -> None:
+def test_cursor_is_bound_to_caller_and_list(api: Callable[..., Api], path: str) -> None:
     for _ in range(3):
         ids_of(rows.endpoint("a"))
     mine, others = api(), [api(), api("partner:p"), api("platform")]

@@ -13,12 +13,12 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.pg]
 
 
 def make_read_only() -> None:
-    """Leave this thread's connection as a failover does: the server has forgotten it, the session has not."""
+    """Simulate a failover: the server is writable again, but this thread's session is still read-only."""
     with connection.cursor() as cursor:
         cursor.execute("SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY")
 
 
-def test_short_transactions_dial_anew() -> None:
+def test_short_transactions_reconnect() -> None:
     make_read_only()
 
     def work(tx: Tx) -> None:
@@ -28,7 +28,7 @@ def test_short_transactions_dial_anew() -> None:
     assert PipelineLock.objects.filter(name="x").exists()
 
 
-def test_so_does_the_api_with_the_next_request(api: Callable[..., Api]) -> None:
+def test_api_reconnects_on_next_request(api: Callable[..., Api]) -> None:
     mine, event = api(), {"type": "order.paid", "data": {}}
     make_read_only()
     answer = mine.post("/events", event)

@@ -1,4 +1,4 @@
-"""Every field of every body wrong in turn, made from the OpenAPI document: 400, its path, and no change."""
+"""Each invalid field returns a 400 with its path and changes nothing. Cases come from the OpenAPI schema."""
 
 import copy
 from collections.abc import Callable, Iterator, Mapping
@@ -77,7 +77,7 @@ BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
         {"type": "order.paid", "tenant_id": "a", "identity_id": "u1", "environment": "live"},
     ),
 }
-# Beyond the type: what the schema cannot say is refused by the actions, and tested with them.
+# Rules that the schema cannot express are enforced and tested in the actions.
 WRONG_BY_TYPE: dict[str, list[Any]] = {
     "string": [5, 1.5, True, [], {}, "", "a\0b", "\ud800", ["x"]],
     "boolean": ["true", "false", "", 0, 1, [], {}],
@@ -160,7 +160,7 @@ def put(body: Any, path: tuple[Any, ...], value: Any) -> Any:
 
 
 def requests(table: list[Fault]) -> list[dict[tuple[Any, ...], Any]]:
-    """Share faults out among few requests: none has two at one place, or one within another."""
+    """Group invalid values into few requests, without overlapping paths in any request."""
     shared: list[dict[tuple[Any, ...], Any]] = []
     around: list[set[tuple[Any, ...]]] = []
     for path, value in table:
@@ -198,7 +198,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
     table = list(cases(name))
 
     def untold(wrong: dict[tuple[Any, ...], Any]) -> list[Fault]:
-        """Send it, and return the faults that the answer does not name."""
+        """Send the body and return the invalid values that the response does not report."""
         sent = body
         for path, value in wrong.items():
             sent = put(sent, path, value)
@@ -210,7 +210,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
         places = {path: "/".join(map(str, path)) + "/" for path in wrong}
         return [(path, wrong[path]) for path in wrong if not any(n.startswith(places[path]) for n in named)]
 
-    # Some are looked at when nothing else is wrong.
+    # Some checks run only when all other fields are valid.
     late = [fault for wrong in requests(table) for fault in untold(wrong)]
     assert len(late) < len(table) / 10
     assert [fault for fault in late if untold(dict([fault]))] == []
@@ -221,7 +221,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
 @pytest.mark.once
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BODIES)
-def test_what_is_required_and_what_is_unknown(caller: Api, name: str) -> None:
+def test_missing_and_unknown_fields(caller: Api, name: str) -> None:
     method, where, body = BODIES[name]
     where = where.format(id=_id(where))
     before = rows.snapshot()
@@ -237,14 +237,14 @@ def test_what_is_required_and_what_is_unknown(caller: Api, name: str) -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BODIES)
-def test_nothing_else_is_wrong_with_them(caller: Api, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_baseline_bodies_are_valid(caller: Api, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     call_nobody(monkeypatch)
     method, where, body = BODIES[name]
     response = caller.send(method, where.format(id=_id(where)), body)
     assert response.status_code < 300, response.content
 
 
-def test_no_body_is_forgotten() -> None:
+def test_all_request_bodies_are_covered() -> None:
     used = {
         media["schema"]["$ref"].rpartition("/")[2]
         for methods in authenticated_paths().values()
@@ -252,12 +252,12 @@ def test_no_body_is_forgotten() -> None:
         for kind, media in operation.get("requestBody", {}).get("content", {}).items()
         if kind == "application/json"
     }
-    # The empty body of the verbs below has no fields.
+    # The empty body of the actions below has no fields.
     assert used - {"Nothing"} == set(BODIES)
 
 
 @pytest.mark.django_db
-def test_a_thousand_faults_are_not_all_listed(mine: Api) -> None:
+def test_error_list_is_truncated(mine: Api) -> None:
     response = mine.post("/webhooks", {f"f{n}": 1 for n in range(1000)})
     assert len(response.json()["errors"]) == 100
 
@@ -266,7 +266,7 @@ def test_a_thousand_faults_are_not_all_listed(mine: Api) -> None:
 @pytest.mark.django_db
 @pytest.mark.parametrize("path", ["/webhooks/{id}/pause", "/webhooks/{id}/resume", "/webhooks/{id}/test"])
 @pytest.mark.parametrize("body", [[], "x", 5, {"a": 1}])
-def test_verbs_without_a_body_take_none(mine: Api, path: str, body: Any) -> None:
+def test_operations_without_a_body_reject_fields(mine: Api, path: str, body: Any) -> None:
     endpoint = rows.endpoint()
     before = rows.snapshot()
     assert mine.post(path.format(id=endpoint.public_id), body).status_code == 400

@@ -1,4 +1,4 @@
-"""Status and health of webhooks: what the answers hold, for whom, and what is no webhook's id."""
+"""The content, visibility and routing of endpoint status and health responses."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -58,14 +58,14 @@ def test_the_health_of_a_new_webhook(mine: Api) -> None:
 
 
 @pytest.mark.parametrize(("most", "shown"), [(1, 1), (3, 3), (7, 7), (8, 7)])
-def test_the_window_is_no_wider_than_the_webhooks_own_limit(mine: Api, most: int, shown: int) -> None:
+def test_concurrency_limit_is_capped_by_max_in_flight(mine: Api, most: int, shown: int) -> None:
     row = rows.endpoint(max_in_flight=most)
     EndpointState.objects.update(window=7)
     assert mine.get(f"/webhooks/{row.public_id}/health").json()["window"] == shown
     assert mine.get("/webhooks/health").json()["data"][0]["window"] == shown
 
 
-def test_the_health_of_one_in_trouble(mine: Api) -> None:
+def test_health_of_failing_webhook(mine: Api) -> None:
     row = rows.endpoint(policy="strict")
     EndpointState.objects.update(
         breaker="open",
@@ -117,7 +117,7 @@ def test_the_health_of_one_in_trouble(mine: Api) -> None:
     assert 600 <= body["backlog_seconds"] < 86_400
 
 
-def test_a_policy_that_never_disables_has_no_progress_to_it(mine: Api) -> None:
+def test_disable_progress_is_null_without_auto_disable(mine: Api) -> None:
     row = rows.endpoint(policy="quick")
     assert mine.get(f"/webhooks/{row.public_id}/health").json()["disable_progress"] is None
 
@@ -156,7 +156,7 @@ def test_the_status(mine: Api) -> None:
     }
 
 
-def test_the_status_of_one_that_rests(mine: Api) -> None:
+def test_status_of_idle_webhook(mine: Api) -> None:
     row = rows.endpoint()
     EndpointState.objects.update(owner="node-1", owner_until=AT)
     body = mine.get(f"/webhooks/{row.public_id}/status").json()
@@ -164,7 +164,7 @@ def test_the_status_of_one_that_rests(mine: Api) -> None:
     assert body["lag"] == {"deliveries": 0, "more": False, "seconds": 0.0}
 
 
-def test_the_health_of_all(mine: Api) -> None:
+def test_health_list(mine: Api) -> None:
     made = [rows.endpoint(description=str(number)) for number in range(3)]
     rows.endpoint("b")
     body = mine.get("/webhooks/health").json()
@@ -172,7 +172,7 @@ def test_the_health_of_all(mine: Api) -> None:
     assert body["next_cursor"] is None
 
 
-def test_the_health_of_all_in_pages(mine: Api) -> None:
+def test_health_list_pagination(mine: Api) -> None:
     made = [rows.endpoint().public_id for _ in range(5)]
     seen: list[str] = []
     query: dict[str, Any] = {"limit": 2}
@@ -185,7 +185,7 @@ def test_the_health_of_all_in_pages(mine: Api) -> None:
     assert seen == made[::-1]
 
 
-def test_a_cursor_of_the_webhooks_is_none_of_their_health(mine: Api) -> None:
+def test_health_list_rejects_webhook_list_cursor(mine: Api) -> None:
     for _ in range(2):
         rows.endpoint()
     cursor = mine.get("/webhooks", {"limit": 1}).json()["next_cursor"]
@@ -202,19 +202,19 @@ def test_a_cursor_of_the_webhooks_is_none_of_their_health(mine: Api) -> None:
         ("platform", {"a", "b", "c"}),
     ],
 )
-def test_who_sees_whose(api: Callable[..., Api], scope: str, theirs: set[str]) -> None:
+def test_health_visibility_by_scope(api: Callable[..., Api], scope: str, theirs: set[str]) -> None:
     made = {name: rows.endpoint(name).public_id for name in ("a", "b", "c")}
     seen = {row["id"] for row in api(scope).get("/webhooks/health").json()["data"]}
     assert seen == {made[name] for name in theirs}
 
 
-def test_those_of_one_tenant(api: Callable[..., Api]) -> None:
+def test_health_list_filters_by_tenant(api: Callable[..., Api]) -> None:
     made = {name: rows.endpoint(name).public_id for name in ("a", "b")}
     body = api("partner:p").get("/webhooks/health", {"tenant_id": "b"}).json()
     assert [row["id"] for row in body["data"]] == [made["b"]]
 
 
-def test_reading_is_enough_and_needed(api: Callable[..., Api]) -> None:
+def test_read_permission_is_necessary_and_sufficient(api: Callable[..., Api]) -> None:
     row = rows.endpoint()
     paths = ["/webhooks/health", f"/webhooks/{row.public_id}/health", f"/webhooks/{row.public_id}/status"]
     reader, writer = api(permissions=["webhooks:read"]), api(permissions=["events:write"])
@@ -223,12 +223,12 @@ def test_reading_is_enough_and_needed(api: Callable[..., Api]) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "PATCH", "DELETE"])
-def test_health_is_no_webhook(mine: Api, method: str) -> None:
+def test_health_path_is_not_a_webhook_id(mine: Api, method: str) -> None:
     response = mine.send(method, "/webhooks/health", {})
     assert (response.status_code, response.json()["code"]) == (405, "method_not_allowed")
 
 
-def test_they_move_nothing(mine: Api) -> None:
+def test_health_requests_change_nothing(mine: Api) -> None:
     row = rows.endpoint()
     rows.delivery(row, due_at=AT)
     before = rows.snapshot()
@@ -241,9 +241,7 @@ def test_they_move_nothing(mine: Api) -> None:
     assert rows.snapshot() == before
 
 
-def test_they_cost_the_same_for_one_webhook_and_for_many(
-    mine: Api, django_assert_max_num_queries: Any
-) -> None:
+def test_query_count_is_independent_of_webhook_count(mine: Api, django_assert_max_num_queries: Any) -> None:
     rows.endpoint()
     mine.get("/webhooks/health")
     with django_assert_max_num_queries(6) as few:

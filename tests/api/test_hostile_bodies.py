@@ -1,4 +1,4 @@
-"""A wrong body costs no more than a right one, and no field of any request is an exception."""
+"""An invalid body costs no more to process than a valid one, for every request field."""
 
 import gc
 import sys
@@ -42,7 +42,7 @@ CLOUDEVENTS = "application/cloudevents-batch+json"
 
 
 def effort(call: Callable[[], Any]) -> int:
-    """Return how many functions of REST framework a call makes run."""
+    """Count the DRF function calls that a call causes."""
     count = 0
 
     def note(frame: FrameType, event: str, _: Any) -> None:
@@ -65,7 +65,7 @@ def refused(api: Api, path: str, body: Any, kind: str = "application/json") -> N
 
 
 @pytest.mark.django_db
-def test_a_wrong_body_costs_no_more_than_a_right_one(mine: Api) -> None:
+def test_invalid_body_costs_no_more_than_valid_body(mine: Api) -> None:
     right = effort(lambda: mine.post("/events/batch", {"events": [EVENT] * 500}))
     endpoint = rows.endpoint("a").public_id
     for name, (path, body) in HOSTILE.items():
@@ -78,10 +78,8 @@ def test_a_wrong_body_costs_no_more_than_a_right_one(mine: Api) -> None:
 @pytest.mark.django_db
 @pytest.mark.parametrize("wrong", [[], ["wrong"]])
 @pytest.mark.parametrize("kind", ["application/json", CLOUDEVENTS])
-def test_nothing_of_a_body_is_left_when_it_is_answered(
-    api: Callable[..., Api], kind: str, wrong: Any
-) -> None:
-    """Eight requests of 5 MiB held a gigabyte until Python's collector came by."""
+def test_body_is_freed_after_response(api: Callable[..., Api], kind: str, wrong: Any) -> None:
+    """Eight 5 MiB requests would otherwise hold a gigabyte until garbage collection."""
     caller, mark = api("tenant:a"), "only here"
     events = [{**EVENT, "data": {mark: [[]]}, "id": "1", "source": "/", "specversion": "1.0"}, *wrong]
     path, body = ("/events", events) if kind == CLOUDEVENTS else ("/events/batch", {"events": events})
@@ -95,7 +93,7 @@ def test_nothing_of_a_body_is_left_when_it_is_answered(
         gc.enable()
 
 
-def test_an_array_tells_as_many_faults_as_an_answer_shows() -> None:
+def test_array_validation_stops_at_max_errors() -> None:
     with pytest.raises(serializers.ValidationError) as caught:
         Array(child=serializers.IntegerField(), max_length=1_000).run_validation(["x"] * 1_000)
     assert list(caught.value.detail) == list(range(MAX_ERRORS))
@@ -113,8 +111,8 @@ OPERATIONS = [operation for _, _, operation in operations()]
 
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=[each.id for each in OPERATIONS])
-def test_every_field_of_a_request_looks_at_sizes_first(operation: Any) -> None:
-    """REST framework's own lists read every entry first, and its texts every character."""
+def test_every_request_field_checks_size_first(operation: Any) -> None:
+    """DRF's list fields read every item first, and its string fields read every character."""
     for shape in filter(None, (operation.request, operation.query, *operation.media_types.values())):
         for field in fields(shape()):
             reader = type(field).to_internal_value
@@ -124,7 +122,7 @@ def test_every_field_of_a_request_looks_at_sizes_first(operation: Any) -> None:
 
 
 @pytest.mark.django_db
-def test_few_large_bodies_are_parsed_at_once_and_one_of_a_tenant(
+def test_large_body_concurrency_is_limited_overall_and_per_tenant(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = b"{}" + b" " * LARGE_BODY_BYTES
@@ -144,6 +142,7 @@ def test_few_large_bodies_are_parsed_at_once_and_one_of_a_tenant(
     parse = parsers.loads
     monkeypatch.setattr(parsers, "loads", loads)
     assert first.post("/events/batch", large).status_code == 400
-    # The tenant's own second, a third tenant's while two are parsed, a small one, and the second tenant's.
+    # In order: the first tenant's second body, a third tenant's body while two are being parsed, a small
+    # body, and the second tenant's body.
     assert answers == [(429, "process"), (429, "process"), (400, None), (400, None)]
     assert third.post("/events/batch", large).status_code == 400

@@ -1,4 +1,4 @@
-"""Idempotency-Key: what a repeated request gets, what a different one gets, and what is kept."""
+"""Idempotency-Key: replayed responses, conflicts and stored records."""
 
 import base64
 import threading
@@ -36,13 +36,13 @@ def replayed(response: HttpResponse) -> bool:
 
 
 def age(seconds: float) -> None:
-    """Let the only record be so old."""
+    """Set the age of the only record."""
     record = IdempotencyRecord.objects.get()
     IdempotencyRecord.objects.update(started_at=record.started_at - timedelta(seconds=seconds))
 
 
 def leave_in_progress() -> None:
-    """Let the only record be as a process that died has left it."""
+    """Leave the only record in progress, as a crashed process would."""
     IdempotencyRecord.objects.update(state="in_progress", status=None, headers={}, body=None)
 
 
@@ -60,7 +60,7 @@ def test_without_a_key_every_request_acts(mine: Api) -> None:
     assert not IdempotencyRecord.objects.exists()
 
 
-def test_a_secret_is_neither_kept_nor_shown_again(mine: Api) -> None:
+def test_secret_is_not_stored_or_replayed(mine: Api) -> None:
     first, second = (mine.post("/webhooks", WEBHOOK, **KEY) for _ in range(2))
     secret = first.json()["secret"]
     assert second.status_code == 201
@@ -70,7 +70,7 @@ def test_a_secret_is_neither_kept_nor_shown_again(mine: Api) -> None:
     assert Endpoint.objects.count() == 1
 
 
-def test_nor_is_the_secret_of_a_rotation(mine: Api) -> None:
+def test_rotated_secret_is_not_stored_or_replayed(mine: Api) -> None:
     path = f"/webhooks/{rows.endpoint().public_id}/rotate-secret"
     first, second = (mine.post(path, {"overlap_hours": 1}, **KEY) for _ in range(2))
     assert second.json()["secret_replayed"] is False
@@ -80,14 +80,14 @@ def test_nor_is_the_secret_of_a_rotation(mine: Api) -> None:
 
 
 @pytest.mark.parametrize("verb", ["pause", "resume"])
-def test_verbs_have_it_too(mine: Api, verb: str) -> None:
+def test_custom_actions_are_idempotent(mine: Api, verb: str) -> None:
     path = f"/webhooks/{rows.endpoint().public_id}/{verb}"
     first, second = (mine.post(path, None, **KEY) for _ in range(2))
     assert first.content == second.content
     assert replayed(second)
 
 
-def test_the_same_json_in_another_spelling_is_the_same_request(mine: Api) -> None:
+def test_json_formatting_is_ignored(mine: Api) -> None:
     mine.post("/events", b'{"type": "order.paid", "data": {"a": 1, "b": "\\u00e9"}}', **KEY)
     again = mine.post("/events", '{"data":{"b":"é","a":1},"type":"order.paid"}'.encode(), **KEY)
     assert replayed(again)
@@ -104,11 +104,11 @@ def test_the_same_json_in_another_spelling_is_the_same_request(mine: Api) -> Non
         ("/webhooks", WEBHOOK),
     ],
 )
-def test_another_request_with_the_key_is_refused(mine: Api, path: str, body: Any) -> None:
+def test_key_reuse_for_different_request_is_rejected(mine: Api, path: str, body: Any) -> None:
     mine.post("/events", EVENT, **KEY)
     before = rows.snapshot()
     response = mine.post(path, body, **KEY)
-    # A query that is refused is refused before the key is looked at.
+    # The query string is validated before the key is checked.
     expected = "invalid_request" if "?" in path else "idempotency_conflict"
     assert response.json()["code"] == expected
     assert response.json()["retryable"] is False
@@ -116,7 +116,7 @@ def test_another_request_with_the_key_is_refused(mine: Api, path: str, body: Any
 
 
 @pytest.mark.parametrize("key", ["", " ", "é", "a\x7f", "x" * 256, "a\tb", " x", "x "])
-def test_what_is_no_key(mine: Api, key: str) -> None:
+def test_invalid_keys(mine: Api, key: str) -> None:
     before = rows.snapshot()
     response = mine.post("/events", EVENT, HTTP_IDEMPOTENCY_KEY=key)
     assert (response.status_code, response.json()["code"]) == (400, "invalid_idempotency_key")
@@ -125,13 +125,13 @@ def test_what_is_no_key(mine: Api, key: str) -> None:
 
 
 @pytest.mark.parametrize("key", ["x", "x" * 255, '"8e03978e-40d5"', "a b", "~!"])
-def test_what_is_a_key(mine: Api, key: str) -> None:
+def test_valid_keys(mine: Api, key: str) -> None:
     first, second = (mine.post("/events", EVENT, HTTP_IDEMPOTENCY_KEY=key) for _ in range(2))
     assert first.status_code == 202
     assert replayed(second)
 
 
-def test_methods_that_may_be_repeated_anyway_need_none(mine: Api) -> None:
+def test_idempotent_methods_ignore_the_key(mine: Api) -> None:
     endpoint = rows.endpoint()
     path = f"/webhooks/{endpoint.public_id}"
     for _ in range(2):
@@ -141,19 +141,19 @@ def test_methods_that_may_be_repeated_anyway_need_none(mine: Api) -> None:
     assert not IdempotencyRecord.objects.exists()
 
 
-def test_callers_share_no_keys(api: Callable[..., Api]) -> None:
+def test_keys_are_scoped_by_caller(api: Callable[..., Api]) -> None:
     callers = [api(), api(), api("partner:p"), api("platform")]
     ids = {each.post("/events", {**EVENT, "tenant_id": "a"}, **KEY).json()["id"] for each in callers}
     assert len(ids) == IdempotencyRecord.objects.count() == 4
 
 
-def test_a_key_that_lost_its_permission_gets_nothing_again(mine: Api) -> None:
+def test_replay_requires_current_permission(mine: Api) -> None:
     mine.post("/webhooks", WEBHOOK, **KEY)
     ApiKey.objects.update(permissions=[])
     assert mine.post("/webhooks", WEBHOOK, **KEY).status_code == 403
 
 
-def test_staff_sessions_have_it_too() -> None:
+def test_staff_sessions_support_idempotency() -> None:
     user = get_user_model().objects.create_superuser("root")
     client = Client()
     client.force_login(user)
@@ -184,13 +184,13 @@ def test_a_request_that_changed_nothing_may_be_corrected(
     assert mine.post("/events", EVENT, **KEY).status_code == 202
 
 
-def test_a_body_that_is_no_json_takes_no_key(mine: Api) -> None:
+def test_malformed_json_does_not_claim_key(mine: Api) -> None:
     for body in (b"{", b"[" * 100_000, b'{"a":' * 900 + b"1" + b"}" * 900):
         assert mine.post("/events", body, **KEY).status_code == 400
         assert not IdempotencyRecord.objects.exists()
 
 
-def test_a_request_that_is_being_carried_out(mine: Api) -> None:
+def test_request_in_progress(mine: Api) -> None:
     mine.post("/events", EVENT, **KEY)
     leave_in_progress()
     age(39)
@@ -201,7 +201,7 @@ def test_a_request_that_is_being_carried_out(mine: Api) -> None:
     assert OutboxEntry.objects.count() == 1
 
 
-def test_one_that_is_stuck_is_taken_over(mine: Api) -> None:
+def test_abandoned_claim_is_taken_over(mine: Api) -> None:
     first = mine.post("/events", EVENT, **KEY)
     leave_in_progress()
     age(91)
@@ -211,8 +211,8 @@ def test_one_that_is_stuck_is_taken_over(mine: Api) -> None:
     assert first.json()["id"] != second.json()["id"] == third.json()["id"]
 
 
-def test_nothing_is_taken_over_while_it_may_still_wait_for_a_receiver(mine: Api) -> None:
-    """Whatever a policy allows, that is ten seconds; half a minute is for everything else."""
+def test_claim_outlasts_the_receiver_timeout(mine: Api) -> None:
+    """The wait is limited to 10 seconds under any policy. Another 30 seconds cover the remaining work."""
     mine.post("/events", EVENT, **KEY)
     leave_in_progress()
     age(LONGEST_WAIT + 15)
@@ -222,7 +222,7 @@ def test_nothing_is_taken_over_while_it_may_still_wait_for_a_receiver(mine: Api)
     assert OutboxEntry.objects.count() == 2
 
 
-def test_whoever_was_taken_over_records_nothing(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superseded_request_stores_no_response(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     ingest = webhooks.register_endpoint
 
     def slow(*args: Any, **options: Any) -> Any:
@@ -238,7 +238,7 @@ def test_whoever_was_taken_over_records_nothing(mine: Api, monkeypatch: pytest.M
     assert second.json()["id"] != first
 
 
-def test_one_of_two_takes_a_stuck_key_over(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_request_takes_over_abandoned_claim(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     mine.post("/events", EVENT, **KEY)
     leave_in_progress()
     age(91)
@@ -266,22 +266,20 @@ def test_a_key_is_kept_for_30_days(mine: Api) -> None:
 
 
 def in_ring(settings: Any, *keys: bytes) -> None:
-    """Let the master keys be these."""
+    """Set the master keys."""
     ring = [base64.b64encode(key * 32).decode() for key in keys]
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": ring}
 
 
 @pytest.mark.parametrize("ring", [(b"b", b"a"), (b"b",), ()], ids=["behind a new one", "gone", "none at all"])
-def test_a_change_of_master_keys_refuses_no_repeated_request(
-    mine: Api, settings: Any, ring: tuple[bytes, ...]
-) -> None:
+def test_replay_works_after_master_key_rotation(mine: Api, settings: Any, ring: tuple[bytes, ...]) -> None:
     in_ring(settings, b"a")
     mine.post("/events", EVENT, **KEY)
     in_ring(settings, *ring)
     assert replayed(mine.post("/events", EVENT, **KEY))
     assert OutboxEntry.objects.count() == 1
     assert mine.post("/webhooks", WEBHOOK, **KEY).json()["code"] == "idempotency_conflict"
-    # While the key is known, so is the body.
+    # The body can be compared as long as the old master key is configured.
     other = mine.post("/events", {**EVENT, "data": {}}, **KEY)
     assert (other.status_code == 409) == (b"a" in ring)
 
@@ -293,8 +291,8 @@ def test_request_with_cleared_fingerprint_is_matched_by_path(mine: Api) -> None:
     assert mine.post("/events/batch", {"events": [EVENT]}, **KEY).json()["code"] == "idempotency_conflict"
 
 
-def test_fresh_keys_fill_no_disk(mine: Api) -> None:
-    """63 kB of answer for 400 bytes of request, 600 times a minute, kept for 30 days."""
+def test_unique_keys_cannot_fill_the_disk(mine: Api) -> None:
+    """A 400-byte request could otherwise store a 63 kB response for 30 days, 600 times a minute."""
     patterns = [f"order.{n:0100}" for n in range(100)]
     made = mine.post(
         "/webhooks", {**WEBHOOK, "events": patterns, "identity_ids": [f"{n:0100}" for n in range(400)]}
@@ -308,7 +306,7 @@ def test_fresh_keys_fill_no_disk(mine: Api) -> None:
     assert max(kept) < 1_000
 
 
-def test_a_webhook_is_read_again_and_not_kept(mine: Api) -> None:
+def test_webhook_response_is_stored_by_reference(mine: Api) -> None:
     first = mine.post("/webhooks", WEBHOOK, **KEY)
     path = f"/webhooks/{first.json()['id']}"
     assert mine.patch(path, {"description": "changed"}).status_code == 200
@@ -323,10 +321,8 @@ def test_a_webhook_is_read_again_and_not_kept(mine: Api) -> None:
     assert replayed(gone)
 
 
-def test_one_request_has_another_fingerprint_for_each_caller_and_key(
-    mine: Api, api: Callable[..., Api]
-) -> None:
-    """Or a copy of the table would tell who guesses right what somebody else has sent."""
+def test_fingerprint_depends_on_caller_and_key(mine: Api, api: Callable[..., Api]) -> None:
+    """Otherwise, a copy of the table could confirm guesses about another caller's request."""
     body = {"type": "order.paid", "data": {"phone": "555"}}
     for caller, key in ((mine, "one"), (mine, "two"), (api("tenant:b"), "one")):
         assert caller.post("/events", body, HTTP_IDEMPOTENCY_KEY=key).status_code == 202
@@ -334,8 +330,8 @@ def test_one_request_has_another_fingerprint_for_each_caller_and_key(
 
 
 @pytest.mark.parametrize("verb", ["", "/pause", "/rotate-secret"])
-def test_nothing_of_a_webhook_outlives_it(mine: Api, verb: str) -> None:
-    """Its URL may have a password in its query, and a plain header another: both were kept for 30 days."""
+def test_record_keeps_no_data_of_deleted_webhook(mine: Api, verb: str) -> None:
+    """The URL's query or a plain header can contain a password, which must not be kept for 30 days."""
     plain = [{"name": "X-Team", "value": "S3CRET-8"}]
     made = {**WEBHOOK, "headers": plain, "identity_ids": ["S3CRET-9"], "description": "S3CRET-0"}
     first = mine.post("/webhooks", made, **({} if verb else KEY))
@@ -353,7 +349,7 @@ def test_nothing_of_a_webhook_outlives_it(mine: Api, verb: str) -> None:
     assert "ETag" not in record["headers"], "a digest of it all, by which one could guess"
 
 
-def test_what_has_no_id_to_read_it_by_is_kept(mine: Api) -> None:
+def test_response_without_resource_id_is_stored_in_full(mine: Api) -> None:
     path = f"/webhooks/{rows.endpoint().public_id}/replay"
     first, second = (mine.post(path, {"event_ids": ["evt_1"]}, **KEY) for _ in range(2))
     assert first.content == second.content
@@ -361,7 +357,7 @@ def test_what_has_no_id_to_read_it_by_is_kept(mine: Api) -> None:
 
 
 @committed
-def test_a_failure_after_a_change_is_not_done_again(api: Callable[..., Api], monkeypatch: Any) -> None:
+def test_failure_after_commit_is_replayed(api: Callable[..., Api], monkeypatch: Any) -> None:
     mine = api()
 
     def fail(*_: object, **__: object) -> None:
@@ -380,7 +376,7 @@ def test_a_failure_after_a_change_is_not_done_again(api: Callable[..., Api], mon
 
 
 @committed
-def test_a_failure_before_any_change_is(api: Callable[..., Api], monkeypatch: Any) -> None:
+def test_failure_before_commit_can_be_retried(api: Callable[..., Api], monkeypatch: Any) -> None:
     mine = api()
 
     def fail(*_: object, **__: object) -> None:
@@ -395,7 +391,7 @@ def test_a_failure_before_any_change_is(api: Callable[..., Api], monkeypatch: An
     assert (second.status_code, replayed(second)) == (201, False)
 
 
-def test_an_answer_that_cannot_be_kept_is_given_all_the_same(
+def test_response_is_returned_when_storing_fails(
     mine: Api, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object) -> None:
@@ -409,7 +405,7 @@ def test_an_answer_that_cannot_be_kept_is_given_all_the_same(
 
 @committed
 @pytest.mark.pg
-def test_a_lost_connection_keeps_no_key(api: Callable[..., Api], monkeypatch: Any) -> None:
+def test_lost_connection_releases_key(api: Callable[..., Api], monkeypatch: Any) -> None:
     mine = api()
 
     def lose(*_: object, **__: object) -> None:
@@ -428,8 +424,8 @@ def test_a_lost_connection_keeps_no_key(api: Callable[..., Api], monkeypatch: An
 
 @committed
 @pytest.mark.pg
-def test_of_ten_at_once_one_acts(api: Callable[..., Api]) -> None:
-    """B141"""
+def test_only_one_of_ten_concurrent_requests_runs(api: Callable[..., Api]) -> None:
+    """Concurrent requests with the same key run the action exactly once."""
     callers, start = [api()], threading.Barrier(10)
 
     def call(_: int) -> HttpResponse:
@@ -451,7 +447,7 @@ def test_of_ten_at_once_one_acts(api: Callable[..., Api]) -> None:
     assert replayed(callers[0].post("/webhooks", WEBHOOK, **KEY))
 
 
-def test_every_post_is_documented_with_it() -> None:
+def test_every_post_documents_idempotency_key() -> None:
     for methods in authenticated_paths().values():
         for method, operation in methods.items():
             names = {each["name"] for each in operation.get("parameters", []) if each["in"] == "header"}
@@ -460,17 +456,18 @@ def test_every_post_is_documented_with_it() -> None:
 
 @committed
 @pytest.mark.pg
-def test_a_connection_lost_while_it_commits_leaves_the_key_in_doubt(
+def test_connection_lost_during_commit_keeps_key_in_progress(
     api: Callable[..., Api], monkeypatch: Any
 ) -> None:
-    """The webhook is there, though its caller was told 503: the next request must not make another."""
+    """The endpoint was created despite the 503, so a retry must not create another."""
     mine = api()
     real, commits = BaseDatabaseWrapper._commit, []
 
     def commit_and_lose(self: Any) -> None:
         real(self)
         commits.append(1)
-        if len(commits) == 3:  # the first took the key, the second time to look up the host
+        # The first commit claims the key, and the second reserves time for the DNS lookup.
+        if len(commits) == 3:
             raise OperationalError("the answer to the COMMIT never came")
 
     monkeypatch.setattr(BaseDatabaseWrapper, "_commit", commit_and_lose)

@@ -1,4 +1,4 @@
-"""Lists: pages without gaps or doubles, cursors that belong to one list, filters, and how many queries."""
+"""List pagination, cursor binding, filters and query counts."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -51,7 +51,7 @@ LISTS: dict[str, tuple[str, Fill]] = {
 
 @pytest.fixture(params=LISTS)
 def listed(request: pytest.FixtureRequest, settings: Any, tenants: None) -> tuple[str, Fill, Endpoint]:
-    """The path of each list in turn, what fills it, and the endpoint of its path."""
+    """Provide each list's path, row factory and endpoint."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 1000}
     path, fill = LISTS[request.param]
     endpoint = rows.endpoint()
@@ -68,7 +68,7 @@ def walk(api: Api, path: str, **query: Any) -> list[list[str]]:
             return pages
 
 
-def test_rows_of_one_transaction_come_once_each(mine: Api, listed: Any) -> None:
+def test_rows_of_one_transaction_are_listed_once(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     with transaction.atomic():
         made = fill(endpoint, 25)
@@ -78,7 +78,7 @@ def test_rows_of_one_transaction_come_once_each(mine: Api, listed: Any) -> None:
     assert walk(mine, path, limit=25) == [made[::-1]]
 
 
-def test_rows_that_arrive_meanwhile_move_nothing(mine: Api, listed: Any) -> None:
+def test_new_rows_do_not_shift_pages(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     made = fill(endpoint, 6)
     first = mine.get(path, {"limit": 3}).json()
@@ -94,7 +94,7 @@ def test_an_empty_list(mine: Api, path: str) -> None:
     assert mine.get(path).json() == {"data": [], "next_cursor": None}
 
 
-def test_the_default_is_25(mine: Api, listed: Any) -> None:
+def test_default_limit_is_25(mine: Api, listed: Any) -> None:
     path, fill, endpoint = listed
     fill(endpoint, 26)
     assert [len(page) for page in walk(mine, path)] == [25, 1]
@@ -109,7 +109,7 @@ def test_limits_outside_1_to_100(mine: Api, limit: str) -> None:
 
 
 @pytest.mark.parametrize("limit", ["1", "100", "007"])
-def test_limits_inside(mine: Api, limit: str) -> None:
+def test_valid_limits(mine: Api, limit: str) -> None:
     assert mine.get("/webhooks", {"limit": limit}).status_code == 200
 
 
@@ -142,7 +142,7 @@ def test_a_cursor_belongs_to_one_list_of_one_caller(api: Callable[..., Api], set
 
 
 @pytest.mark.parametrize("cursor", ["", "x", "x.y", "..", "é", "\x00", "W10.abc", "a" * 501, "null"])
-def test_what_is_no_cursor(mine: Api, cursor: str) -> None:
+def test_invalid_cursors(mine: Api, cursor: str) -> None:
     response = mine.get("/webhooks", {"cursor": cursor})
     assert response.status_code == 400
     assert list(errors(response)) == ["cursor"]
@@ -161,7 +161,7 @@ def test_an_unknown_parameter_is_named(mine: Api, path: str, name: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/webhooks/{id}", "/webhooks/{id}/pause", "/events/evt_1", "/webhooks"])
-def test_operations_without_parameters_take_none(mine: Api, path: str) -> None:
+def test_operations_without_parameters_reject_them(mine: Api, path: str) -> None:
     path = path.format(id=rows.endpoint().public_id)
     call = mine.post if path.endswith(("pause", "webhooks")) else mine.get
     assert list(errors(call(f"{path}?verbose=1"))) == ["verbose"]
@@ -296,13 +296,13 @@ def test_filters_of_events_and_webhooks(api: Callable[..., Api]) -> None:
     assert ids("tenant:a", "/webhooks", tenant_id="c") == []
 
 
-def test_a_page_costs_the_same_whatever_its_length(
+def test_query_count_is_independent_of_page_size(
     mine: Api, listed: Any, django_assert_num_queries: Any
 ) -> None:
     path, fill, endpoint = listed
     fill(endpoint, 30)
     mine.get(path, {"limit": 1})
-    # The clock and the key; the webhook, or all of them; where the page stops; the page; what belongs to it.
+    # Queries: the clock, the API key, the endpoints, the scan boundary, the page and its related rows.
     expected = {"/webhooks": 4, "/jobs": 4, "/events": 4, "/deliveries": 6}.get(path, 5)
     if path.endswith("/deliveries") and path.startswith("/webhooks"):
         expected = 6
@@ -312,7 +312,7 @@ def test_a_page_costs_the_same_whatever_its_length(
         assert not any("COUNT(" in query["sql"].upper() for query in captured.captured_queries)
 
 
-def test_events_of_nobody_are_the_platforms(api: Callable[..., Api]) -> None:
+def test_events_without_tenant_belong_to_platform(api: Callable[..., Api]) -> None:
     made = rows.event(None)
     assert Event.objects.get(pk=made.pk).tenant_id is None
     assert [row["id"] for row in api("platform").get("/events").json()["data"]] == [made.public_id]
@@ -331,7 +331,7 @@ def test_events_of_nobody_are_the_platforms(api: Callable[..., Api]) -> None:
         ("٢٠٠", "Must be a whole number."),
     ],
 )
-def test_a_number_out_of_range_is_told_so(mine: Api, given: str, said: str) -> None:
+def test_out_of_range_number_gets_range_error(mine: Api, given: str, said: str) -> None:
     response = mine.get(f"/webhooks/{rows.endpoint().public_id}/attempts", {"http_status": given})
     assert response.status_code == 400
     assert errors(response) == {"http_status": said}

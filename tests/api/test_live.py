@@ -1,4 +1,4 @@
-"""The API as a stranger sees it: schemathesis makes requests from the document, and checks the answers."""
+"""Schemathesis generates requests from the OpenAPI document and validates the responses."""
 
 import json
 import os
@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 from django.core.servers.basehttp import WSGIRequestHandler
 
-from tests.api import rows, stranger
+from tests.api import rows, schemathesis_hooks
 from tests.api.every import ids_of
 from tests.patience import PATIENCE
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 
-# What is not there for a tenant's key, whatever it asks.
+# A tenant's key can never access these.
 PLATFORM = "Subscriptions"
-# What the schema cannot say, that a host resolves or a cursor was given out, makes a valid request refused.
+# A request that matches the schema can still fail, for example on an unresolvable host or unknown cursor.
 NOT_ASKED = "positive_data_acceptance"
-# A precondition is looked at before the body, so a wrong body with a wrong one is refused for the latter.
+# A request with an invalid body can be rejected for its precondition first.
 CONFIG = """
 [phases.coverage]
 unexpected-methods = ["PUT", "TRACE"]
@@ -28,20 +28,20 @@ unexpected-methods = ["PUT", "TRACE"]
 expected-statuses = [400, 401, 403, 404, 405, 406, 409, 412, 415, 422, 428, 429]
 """
 ROOT = Path(__file__).parents[2]
-ROWS = 16  # of each kind; requests take them in turn
-# Answers that end a request before it is looked at; their share of all, at most.
+ROWS = 16  # Rows of each type, used round-robin.
+# The maximum share of responses that reject a request early.
 EARLY, SHARE = ("404", "409", "412", "429"), 0.15
 SEED = os.environ.get("SCHEMATHESIS_SEED", "1")
 
 
 @pytest.fixture(autouse=True)
 def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Send an answer's headers without waiting 40 ms for something to send along."""
+    """Disable Nagle's algorithm, which delays each response by 40 ms."""
     monkeypatch.setattr(WSGIRequestHandler, "disable_nagle_algorithm", True)
 
 
 def ids() -> dict[str, list[str]]:
-    """Return ids of new rows by the noun of their paths; `spare` webhooks have no deliveries."""
+    """Return the IDs of new rows by resource type. The `spare` endpoints have no deliveries."""
     found: dict[str, list[str]] = {"spare": [rows.endpoint("a").public_id for _ in range(ROWS)]}
     for _ in range(ROWS):
         for noun, id in ids_of(rows.endpoint("a")).items():
@@ -56,18 +56,18 @@ def ids() -> dict[str, list[str]]:
     [
         ("examples,fuzzing", "4"),
         pytest.param("examples,fuzzing", "30", marks=pytest.mark.chaos),
-        # Every value at the edges of the schema.
+        # Test the schema's boundary values.
         pytest.param("examples,coverage", "1", marks=pytest.mark.chaos),
     ],
 )
-def test_no_request_surprises_it(
+def test_generated_requests_get_documented_responses(
     live_server: Any, settings: Any, tmp_path: Path, loopback_only: list[str], phases: str, examples: str
 ) -> None:
     (tmp_path / "schemathesis.toml").write_text(CONFIG)
     hosts = {"*.test": ["127.0.0.1"], "*.example.com": ["127.0.0.1"]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, "STATIC_HOSTS": hosts, "MAX_ENDPOINTS": 100_000}
     key = create_api_key(rows.OPERATOR, scope="tenant", scope_id="a", permissions=PERMISSIONS).key
-    (tmp_path / stranger.IDS).write_text(json.dumps(ids()))
+    (tmp_path / schemathesis_hooks.IDS).write_text(json.dumps(ids()))
     program = Path(sys.executable).with_name("schemathesis")
     done = subprocess.run(
         [
@@ -80,15 +80,15 @@ def test_no_request_surprises_it(
             *("--seed", SEED, "--warnings", "off", "--no-color", "--continue-on-failure"),
         ],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "SCHEMATHESIS_HOOKS": stranger.__name__},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "SCHEMATHESIS_HOOKS": schemathesis_hooks.__name__},
         capture_output=True,
         text=True,
         timeout=10 * PATIENCE,
         check=False,
     )
-    # Made-up URLs have made-up hosts; the guard of the tests has kept them from being looked up.
+    # The test network guard blocked the DNS lookups for generated hostnames.
     loopback_only.clear()
     assert done.returncode == 0, done.stdout[-20_000:]
     assert "Tested: 41\n" in done.stdout
-    answers = json.loads((tmp_path / stranger.ANSWERS).read_text())
+    answers = json.loads((tmp_path / schemathesis_hooks.ANSWERS).read_text())
     assert sum(answers.get(status, 0) for status in EARLY) < SHARE * sum(answers.values()), answers

@@ -1,4 +1,4 @@
-"""Who would get an event, why others would not; and the catalogue of types."""
+"""Matching endpoints to an event, and listing event types."""
 
 from collections.abc import Callable
 from typing import Any
@@ -26,7 +26,7 @@ def matches(api: Api, **event: Any) -> dict[str, str | None]:
     return {each["webhook_id"]: each["reason"] for each in found}
 
 
-def test_every_reason(mine: Api) -> None:
+def test_every_mismatch_reason(mine: Api) -> None:
     everything = rows.endpoint().public_id
     prefix = rows.endpoint(events=["order.*"], identity_ids=["u1"]).public_id
     other = rows.endpoint(events=["user.created"]).public_id
@@ -49,7 +49,7 @@ def test_every_reason(mine: Api) -> None:
     assert rows.snapshot() == before
 
 
-def test_it_shows_the_callers_webhooks_only(api: Callable[..., Api]) -> None:
+def test_match_lists_only_visible_webhooks(api: Callable[..., Api]) -> None:
     ours, partners, theirs = rows.endpoint("a"), rows.endpoint(None, partner_id="p"), rows.endpoint("c")
     platform = rows.endpoint(None)
     assert set(matches(api())) == {ours.public_id}
@@ -62,7 +62,7 @@ def test_it_shows_the_callers_webhooks_only(api: Callable[..., Api]) -> None:
         assert response.json()["code"] == "tenant_not_found"
 
 
-def test_environments_and_types_of_ours(api: Callable[..., Api]) -> None:
+def test_environments_and_operational_types(api: Callable[..., Api]) -> None:
     live = rows.endpoint().public_id
     testing = rows.endpoint(environment="test").public_id
     assert set(matches(api())) == {live}
@@ -70,13 +70,13 @@ def test_environments_and_types_of_ours(api: Callable[..., Api]) -> None:
     assert matches(api(), type="webhook.test") == {live: "scope"}
 
 
-def test_it_says_what_the_fan_out_does(api: Callable[..., Api]) -> None:
+def test_match_agrees_with_fan_out(api: Callable[..., Api]) -> None:
     assert MAX_MATCHES >= 20 * 3
     rows.endpoint(None, environment="live")
     assert api("platform").post("/webhooks/match", {"type": "x y"}).status_code == 400
 
 
-def test_the_catalogue(mine: Api) -> None:
+def test_list_event_types(mine: Api) -> None:
     assert mine.get("/event-types").json() == {"data": []}
     event_type("order.paid", description="Paid.", example={"total": "1.00"})
     event_type("message.received", permission="messages:read")
@@ -123,7 +123,7 @@ def test_a_type_is_registered_once() -> None:
         (["messages.*"], set()),
     ],
 )
-def test_what_patterns_take(patterns: list[str], expected: set[str]) -> None:
+def test_permissions_required_by_patterns(patterns: list[str], expected: set[str]) -> None:
     event_type("order.paid")
     event_type("message.received", permission="messages:read")
     event_type("message.quarantined", permission="quarantine:review")

@@ -1,4 +1,4 @@
-"""GET /v1/metrics: who may ask, and what they get."""
+"""Access control and content of GET /v1/metrics."""
 
 import sys
 from collections.abc import Callable
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 PATH = "/metrics"
 
 
-def test_the_operator_may(api: Callable[..., Api]) -> None:
+def test_operator_can_read_metrics(api: Callable[..., Api]) -> None:
     endpoint = rows.endpoint("a")
     response = api("platform", permissions=["webhooks:read"]).get(PATH)
     text = response.content.decode()
@@ -43,14 +43,14 @@ def test_prometheus_chooses_the_format(api: Callable[..., Api]) -> None:
         ("platform", {"environment": "test"}),
     ],
 )
-def test_others_may_not(api: Callable[..., Api], scope: str, more: dict[str, Any]) -> None:
+def test_other_callers_are_denied(api: Callable[..., Api], scope: str, more: dict[str, Any]) -> None:
     response = api(scope, **more).get(PATH)
     assert (response.status_code, response.json()["code"]) == (403, "permission_denied")
     assert Api().get(PATH).status_code == 401
     assert Api(client=signed_in()).get(PATH).status_code == 403
 
 
-def test_without_the_package_it_says_what_to_install(
+def test_missing_package_error_names_the_extra(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delitem(sys.modules, "webhooks_app.ops.metrics", raising=False)
@@ -62,7 +62,7 @@ def test_without_the_package_it_says_what_to_install(
     )
 
 
-def test_so_many_queries_however_many_webhooks(api: Callable[..., Api]) -> None:
+def test_query_count_is_independent_of_webhook_count(api: Callable[..., Api]) -> None:
     caller = api("platform")
     caller.get(PATH)
     counts = []

@@ -43,7 +43,10 @@ def host(monkeypatch: pytest.MonkeyPatch, settings: Any) -> Iterator[None]:
     for block in blocks:
         exec(block, webhooks.__dict__)
     tenancy._instance.cache_clear()
-    paths = {"ACTOR_RESOLVER": "yourproject.webhooks.resolve_actor", "TENANCY": "yourproject.webhooks.Tenancy"}
+    paths = {
+        "ACTOR_RESOLVER": "yourproject.webhooks.resolve_actor",
+        "TENANCY": "yourproject.webhooks.Tenancy",
+    }
     settings.WEBHOOKS = {**settings.WEBHOOKS, **paths}
     yield
     tenancy._instance.cache_clear()

@@ -1,4 +1,4 @@
-"""Pages of long lists: short ones where filters leave little, cursors that age, orders that indexes have."""
+"""Pagination of long lists: bounded scans, cursor expiry and index ordering."""
 
 import time
 from collections.abc import Callable
@@ -24,7 +24,7 @@ LATER = rows.NOW + timedelta(hours=1)
 
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Let a page look at four rows at most."""
+    """Limit each page to scanning four rows."""
     monkeypatch.setattr(keyset, "LOOKED_AT", 4)
     return 4
 
@@ -34,7 +34,7 @@ def ids(pages: list[list[str]]) -> list[str]:
 
 
 def test_a_page_of_large_webhooks_ends_early(api: Callable[..., Api]) -> None:
-    identities = [f"{n:>040}" for n in range(1_000)]  # of 44 bytes each in a list
+    identities = [f"{n:>040}" for n in range(1_000)]  # Each takes 44 bytes in a list.
     made = [rows.endpoint("a", identity_ids=identities).public_id for _ in range(12)]
     mine, found, query = api("tenant:a"), [], {"limit": 100}
     for size in (5, 5, 2):
@@ -46,7 +46,7 @@ def test_a_page_of_large_webhooks_ends_early(api: Callable[..., Api]) -> None:
     assert page["next_cursor"] is None
 
 
-def test_a_filter_may_leave_a_page_short_but_nothing_out(mine: Api, few: int) -> None:
+def test_short_filtered_pages_omit_no_rows(mine: Api, few: int) -> None:
     endpoint = rows.endpoint()
     made = [rows.delivery(endpoint, last_error="timeout" if n % 7 == 0 else "") for n in range(15)]
     path = f"/webhooks/{endpoint.public_id}/deliveries"
@@ -56,7 +56,7 @@ def test_a_filter_may_leave_a_page_short_but_nothing_out(mine: Api, few: int) ->
     assert ids(walk(mine, path, limit=2)) == [each.public_id for each in made[::-1]]
 
 
-def test_a_type_of_events_is_looked_for_in_the_events_of_the_page(mine: Api, few: int) -> None:
+def test_event_type_filter_checks_scanned_deliveries(mine: Api, few: int) -> None:
     endpoint, other = rows.endpoint(), rows.endpoint()
     events = [rows.event(type="order.paid" if n % 6 == 0 else "order.sent") for n in range(15)]
     made = [rows.delivery(endpoint, event) for event in events]
@@ -69,7 +69,7 @@ def test_a_type_of_events_is_looked_for_in_the_events_of_the_page(mine: Api, few
     assert ids(walk(mine, "/deliveries", event_type="nobody.sends")) == []
 
 
-def test_dead_ones_are_looked_at_alone(mine: Api, few: int) -> None:
+def test_dead_filter_scans_only_dead_deliveries(mine: Api, few: int) -> None:
     endpoint = rows.endpoint()
     state = {0: "exhausted", 9: "expired"}
     made = [rows.delivery(endpoint, state=state.get(n, "delivered")) for n in range(10)]
@@ -80,7 +80,7 @@ def test_dead_ones_are_looked_at_alone(mine: Api, few: int) -> None:
     assert walk(mine, "/deliveries", status="dead") == [dead]
 
 
-def test_statuses_are_those_of_a_replay(mine: Api) -> None:
+def test_status_filter_matches_replay_statuses(mine: Api) -> None:
     endpoint = rows.endpoint()
     fields: dict[str, dict[str, Any]] = {
         "dead": {"state": "exhausted"},
@@ -95,7 +95,7 @@ def test_statuses_are_those_of_a_replay(mine: Api) -> None:
 
 @pytest.mark.parametrize("merged", [200, 1])
 @pytest.mark.parametrize("looked_at", [10_000, 6])
-def test_deliveries_of_all_webhooks_come_once_each(
+def test_deliveries_of_all_webhooks_are_listed_once(
     mine: Api, monkeypatch: pytest.MonkeyPatch, merged: int, looked_at: int
 ) -> None:
     monkeypatch.setattr(newest, "MERGED", merged)
@@ -119,8 +119,8 @@ def test_deliveries_of_all_webhooks_come_once_each(
     assert ids(walk(mine, "/deliveries", limit=2, webhook_id=owners[1].public_id)) == ours
 
 
-def test_what_is_hidden_hides_nothing_else(api: Callable[..., Api]) -> None:
-    """A partner's jobs are read tenant by tenant; those of tests are not for a key of live events."""
+def test_hidden_rows_do_not_hide_visible_rows(api: Callable[..., Api]) -> None:
+    """A partner's jobs are read per tenant, and test jobs are hidden from a live key."""
     tenants = ["x", "y", "z"]
     Tenant.objects.bulk_create(Tenant(id=each, partner_id="p") for each in tenants)
     made = [
@@ -131,11 +131,11 @@ def test_what_is_hidden_hides_nothing_else(api: Callable[..., Api]) -> None:
     assert ids(walk(api("partner:p"), "/jobs", limit=2)) == made[2::-1]
 
 
-def test_deliveries_of_nobody(api: Callable[..., Api]) -> None:
+def test_delivery_list_without_webhooks(api: Callable[..., Api]) -> None:
     assert walk(api("tenant:d"), "/deliveries") == walk(api("tenant:d"), "/deliveries", status="dead") == [[]]
 
 
-def test_a_delivery_of_all_says_whose_it_is(api: Callable[..., Api]) -> None:
+def test_listed_delivery_includes_webhook_id(api: Callable[..., Api]) -> None:
     first, second = rows.endpoint("a"), rows.endpoint("c")
     made = [rows.delivery(each) for each in (first, second)]
     shown = api("platform").get("/deliveries").json()["data"]
@@ -145,7 +145,7 @@ def test_a_delivery_of_all_says_whose_it_is(api: Callable[..., Api]) -> None:
     assert api("platform").get(f"/deliveries/{made[1].public_id}").json() == shown[0]
 
 
-def test_events_of_one_tenant_come_as_they_occurred(api: Callable[..., Api], few: int) -> None:
+def test_tenant_events_are_sorted_by_occurred_at(api: Callable[..., Api], few: int) -> None:
     late = rows.event(occurred_at=LATER, partner_id="p")
     early = [rows.event(partner_id="p", type="x.y" if n == 0 else "order.paid") for n in range(6)]
     by_time = [late.public_id, *(each.public_id for each in early[::-1])]
@@ -183,7 +183,7 @@ def test_filters_of_attempts(mine: Api) -> None:
     assert walk(mine, path, error="status_5xx") == walk(mine, path, http_status=502) == [[bad]]
 
 
-def test_attempts_of_a_span(mine: Api) -> None:
+def test_attempts_filtered_by_time_range(mine: Api) -> None:
     endpoint, path = rows.endpoint(), "/webhooks/{}/attempts"
     moments = [rows.NOW + timedelta(minutes=n) for n in range(4)]
     made = [rows.attempt_at(endpoint, moment).public_id for moment in moments]
@@ -198,7 +198,7 @@ def test_attempts_of_a_span(mine: Api) -> None:
     )
 
 
-def test_one_attempt(mine: Api) -> None:
+def test_get_attempt(mine: Api) -> None:
     endpoint = rows.endpoint()
     made = rows.attempt(endpoint, rows.delivery(endpoint))
     shown = mine.get(f"/attempts/{made.public_id}").json()
@@ -206,7 +206,7 @@ def test_one_attempt(mine: Api) -> None:
     assert shown["webhook_id"] == endpoint.public_id
 
 
-def test_a_cursor_is_good_for_a_day(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cursor_expires_after_a_day(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(3):
         rows.endpoint()
     cursor = mine.get("/webhooks", {"limit": 1}).json()["next_cursor"]
@@ -216,11 +216,11 @@ def test_a_cursor_is_good_for_a_day(mine: Api, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(time, "time", lambda: now + 24 * 3600 + 60)
     response = mine.get("/webhooks", {"limit": 1, "cursor": cursor})
     assert (response.status_code, response.json()["code"]) == (410, "cursor_expired")
-    # That it is somebody else's says more, and its age nothing.
+    # Another caller's cursor is reported as invalid, regardless of its age.
     assert list(errors(mine.get("/webhooks", {"limit": 1, "cursor": cursor, "tenant_id": "a"}))) == ["cursor"]
 
 
-def test_a_cursor_gives_its_key_back() -> None:
+def test_cursor_round_trip() -> None:
     request, seen = SimpleNamespace(auth=rows.OPERATOR, path="/x"), []
 
     def read(last: Any, limit: int) -> Any:
@@ -234,7 +234,7 @@ def test_a_cursor_gives_its_key_back() -> None:
     assert seen == [None, [5, str(rows.NOW), "é" * 20]]
 
 
-def test_the_key_of_a_page_is_compared_as_a_whole() -> None:
+def test_composite_keys_are_compared_as_tuples() -> None:
     made = [Endpoint(pk=pk, url=url) for pk, url in enumerate("aab0", 1)]
     Endpoint.objects.bulk_create(_dated(made))
     order = sorted(made, key=lambda each: (each.url, each.pk), reverse=True)
@@ -254,7 +254,7 @@ def _dated(made: list[Endpoint]) -> list[Endpoint]:
     return made
 
 
-def test_the_audit(api: Callable[..., Api]) -> None:
+def test_audit_log(api: Callable[..., Api]) -> None:
     mine, endpoint = api(), rows.endpoint()
     mine.post(f"/webhooks/{endpoint.public_id}/pause")
     shown = mine.get("/audit", {"target_id": endpoint.public_id}).json()["data"]
@@ -265,7 +265,7 @@ def test_the_audit(api: Callable[..., Api]) -> None:
     assert shown[0]["target"] == {"type": "webhook", "id": endpoint.public_id}
     assert walk(mine, "/audit", action="webhook.paused") == [[shown[0]["id"]]]
     assert walk(mine, "/audit", since="2999-01-01T00:00:00Z") == [[]]
-    # A platform key is no operator of this installation.
+    # A platform key is not an operator.
     assert api("platform").get("/audit").json()["data"][-1]["actor"]["id"] is None
 
 
@@ -301,10 +301,8 @@ def test_a_job_is_cancelled(mine: Api) -> None:
 
 
 @pytest.mark.parametrize("scope", ["tenant:a", "partner:p"])
-def test_a_key_learns_nothing_of_the_events_of_the_other_environment(
-    api: Callable[..., Api], few: int, scope: str
-) -> None:
-    """Neither that there are any, by a page that stops early, nor when they occurred, by its cursor."""
+def test_pagination_does_not_leak_other_environment(api: Callable[..., Api], few: int, scope: str) -> None:
+    """A short page must not reveal that such events exist, nor a cursor when they occurred."""
     for n in range(9):
         rows.event("a", partner_id="p", occurred_at=rows.NOW + timedelta(seconds=n))
     test = api(scope, environment="test")
@@ -315,8 +313,8 @@ def test_a_key_learns_nothing_of_the_events_of_the_other_environment(
     assert len(ids(walk(api(scope), "/events"))) == 9
 
 
-def test_a_partner_learns_nothing_of_the_events_of_others(api: Callable[..., Api], few: int) -> None:
-    """Not even that there are any, by a page that stops early."""
+def test_pagination_does_not_leak_events_to_partner(api: Callable[..., Api], few: int) -> None:
+    """A short page must not reveal that such events exist."""
     for _ in range(9):
         rows.event("foreign")
     mine = [rows.event("a", partner_id="p") for _ in range(2)]

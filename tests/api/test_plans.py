@@ -1,4 +1,4 @@
-"""Lists are read along an index, in its order: no sort, however many rows there are."""
+"""List queries read rows in index order and never sort, regardless of table size."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -47,13 +47,11 @@ def test_a_list_is_read_in_the_order_of_its_index(
         assert f"Index Scan Backward using {index}" in plan or f"Only Scan Backward using {index}" in plan, (
             plan
         )
-        # Nor are the rows of one moment: customers say when their events occurred.
+        # Rows with equal timestamps must not need sorting either, because customers choose `occurred_at`.
         assert "Sort" not in plan, plan
 
 
-def test_deliveries_of_all_are_walked_by_event(
-    api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_delivery_list_scans_event_index(api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(newest, "MERGED", 1)
     for endpoint in (rows.endpoint("a"), rows.endpoint("b")):
         rows.delivery(endpoint)
@@ -77,7 +75,7 @@ FROM webhooks_app_event, unnest(%s::bigint[]) AS endpoint
 
 @pytest.mark.parametrize("query", [{"event_type": "order.rare"}, {"event_type": "no.such"}, {"error": "dns"}])
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/deliveries"])
-def test_a_filter_reads_a_stretch_and_no_table(
+def test_filter_scans_a_bounded_range(
     mine: Api, path: str, query: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keyset, "LOOKED_AT", 400)
@@ -117,10 +115,10 @@ FROM webhooks_app_event WHERE {} ORDER BY id
 
 @pytest.mark.parametrize("which", ["id %% 40 = 0", "id %% 20000 < 2000"])
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/deliveries"])
-def test_a_filter_by_type_reads_no_events_but_those_of_the_deliveries(
+def test_type_filter_reads_only_events_of_scanned_deliveries(
     mine: Api, path: str, which: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether these are few among very many, or old ones all of them."""
+    """This holds whether the events are sparse or all old."""
     monkeypatch.setattr(keyset, "LOOKED_AT", 400)
     endpoint = rows.endpoint()
     with connection.cursor() as cursor:
@@ -143,8 +141,8 @@ SELECT lpad(to_hex(event_id * 8 + endpoint_id %% 8), 32, '0')::uuid, id, endpoin
 
 
 @pytest.mark.parametrize("path", ["/webhooks/{id}/deliveries", "/webhooks/{id}/attempts", "/deliveries"])
-def test_who_was_busy_and_rests_reads_nothing_of_those_at_work(mine: Api, path: str) -> None:
-    """With most of all rows, planners expect to meet them soon when they walk everybody's."""
+def test_list_of_idle_owner_skips_rows_of_active_owners(mine: Api, path: str) -> None:
+    """If an owner has most of the rows, the planner expects to find them early in a scan of all rows."""
     endpoint, *more = (rows.endpoint() for _ in range(3))
     with connection.cursor() as cursor:
         cursor.execute(FILL, [[rows.endpoint("b").pk]])
@@ -180,7 +178,8 @@ def test_jobs_of_others_are_not_read(mine: Api) -> None:
 def plan_of(sql: str) -> str:
     """Return the plan of a statement as if the tables were large."""
     with connection.cursor() as statements:
-        # With five rows a sort is as cheap as an index; switched off, it appears only where no index serves.
+        # Sorting five rows is as cheap as an index scan. With sorting disabled, a plan sorts only if no index
+        # fits.
         for way in ("seqscan", "bitmapscan", "sort"):
             statements.execute(f"SET LOCAL enable_{way} = off")
         statements.execute("EXPLAIN " + sql)
@@ -196,8 +195,8 @@ FROM generate_series(1, 20000) n
 """
 
 
-def test_a_partners_audit_is_read_along_the_index_of_each_owner(api: Callable[..., Api]) -> None:
-    """Few entries among very many of others: each request read the whole table twice."""
+def test_partner_audit_uses_owner_indexes(api: Callable[..., Api]) -> None:
+    """A partner's few entries among many others must not cause table scans."""
     Tenant.objects.filter(pk="a").update(partner_id="p")
     with connection.cursor() as cursor:
         cursor.execute(AUDIT, [])
@@ -205,6 +204,6 @@ def test_a_partners_audit_is_read_along_the_index_of_each_owner(api: Callable[..
     partner = api("partner:p")
     with explained(analyze=True) as plans:
         pages = walk(partner, "/audit", limit=2)
-    _, *found = chain.from_iterable(pages)  # the newest says that the key was made
+    _, *found = chain.from_iterable(pages)  # The newest entry records the key's creation.
     assert found == ["aud_20000", "aud_15000", "aud_10000", "aud_5000", "aud_77"]
     assert plans.most_read("webhooks_app_auditentry") <= 10

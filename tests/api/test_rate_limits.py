@@ -1,4 +1,4 @@
-"""How often a caller may ask: buckets, headers, what happens when one is full or the cache is away."""
+"""API rate limits: buckets, headers, rejections and cache outages."""
 
 import logging
 import math
@@ -52,9 +52,7 @@ def bucket_of(response: HttpResponse) -> str:
     return str(response.json()["details"]["bucket"])
 
 
-def test_a_key_may_ask_so_often(
-    mine: Api, api: Callable[..., Api], limits: Limits, moment: list[float]
-) -> None:
+def test_per_key_limit(mine: Api, api: Callable[..., Api], limits: Limits, moment: list[float]) -> None:
     limits(key=3)
     left = [mine.get("/webhooks")["RateLimit-Remaining"] for _ in range(3)]
     assert left == ["2", "1", "0"]
@@ -71,7 +69,9 @@ def test_a_key_may_ask_so_often(
 
 
 @pytest.mark.parametrize(("bucket", "scope"), [("tenant", "tenant:a"), ("partner", "partner:p")])
-def test_keys_of_one_owner_share(api: Callable[..., Api], limits: Limits, bucket: str, scope: str) -> None:
+def test_keys_of_one_owner_share_a_limit(
+    api: Callable[..., Api], limits: Limits, bucket: str, scope: str
+) -> None:
     limits(**{bucket: 2})
     first, second = api(scope), api(scope)
     assert [each.get("/webhooks").status_code for each in (first, second)] == [200, 200]
@@ -80,7 +80,9 @@ def test_keys_of_one_owner_share(api: Callable[..., Api], limits: Limits, bucket
     assert all(each.get("/webhooks").status_code == 200 for each in others)
 
 
-def test_a_tenant_and_a_partner_of_one_name_do_not(api: Callable[..., Api], limits: Limits) -> None:
+def test_tenant_and_partner_with_same_id_have_separate_limits(
+    api: Callable[..., Api], limits: Limits
+) -> None:
     limits(tenant=1, partner=1)
     assert [api(scope).get("/webhooks").status_code for scope in ("tenant:p", "partner:p")] == [200, 200]
 
@@ -105,7 +107,7 @@ def test_costly_operations_have_a_bucket_each(mine: Api, limits: Limits) -> None
 def test_a_large_body_counts_as_many_requests(mine: Api, limits: Limits, moment: list[float]) -> None:
     limits(key=100)
     unit, most = throttling.BYTES_PER_REQUEST, 5 * 1024 * 1024
-    # What is above the limit of its path is not read.
+    # An oversized body is not read.
     for size, weight in {1: 1, unit: 1, unit + 1: 2, most: 80, most + 1: 1}.items():
         assert mine.post("/events/batch", b"[" * size)["RateLimit-Remaining"] == str(100 - weight)
         moment[0] += 60
@@ -136,7 +138,7 @@ def test_a_large_body_passes_a_low_limit_once(mine: Api, limits: Limits) -> None
     assert bucket_of(mine.get("/webhooks")) == "key"
 
 
-def test_the_fullest_bucket_is_told(mine: Api, limits: Limits) -> None:
+def test_headers_describe_the_fullest_bucket(mine: Api, limits: Limits) -> None:
     limits(key=10, tenant=4)
     assert mine.get("/webhooks")["RateLimit-Limit"] == "4"
     limits(key=10, tenant=1000)
@@ -151,7 +153,9 @@ def test_refused_requests_change_nothing(mine: Api, limits: Limits) -> None:
     assert rows.snapshot() == before
 
 
-def test_failures_count_and_strangers_do_not(api: Callable[..., Api], limits: Limits) -> None:
+def test_failed_requests_count_but_unauthenticated_ones_do_not(
+    api: Callable[..., Api], limits: Limits
+) -> None:
     limits(key=2)
     poor = api(permissions=())
     assert [poor.get("/webhooks").status_code for _ in range(3)] == [403, 403, 429]
@@ -160,7 +164,7 @@ def test_failures_count_and_strangers_do_not(api: Callable[..., Api], limits: Li
     assert "RateLimit-Limit" not in stranger.get("/webhooks").headers
 
 
-def test_staff_are_counted_one_by_one(limits: Limits) -> None:
+def test_staff_users_have_separate_limits(limits: Limits) -> None:
     limits(key=1)
     for name in ("one", "two"):
         client = Client()
@@ -169,12 +173,12 @@ def test_staff_are_counted_one_by_one(limits: Limits) -> None:
         assert [staff.get("/webhooks").status_code for _ in range(2)] == [200, 429]
 
 
-def test_without_limits_nothing_is_told(mine: Api, limits: Limits) -> None:
+def test_headers_are_omitted_without_limits(mine: Api, limits: Limits) -> None:
     limits()
     assert "RateLimit-Limit" not in mine.get("/webhooks").headers
 
 
-def test_a_cache_that_fails_refuses_nobody(
+def test_cache_failure_allows_requests(
     mine: Api, limits: Limits, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     asked: list[str] = []
@@ -187,20 +191,22 @@ def test_a_cache_that_fails_refuses_nobody(
     monkeypatch.setattr(type(cache._connections[cache._alias]), "incr", fail)  # type: ignore[attr-defined]
     with caplog.at_level(logging.WARNING, "webhooks_app.api"):
         assert [mine.get("/webhooks").status_code for _ in range(3)] == [200, 200, 200]
-    assert [record.message for record in caplog.records] == ["requests are not counted, for the cache fails"]
+    assert [record.message for record in caplog.records] == [
+        "The cache is unavailable, so requests are not counted against the API rate limits."
+    ]
     assert len(asked) == 1
     monkeypatch.setattr(callers._Cache, "away_until", -math.inf)
     mine.get("/webhooks")
     assert len(asked) == 2
 
 
-def test_requests_at_once_are_counted_one_by_one() -> None:
+def test_concurrent_requests_are_all_counted() -> None:
     with ThreadPoolExecutor(8) as pool:
         counts = list(pool.map(lambda _: callers._Cache.add("webhooks:test", 1), range(200)))
     assert sorted(counts) == list(range(1, 201))
 
 
-def test_redis_counts_for_all(settings: Any, redis_url: str) -> None:
+def test_redis_counters_are_shared(settings: Any, redis_url: str) -> None:
     settings.CACHES = {
         "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": redis_url}
     }
@@ -227,7 +233,7 @@ def test_settings(settings: Any) -> None:
             conf.current()
 
 
-def test_every_operation_documents_it() -> None:
+def test_every_operation_documents_rate_limits() -> None:
     for methods in authenticated_paths().values():
         for operation in methods.values():
             assert "429" in operation["responses"]

@@ -1,4 +1,4 @@
-"""Recovery, as the API answers it: jobs, missed events, single deliveries, and replay's further fields."""
+"""Recovery through the API: jobs, missed events, single deliveries and replay options."""
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -66,7 +66,7 @@ def test_recovery_is_a_job(mine: Api) -> None:
     assert Delivery.objects.filter(state="pending").count() == 2
 
 
-def test_recovery_refuses(mine: Api) -> None:
+def test_invalid_recovery_is_rejected(mine: Api) -> None:
     endpoint = rows.endpoint()
     path = f"/webhooks/{endpoint.public_id}/recover"
     assert list(errors(mine.post(path, {}))) == ["since"]
@@ -82,7 +82,7 @@ def test_recovery_refuses(mine: Api) -> None:
     assert (response.status_code, response.json()["code"]) == (404, "webhook_not_found")
 
 
-def test_the_same_key_begins_one_job(mine: Api) -> None:
+def test_same_idempotency_key_starts_one_job(mine: Api) -> None:
     endpoint = old_endpoint()
     body = {"since": yesterday()}
     path = f"/webhooks/{endpoint.public_id}/recover"
@@ -132,7 +132,7 @@ def test_missed_events_in_pages(mine: Api, api: Callable[..., Api], monkeypatch:
     assert list(errors(mine.get(path, {**query, "since": yesterday(), "cursor": first}))) == ["cursor"]
 
 
-def test_missed_events_of_a_window(mine: Api) -> None:
+def test_missed_events_filtered_by_time_range(mine: Api) -> None:
     endpoint = old_endpoint()
     event(5 * DAY), event(timedelta(hours=1))
     path = f"/webhooks/{endpoint.public_id}/missed"
@@ -149,7 +149,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
     monkeypatch.setattr(send.https, "exchange", answered(sent))
 
 
-def test_a_delivery_is_sent_at_once(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resend_is_immediate(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     job = dead(rows.endpoint())
     answering(monkeypatch, error="status_5xx", http_status=500, duration_ms=5)
     failed = mine.post(f"/deliveries/{job.public_id}/resend").json()
@@ -162,10 +162,8 @@ def test_a_delivery_is_sent_at_once(mine: Api, monkeypatch: pytest.MonkeyPatch) 
     assert Attempt.objects.count() == 2
 
 
-def test_a_repeated_resend_has_the_reply_as_the_attempt_keeps_it(
-    mine: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The reply may hold the payload: erased at the attempt, it is in no stored answer either."""
+def test_replayed_resend_reads_response_from_attempt(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A response can echo the payload. Once erased from the attempt, it must not be replayed."""
     job = dead(rows.endpoint())
     answering(monkeypatch, http_status=200, duration_ms=5, body=b"echo", headers=(("x-echo", "echo"),))
     key = {"HTTP_IDEMPOTENCY_KEY": "once"}
@@ -181,10 +179,10 @@ def test_a_repeated_resend_has_the_reply_as_the_attempt_keeps_it(
     assert (gone.status_code, gone.json()["code"]) == (404, "attempt_not_found")
 
 
-def test_a_partner_sends_nothing_from_before_its_time_and_learns_nothing_of_it(
+def test_partner_cannot_send_or_probe_events_that_predate_it(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a filter of its choice at the webhook, each answer would tell whether an event fits it."""
+    """Otherwise, a partner could set a filter and learn from each response whether an event matches it."""
     answering(monkeypatch, http_status=200, duration_ms=5, body=b"echo")
     partner = api("partner:p")
     for identities in (None, ["ann"], ["bob"]):
@@ -198,7 +196,7 @@ def test_a_partner_sends_nothing_from_before_its_time_and_learns_nothing_of_it(
     assert partner.post(f"/deliveries/{own.public_id}/resend", {}).json()["reply"]["body"] == "echo"
 
 
-def test_whoever_lost_a_permission_sees_no_reply_in_a_repeated_answer(
+def test_replayed_response_is_withheld_after_losing_permission(
     api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(catalogue, "_types", {})
@@ -221,7 +219,7 @@ def test_a_delivery_is_cancelled(mine: Api) -> None:
 
 
 @pytest.mark.parametrize("verb", ["resend", "cancel"])
-def test_what_is_being_sent_and_what_is_not_ones_own(mine: Api, verb: str) -> None:
+def test_in_flight_and_out_of_scope_deliveries(mine: Api, verb: str) -> None:
     lease = {"lease_token": "0" * 32, "lease_until": timezone.now() + DAY}
     job = rows.delivery(rows.endpoint(), event(), due_at=timezone.now(), **lease)
     busy = mine.post(f"/deliveries/{job.public_id}/{verb}")
@@ -243,7 +241,7 @@ def test_a_delivery_that_cannot_be_sent(mine: Api) -> None:
     assert (response.status_code, response.json()["code"]) == (409, "webhook_disabled")
 
 
-def test_many_are_begun_anew(mine: Api) -> None:
+def test_bulk_retry(mine: Api) -> None:
     endpoint, other = rows.endpoint(), rows.endpoint()
     dead(endpoint), dead(endpoint, state="failed_permanent", last_error="status_4xx")
     dead(endpoint, event(type="invoice.sent")), dead(other), dead(rows.endpoint("b"))
@@ -262,7 +260,7 @@ def test_many_are_begun_anew(mine: Api) -> None:
     assert Delivery.objects.filter(state="pending").count() == 4
 
 
-def test_bulk_retry_refuses(mine: Api) -> None:
+def test_invalid_bulk_retry_is_rejected(mine: Api) -> None:
     assert list(errors(mine.post("/deliveries/bulk-retry", {"status": "delivered"}))) == ["status"]
     assert list(errors(mine.post("/deliveries/bulk-retry", {"error": "x"}))) == ["error"]
     assert list(errors(mine.post("/deliveries/bulk-retry", {"event_type": "a b"}))) == ["event_type"]
@@ -320,7 +318,7 @@ def test_replay_refuses_other_webhooks_and_ids(mine: Api) -> None:
 
 
 @pytest.mark.parametrize(("start", "queued"), [("earliest", 2), ("latest", 0), (None, 0)])
-def test_a_new_webhook_gets_what_is_kept(mine: Api, start: str | None, queued: int) -> None:
+def test_new_webhook_can_receive_retained_events(mine: Api, start: str | None, queued: int) -> None:
     event(), event(20 * DAY), event(31 * DAY), event(type="invoice.sent")
     body = {"url": "https://x.hooks.test/in", "events": ["order.*"], **({"from": start} if start else {})}
     response = mine.post("/webhooks", body)
@@ -331,7 +329,7 @@ def test_a_new_webhook_gets_what_is_kept(mine: Api, start: str | None, queued: i
     assert Delivery.objects.filter(state="pending").count() == queued
 
 
-def test_a_start_that_is_none(mine: Api) -> None:
+def test_invalid_from_value(mine: Api) -> None:
     body = {"url": "https://x.hooks.test/in", "events": ["order.*"]}
     assert list(errors(mine.post("/webhooks", {**body, "from": "yesterday"}))) == ["from"]
     made = mine.post("/webhooks", body).json()

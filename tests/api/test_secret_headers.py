@@ -1,4 +1,4 @@
-"""Secret values of custom headers: sealed by their names, shown to nobody, sent to no other host."""
+"""Secret headers are detected by name, encrypted, never returned and never sent to another host."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -25,7 +25,7 @@ TEAM = {"name": "X-Team", "value": "blue"}
 
 @pytest.fixture
 def port(receiver: Receiver, settings: Any) -> Iterator[int]:
-    """Of the receiver, which answers for every name."""
+    """Set up a receiver that every hostname resolves to."""
     plain = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [receiver.server_port]}
     settings.WEBHOOKS = {**settings.WEBHOOKS, **plain}
     https.reset()
@@ -35,12 +35,12 @@ def port(receiver: Receiver, settings: Any) -> Iterator[int]:
 
 @pytest.fixture
 def path(port: int) -> str:
-    """Of a webhook with two secret headers and a plain one."""
+    """Set up an endpoint with two secret headers and a plain one."""
     url = f"http://x.hooks.test:{port}/in"
     return f"/webhooks/{rows.endpoint(url=url, headers=[AUTHORIZATION, KEY, TEAM]).public_id}"
 
 
-def test_nobody_has_the_secrets_of_a_webhook_sent_to_a_host_of_his_own(
+def test_secret_headers_cannot_be_redirected_to_another_host(
     mine: Api, path: str, port: int, receiver: Receiver
 ) -> None:
     before, other = rows.snapshot(), f"http://mine.hooks.test:{port}/"
@@ -67,13 +67,15 @@ def test_another_port_name_or_scheme_is_another_host(mine: Api, path: str, port:
 
 
 @pytest.mark.parametrize("url", ["HTTP://X.hooks.TEST:{}/in", "http://x.hooks.test:{}/other?a=b"])
-def test_the_same_host_keeps_them(mine: Api, path: str, port: int, url: str, receiver: Receiver) -> None:
+def test_same_host_keeps_secret_headers(
+    mine: Api, path: str, port: int, url: str, receiver: Receiver
+) -> None:
     assert mine.patch(path, {"url": url.format(port)}).status_code == 200
     mine.post(f"{path}/test")
     assert receiver.requests[0][0]["authorization"] == "Bearer hidden-7"
 
 
-def test_a_credential_is_sealed_though_nobody_says_that_it_is_one(mine: Api) -> None:
+def test_credential_headers_are_encrypted_by_default(mine: Api) -> None:
     open_key = {**KEY, "name": "X-Public-Key", "value": "seen", "secret": False}
     given = [AUTHORIZATION, KEY, open_key, TEAM]
     made = mine.post("/webhooks", {"url": "https://x.hooks.test/", "events": [], "headers": given}).json()
@@ -86,7 +88,7 @@ def test_a_credential_is_sealed_though_nobody_says_that_it_is_one(mine: Api) -> 
     assert "hidden-7" not in str(rows.snapshot())
 
 
-def test_what_was_stored_readably_is_hidden_at_once_and_sealed_by_reseal(
+def test_plaintext_credential_is_hidden_and_encrypted_by_reseal(
     mine: Api, admin_client: Any, path: str, receiver: Receiver
 ) -> None:
     Endpoint.objects.update(headers=[AUTHORIZATION, KEY, TEAM])
@@ -104,7 +106,7 @@ def test_what_was_stored_readably_is_hidden_at_once_and_sealed_by_reseal(
     assert sent == tuple((each["name"], each["value"]) for each in (AUTHORIZATION, KEY, TEAM))
 
 
-def test_a_readable_one_of_before_is_sealed_when_it_is_kept(mine: Api, path: str) -> None:
+def test_plaintext_credential_is_encrypted_when_kept_in_update(mine: Api, path: str) -> None:
     Endpoint.objects.update(headers=[AUTHORIZATION])
     kept = {"name": "Authorization", "secret": True}
     assert mine.patch(path, {"headers": [kept, TEAM]}).json()["headers"][0] == kept

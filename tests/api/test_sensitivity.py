@@ -1,6 +1,6 @@
-"""Sensitive event types: what takes their permission, what does not, and that nothing is done without it.
+"""Which operations require the permission of a sensitive event type.
 
-And the replies of receivers, which may repeat what the caller may not read.
+Receivers' responses are protected too, because they can echo the event's data.
 """
 
 from collections.abc import Callable
@@ -38,7 +38,7 @@ def types(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def reader(api: Callable[..., Api]) -> Api:
-    """A key that may read messages, and not what is in quarantine."""
+    """A key that can read message events but not quarantine events."""
     return api(permissions=[*PERMISSIONS, "messages:read"])
 
 
@@ -53,7 +53,7 @@ def denied(api: Api, method: str, path: str, body: Any) -> list[str]:
 
 
 def kept(kind: str) -> Event:
-    """An event of just now that has its body."""
+    """Return a recent event with its body."""
     moment = timezone.now()
     return rows.event(type=kind, occurred_at=moment, recorded_at=moment, body=b"{}")
 
@@ -67,21 +67,21 @@ def kept(kind: str) -> Event:
         (["message.quarantined"], ["quarantine:review"]),
     ],
 )
-def test_what_a_new_webhook_takes(mine: Api, events: list[str], required: list[str]) -> None:
+def test_create_requires_event_permissions(mine: Api, events: list[str], required: list[str]) -> None:
     assert denied(mine, "POST", "/webhooks", {"url": URL, "events": events}) == required
 
 
 @pytest.mark.parametrize("events", [[], ["order.paid"], ["order.*", "messages.*"], ["message"]])
-def test_others_take_nothing(mine: Api, events: list[str]) -> None:
+def test_ordinary_types_require_no_permission(mine: Api, events: list[str]) -> None:
     assert mine.post("/webhooks", {"url": URL, "events": events}).status_code == 201
 
 
-def test_only_what_is_missing_is_named(reader: Api) -> None:
+def test_error_lists_only_missing_permissions(reader: Api) -> None:
     assert denied(reader, "POST", "/webhooks", {"url": URL, "events": ["*"]}) == ["quarantine:review"]
     assert reader.post("/webhooks", {"url": URL, "events": ["message.received"]}).status_code == 201
 
 
-def test_faults_come_first(mine: Api) -> None:
+def test_validation_errors_take_precedence(mine: Api) -> None:
     assert mine.post("/webhooks", {"url": "x", "events": ["*"]}).status_code == 400
 
 
@@ -91,15 +91,15 @@ def test_faults_come_first(mine: Api) -> None:
         (["order.paid"], {"events": ["*"]}),
         (["message.received"], {"url": OTHER}),
         (["order.paid"], {"events": ["message.*"], "url": OTHER}),
-        # What waits there would go to the new URL.
+        # Pending deliveries would go to the new URL.
         (["message.received"], {"events": ["order.paid"], "url": OTHER}),
         (["message.received"], {"identity_ids": ["ann", "bob"]}),
         (["message.received"], {"identity_ids": None}),
-        # Where many share a host, a header says whose account it is.
+        # On a shared host, a header can select the account.
         (["message.received"], {"headers": [{"name": "X-Api-Key", "value": "mine"}]}),
     ],
 )
-def test_changes_that_take_it(mine: Api, before: list[str], change: Any) -> None:
+def test_updates_that_require_event_permission(mine: Api, before: list[str], change: Any) -> None:
     path = f"/webhooks/{rows.endpoint(events=before, identity_ids=['ann']).public_id}"
     assert "messages:read" in denied(mine, "PATCH", path, {**change, "description": "x"})
 
@@ -116,13 +116,13 @@ def test_changes_that_take_it(mine: Api, before: list[str], change: Any) -> None
         {"description": "x", "enabled": False},
     ],
 )
-def test_changes_that_do_not(mine: Api, change: Any) -> None:
-    """Less is always allowed, and so is what is there already."""
+def test_updates_that_require_no_event_permission(mine: Api, change: Any) -> None:
+    """Keeping or narrowing a subscription is always allowed."""
     endpoint = rows.endpoint(events=["message.received"], identity_ids=["ann", "bob"])
     assert mine.patch(f"/webhooks/{endpoint.public_id}", change).status_code == 200
 
 
-def test_a_new_url_takes_that_of_what_waits_whatever_the_events_are_now(mine: Api, reader: Api) -> None:
+def test_url_change_requires_permission_for_pending_events(mine: Api, reader: Api) -> None:
     endpoint = rows.endpoint(events=["order.paid"])
     rows.delivery(endpoint, kept("message.received"))
     rows.delivery(endpoint, kept("message.quarantined"), state="exhausted")
@@ -131,7 +131,7 @@ def test_a_new_url_takes_that_of_what_waits_whatever_the_events_are_now(mine: Ap
     assert reader.patch(path, change).status_code == 200
 
 
-def test_reading_what_one_says_takes_that_of_its_type(mine: Api, reader: Api) -> None:
+def test_reading_event_requires_its_permission(mine: Api, reader: Api) -> None:
     message, plain = kept("message.received"), kept("order.paid")
     Event.objects.update(body=b'{"data":{"n":1}}')
     path = f"/events/{message.public_id}"
@@ -141,7 +141,7 @@ def test_reading_what_one_says_takes_that_of_its_type(mine: Api, reader: Api) ->
     assert len(mine.get("/events").json()["data"]) == 2
 
 
-def test_reading_one_that_is_yet_to_be_fanned_out_takes_it_too(mine: Api, reader: Api) -> None:
+def test_reading_outbox_event_requires_its_permission(mine: Api, reader: Api) -> None:
     with transaction.atomic():
         ref = emit("message.received", {"n": 1}, tenant="a")
     Event.objects.all().delete()
@@ -149,7 +149,7 @@ def test_reading_one_that_is_yet_to_be_fanned_out_takes_it_too(mine: Api, reader
     assert reader.get(f"/events/{ref.id}").json()["data"] == {"n": 1}
 
 
-def test_a_reply_is_shown_to_whoever_may_read_what_it_may_repeat(mine: Api, reader: Api) -> None:
+def test_response_is_shown_only_with_event_permission(mine: Api, reader: Api) -> None:
     endpoint = rows.endpoint()
     shown = {"headers": [{"name": "a", "value": "b"}], "body": "echo"}
     made = {"reply_headers": [["a", "b"]], "reply_body": b"echo"}
@@ -164,7 +164,7 @@ def test_a_reply_is_shown_to_whoever_may_read_what_it_may_repeat(mine: Api, read
     assert {each["event_type"]: each["reply"] for each in listed} == expected
 
 
-def test_a_partner_sees_no_replies_to_events_of_another_ones_time(
+def test_partner_cannot_see_responses_from_previous_partner(
     api: Callable[..., Api], mine: Api, django_assert_num_queries: Any
 ) -> None:
     endpoint = rows.endpoint()
@@ -181,13 +181,14 @@ def test_a_partner_sees_no_replies_to_events_of_another_ones_time(
             shown = None if whose in hidden else {"headers": [], "body": "echo"}
             assert caller.get(f"/attempts/{attempt.public_id}").json()["reply"] == shown
             assert listed[attempt.public_id] == shown
-    # One more than for others: the clock and the key, the webhook, the part, the page, whose its events are.
+    # Queries: the clock, the API key, the endpoint, the scan boundary, the page and, for partners only, the
+    # events' owners.
     for caller, statements in ((mine, 5), (partner, 6)):
         with django_assert_num_queries(statements):
             caller.get(path)
 
 
-def test_queueing_the_past_takes_it(mine: Api, reader: Api) -> None:
+def test_queueing_past_events_requires_event_permission(mine: Api, reader: Api) -> None:
     endpoint, plain = rows.endpoint(events=["message.received"]), rows.endpoint(events=["order.paid"])
     rows.event(type="message.received")
     path = f"/webhooks/{endpoint.public_id}"
@@ -199,9 +200,7 @@ def test_queueing_the_past_takes_it(mine: Api, reader: Api) -> None:
     assert denied(mine, "POST", f"/webhooks/{plain.public_id}/replay", there) == ["messages:read"]
 
 
-def test_sending_one_again_takes_that_of_its_type(
-    mine: Api, reader: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_resend_requires_event_permission(mine: Api, reader: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint(events=["*"])
     asked: list[int] = []
     monkeypatch.setattr(manual, "send_now", lambda alias, pk: asked.append(pk) or manual.Manual(None, ""))
@@ -214,7 +213,7 @@ def test_sending_one_again_takes_that_of_its_type(
     assert asked == [message.pk, plain.pk]
 
 
-def test_retrying_many_takes_that_of_what_is_named_and_leaves_out_the_rest(mine: Api, reader: Api) -> None:
+def test_bulk_retry_checks_named_type_and_skips_forbidden_ones(mine: Api, reader: Api) -> None:
     all_of_it, plain = rows.endpoint(events=["*"]), rows.endpoint(events=["order.paid"])
     for kind in ("message.received", "message.quarantined", "order.paid"):
         rows.delivery(all_of_it, kept(kind), state="exhausted")
@@ -230,14 +229,14 @@ def test_retrying_many_takes_that_of_what_is_named_and_leaves_out_the_rest(mine:
     assert sorted(pending) == ["message.received", "order.paid"]
 
 
-def test_a_new_secret_takes_it(mine: Api, reader: Api) -> None:
-    """Who has the secret can send such events in our name."""
+def test_rotation_requires_event_permission(mine: Api, reader: Api) -> None:
+    """A caller with the secret could forge these events."""
     path = f"/webhooks/{rows.endpoint(events=['message.received']).public_id}/rotate-secret"
     assert denied(mine, "POST", path, {}) == ["messages:read"]
     assert reader.post(path, {}).status_code == 200
 
 
-def test_other_verbs_do_not(mine: Api) -> None:
+def test_other_actions_require_no_event_permission(mine: Api) -> None:
     path = f"/webhooks/{rows.endpoint(events=['*']).public_id}"
     for verb in ("pause", "resume", "test"):
         assert mine.post(f"{path}/{verb}", {}).status_code == 200
@@ -245,7 +244,7 @@ def test_other_verbs_do_not(mine: Api) -> None:
     assert mine.delete(path).status_code == 204
 
 
-def test_the_operators_people_need_none() -> None:
+def test_operators_need_no_event_permission() -> None:
     user = get_user_model().objects.create_user("ann", is_staff=True)
     user.user_permissions.set(Permission.objects.filter(codename__in=["add_endpoint", "view_event"]))
     client = Client()
@@ -253,6 +252,6 @@ def test_the_operators_people_need_none() -> None:
     assert Api(client=client).post("/webhooks", {"url": URL, "events": ["*"]}).status_code == 201
 
 
-def test_a_platform_key_is_no_operator(api: Callable[..., Api]) -> None:
+def test_platform_key_is_not_an_operator(api: Callable[..., Api]) -> None:
     assert denied(api("platform"), "POST", "/webhooks", {"url": URL, "events": ["*"]})
     assert not Endpoint.objects.exists()

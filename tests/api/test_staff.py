@@ -1,4 +1,4 @@
-"""What a session of the staff may do through the API: what Django lets the same person do in the admin."""
+"""A staff session has the same permissions in the API as in the admin."""
 
 from collections.abc import Callable
 from typing import Any
@@ -103,13 +103,13 @@ def clerk(tenants: None) -> Callable[..., Client]:
 def send(client: Client, call: Call) -> Any:
     ids = ids_of(rows.endpoint("a"))
     path = call.path.format(id=ids.get(call.noun, ""))
-    # The staff has no customers' pages of its own.
+    # Staff users have no portal of their own.
     body = {"tenant_id": "a"} if call.operation == "createPortalLink" else call.body
     return Api(client=client).send(call.method, path, body, call.media_type)
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.operation)
-def test_each_operation_takes_what_the_admin_takes(clerk: Callable[..., Client], call: Call) -> None:
+def test_operations_require_same_permissions_as_admin(clerk: Callable[..., Client], call: Call) -> None:
     needed = NEEDS[call.operation]
     nothing = send(clerk(), call)
     assert nothing.status_code == 403
@@ -118,19 +118,19 @@ def test_each_operation_takes_what_the_admin_takes(clerk: Callable[..., Client],
     assert done.status_code < 300, done.content
     everything = set().union(*NEEDS.values()) | set(OTHERS)
     for name in needed:
-        # Changing includes viewing, so who lacks the one must lack the other.
+        # The change permission implies the view permission, so remove both.
         lacking = {name, name.replace("view_", "change_")}
         refused = send(clerk(*(everything - lacking)), call)
         assert refused.status_code == 403
         assert f"webhooks_app.{name}" in refused.json()["details"]["required"]
 
 
-def test_there_is_no_other_operation() -> None:
+def test_all_operations_are_covered() -> None:
     assert {call.operation for call in ALL} == set(NEEDS)
 
 
-def test_a_key_opens_what_its_permissions_say() -> None:
-    """What a member of the staff must hold to make a key is what the operations ask of him."""
+def test_creating_key_requires_permissions_of_its_operations() -> None:
+    """To create a key, a staff user needs the permissions of every operation that the key allows."""
     asked: dict[str, set[str]] = {name: set() for name in PERMISSIONS}
     for _, _, operation in operations():
         asked[operation.permission] |= set(operation.staff)
@@ -149,7 +149,7 @@ def test_a_key_opens_what_its_permissions_say() -> None:
         {"identity_ids": None},
     ],
 )
-def test_having_events_sent_somewhere_takes_reading_them(
+def test_routing_events_requires_permission_to_read_them(
     clerk: Callable[..., Client], change: dict[str, Any]
 ) -> None:
     endpoint = rows.endpoint("a", events=["order.paid"], identity_ids=["ann"])
@@ -161,14 +161,14 @@ def test_having_events_sent_somewhere_takes_reading_them(
     assert Api(client=clerk("change_endpoint", "view_event")).patch(path, change).status_code == 200
 
 
-def test_who_may_not_choose_a_url_learns_no_names(clerk: Callable[..., Client]) -> None:
+def test_unauthorized_staff_cannot_probe_hostnames(clerk: Callable[..., Client]) -> None:
     endpoint = rows.endpoint("a")
     unknown = {"url": "https://nowhere.invalid/"}
     response = Api(client=clerk("change_endpoint")).patch(f"/webhooks/{endpoint.public_id}", unknown)
     assert response.status_code == 403
 
 
-def test_what_waits_does_not_go_along_unread(clerk: Callable[..., Client]) -> None:
+def test_retargeting_pending_events_requires_read_permission(clerk: Callable[..., Client]) -> None:
     endpoint = rows.endpoint("a")
     rows.delivery(endpoint)
     editor, path = Api(client=clerk("change_endpoint")), f"/webhooks/{endpoint.public_id}"
@@ -177,7 +177,7 @@ def test_what_waits_does_not_go_along_unread(clerk: Callable[..., Client]) -> No
     assert editor.patch(path, change).status_code == 403
 
 
-def test_whoever_the_admin_refuses_is_refused_here(clerk: Callable[..., Client], monkeypatch: Any) -> None:
+def test_session_rejected_by_admin_is_rejected_by_api(clerk: Callable[..., Client], monkeypatch: Any) -> None:
     """A site may ask for a second factor."""
     api = Api(client=clerk("view_endpoint"))
     assert api.get("/webhooks").status_code == 200
@@ -185,7 +185,7 @@ def test_whoever_the_admin_refuses_is_refused_here(clerk: Callable[..., Client],
     assert api.get("/webhooks").status_code == 401
 
 
-def test_the_reply_to_a_test_takes_reading_attempts(clerk: Callable[..., Client], monkeypatch: Any) -> None:
+def test_response_to_test_event_requires_view_attempt(clerk: Callable[..., Client], monkeypatch: Any) -> None:
     endpoint = rows.endpoint("a")
     made = rows.attempt(endpoint, reply_body=b"what it says")
     monkeypatch.setattr(webhooks, "send_test", lambda *_, **__: made)
@@ -199,8 +199,8 @@ def test_changing_includes_viewing(clerk: Callable[..., Client]) -> None:
     assert Api(client=clerk("change_endpoint")).get("/webhooks").status_code == 200
 
 
-def test_an_erasure_is_ended_by_those_who_may_change_jobs_alone(clerk: Callable[..., Client]) -> None:
-    """Whoever looks after webhooks could keep what the law wants removed."""
+def test_canceling_erasure_requires_change_job(clerk: Callable[..., Client]) -> None:
+    """Otherwise, a user who manages endpoints could stop a legally required erasure."""
     job = erase(rows.OPERATOR, tenant_id="a")
     path, page = f"/jobs/{job.public_id}/cancel", reverse("admin:webhooks_app_job_changelist")
     chosen = {"action": "cancel_selected", "_selected_action": [job.pk]}
@@ -228,7 +228,7 @@ def test_the_admin_and_the_api_agree_about_an_editor(clerk: Callable[..., Client
     assert Endpoint.objects.filter(deleted_at__isnull=True).count() == 1
 
 
-def test_what_staff_post_in_a_customers_name_is_in_the_audit(clerk: Callable[..., Client]) -> None:
+def test_events_created_by_staff_are_audited(clerk: Callable[..., Client]) -> None:
     sent = {"type": "order.paid", "data": {}, "tenant_id": "a", "event_id": "e1"}
     client, path = clerk("add_event"), reverse("webhooks_app:event-list")
     for _ in range(2):

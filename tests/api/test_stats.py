@@ -1,4 +1,4 @@
-"""GET /v1/stats: whose attempts, which of them, and how they are divided."""
+"""Scoping, filtering and grouping in GET /v1/stats."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -49,7 +49,7 @@ def test_the_attempts_of_the_last_day(mine: Api) -> None:
     }
 
 
-def test_divided_and_filtered(mine: Api) -> None:
+def test_grouping_and_filtering(mine: Api) -> None:
     first, second = rows.endpoint(), rows.endpoint()
     count(first, 1)
     count(first, 2, event_type="order.sent")
@@ -72,8 +72,8 @@ def test_others_are_not_counted(mine: Api, api: Callable[..., Api]) -> None:
     assert mine.get("/stats", {"webhook_id": foreign.public_id}).status_code == 404
 
 
-def test_an_answer_fits_into_the_buffers_of_a_connection(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever asks for megabytes and does not read them would hold a thread of the web server."""
+def test_response_size_is_bounded(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client that requests megabytes and does not read them would block a web server thread."""
     monkeypatch.setattr(statistics, "MAX_FIGURES", 2)
     row = rows.endpoint()
     for number in range(3):
@@ -82,7 +82,7 @@ def test_an_answer_fits_into_the_buffers_of_a_connection(mine: Api, monkeypatch:
     assert mine.get("/stats").json()["data"][0]["attempts"] == 3
 
 
-def test_what_cannot_be_asked(mine: Api) -> None:
+def test_invalid_queries(mine: Api) -> None:
     now = timestamp(timezone.now())
     assert errors(mine.get("/stats", {"group_by": "url"})) == {
         "group_by": "url is not one of webhook, tenant, event_type, http_status, error."

@@ -1,4 +1,4 @@
-"""Storage quotas: customers cannot fill the disk, and know how much room is left."""
+"""Storage quotas limit customers' disk usage and report the remaining space."""
 
 import json
 import logging
@@ -44,12 +44,12 @@ NOW = timezone.now()
 
 @pytest.fixture(autouse=True)
 def still(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let no time pass: a quota comes back by the second."""
+    """Freeze the clock, because quotas refill every second."""
     monkeypatch.setattr(transactions, "translate", lambda _: NOW)
 
 
 def leave(size: float, key: str = "storage:tenant:a", *, days: float = 0) -> None:
-    """Let so many bytes be left, or have been some days ago."""
+    """Set the remaining bytes, optionally as of some days ago."""
     values = {"tokens": size, "updated_at": NOW - days * DAY}
     RateBucket.objects.update_or_create(key=key, defaults=values)
 
@@ -59,20 +59,20 @@ def left(response: Any) -> int:
     return int(response["Storage-Remaining"])
 
 
-def test_what_is_written_is_told_with_every_answer(mine: Api) -> None:
+def test_responses_report_remaining_quota(mine: Api) -> None:
     first = mine.post("/events", EVENT)
     cost = len(OutboxEntry.objects.get().body) + quotas.ROW
     assert left(first) == LIMIT - cost
     assert left(mine.post("/events/batch", {"events": [EVENT] * 3})) == LIMIT - 4 * cost
 
 
-def test_what_does_not_fit_is_refused_whole_and_told_when_it_will(mine: Api) -> None:
+def test_request_over_quota_is_rejected_with_retry_after(mine: Api) -> None:
     leave(25_000)
     refused = mine.post("/events/batch", {"events": [EVENT] * 3}, HTTP_IDEMPOTENCY_KEY="k")
     check_problem(refused)
     assert (refused.status_code, refused.json()["code"]) == (429, "storage_quota_exceeded")
     assert refused.json()["retryable"] is True
-    # 3 events of 10,173 bytes and 1 kB each; 10 GiB come back in 30 days.
+    # Three events cost 10,173 bytes plus 1 kB each. The quota refills by 10 GiB in 30 days.
     missing = 3 * (10_173 + quotas.ROW) - 25_000
     assert int(refused["Retry-After"]) == math.ceil(missing / (LIMIT / 30 / 86_400))
     assert not OutboxEntry.objects.exists()
@@ -80,21 +80,21 @@ def test_what_does_not_fit_is_refused_whole_and_told_when_it_will(mine: Api) -> 
     assert mine.post("/events/batch", {"events": [EVENT] * 2}, HTTP_IDEMPOTENCY_KEY="k").status_code == 202
 
 
-def test_it_comes_back_over_the_retention(mine: Api) -> None:
+def test_quota_refills_over_retention_period(mine: Api) -> None:
     for days, share in ((15, 0.5), (90, 1)):
         leave(0, days=days)
         assert left(mine.post("/events", EVENT)) == pytest.approx(LIMIT * share, rel=0.001)
 
 
-def test_events_that_were_known_cost_little_but_not_nothing(mine: Api) -> None:
-    """Their answer is kept for each new Idempotency-Key."""
+def test_duplicate_events_have_a_small_charge(mine: Api) -> None:
+    """The response is stored for each new Idempotency-Key."""
     known = {**EVENT, "event_id": "e1"}
     before, after = (left(mine.post("/events", known)) for _ in range(2))
     assert before - after == quotas.ROW
 
 
-def test_an_event_pays_for_what_follows_from_it(mine: Api, api: Callable[..., Api]) -> None:
-    """The caller's webhooks get it; those above the caller are none of its business."""
+def test_event_is_charged_for_derived_rows(mine: Api, api: Callable[..., Api]) -> None:
+    """Deliveries to the caller's endpoints are charged. Deliveries above its scope are not."""
     plain = LIMIT - left(mine.post("/events", EVENT))
     for owner in ("tenant:a", "tenant:a", "tenant:b", "partner:p", "platform"):
         api(owner).post("/webhooks", {"url": f"https://x.hooks.test/{owner}", "events": ["order.*"]})
@@ -106,7 +106,7 @@ def test_an_event_pays_for_what_follows_from_it(mine: Api, api: Callable[..., Ap
         OutboxEntry.objects.all().delete()
         answer = mine.post("/events", event)
         costs.append(LIMIT - left(answer) - len(OutboxEntry.objects.get().body))
-    # The row that counts an owner's events stays for good.
+    # The owner's sequence counter is kept permanently.
     assert costs == [3 * quotas.ROW, quotas.ROW, 4 * quotas.ROW, 3 * quotas.ROW]
     assert plain < 3 * quotas.ROW + 10_000
     leave(LIMIT, "storage:partner:p")
@@ -116,7 +116,7 @@ def test_an_event_pays_for_what_follows_from_it(mine: Api, api: Callable[..., Ap
 
 
 def test_long_filters_stay_in_the_database(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A partner's 800 webhooks with 230 kB of identities each took 180 MB for every event."""
+    """Loading 800 endpoints with 230 kB of identities each would take 180 MB per event."""
     plain = LIMIT - left(mine.post("/events", {**EVENT, "identity_id": "é1"}))
     for filtered in ([f"{n:0100}" for n in range(400)] + ["é1"], ["é2"], [], None):
         rows.endpoint(identity_ids=filtered)
@@ -155,7 +155,7 @@ def test_a_request_that_is_refused_was_not_sent(mine: Api, monkeypatch: pytest.M
     assert not sent
 
 
-def test_all_keys_of_an_owner_share_and_others_have_their_own(api: Callable[..., Api]) -> None:
+def test_quota_is_per_owner(api: Callable[..., Api]) -> None:
     leave(0), leave(0, "storage:partner:p")
     event = {**EVENT, "tenant_id": "a"}
     answers = {scope: api(scope).post("/events", event) for scope in ("tenant:a", "partner:p", "platform")}
@@ -164,7 +164,7 @@ def test_all_keys_of_an_owner_share_and_others_have_their_own(api: Callable[...,
     assert api("tenant:b").post("/events", EVENT).status_code == 202
 
 
-def test_none_is_no_limit(mine: Api, settings: Any) -> None:
+def test_none_disables_the_quota(mine: Api, settings: Any) -> None:
     leave(0)
     settings.WEBHOOKS = {**settings.WEBHOOKS, "TENANT_STORAGE_BYTES": None}
     answer = mine.post("/events", EVENT)
@@ -172,8 +172,8 @@ def test_none_is_no_limit(mine: Api, settings: Any) -> None:
     assert "Storage-Limit" not in answer.headers
 
 
-def test_deliveries_that_are_queued_anew_count(mine: Api) -> None:
-    """One request of 60 bytes makes a thousand of them, again and again."""
+def test_requeued_deliveries_are_charged(mine: Api) -> None:
+    """A 60-byte request can queue a thousand deliveries, and can be repeated."""
     endpoint, event = rows.endpoint(), rows.event(occurred_at=NOW, fanned_out_at=NOW)
     path, window = f"/webhooks/{endpoint.public_id}", {"since": (NOW - DAY).isoformat()}
     leave(2 * quotas.ROW)
@@ -193,8 +193,8 @@ def test_deliveries_that_are_queued_anew_count(mine: Api) -> None:
     assert Job.objects.get().total == 1
 
 
-def test_who_has_used_it_up_can_still_manage_webhooks_and_not_without_end(mine: Api) -> None:
-    """The audit of changes and the Idempotency-Keys are kept too, at 600 a minute."""
+def test_exhausted_quota_allows_limited_management(mine: Api) -> None:
+    """Audit entries and idempotency records also use storage, at up to 600 a minute."""
     path = f"/webhooks/{rows.endpoint().public_id}"
     leave(0)
     assert mine.post(f"{path}/pause").status_code == 200
@@ -214,7 +214,7 @@ def test_who_has_used_it_up_can_still_manage_webhooks_and_not_without_end(mine: 
     assert mine.get(path).status_code == 200
 
 
-def test_the_audit_keeps_the_beginning_of_what_a_customer_makes_long(api: Callable[..., Api]) -> None:
+def test_audit_truncates_long_values(api: Callable[..., Api]) -> None:
     patterns = [f"order.{n:0100}" for n in range(100)]
     made = api().post("/webhooks", {"url": "https://x.hooks.test/", "events": patterns}).json()
     details = AuditEntry.objects.get(action="webhook.registered").details
@@ -227,7 +227,7 @@ def test_the_audit_keeps_the_beginning_of_what_a_customer_makes_long(api: Callab
 
 @committed
 @pytest.mark.pg
-def test_two_at_once_cannot_both_have_the_last_room(api: Callable[..., Api]) -> None:
+def test_concurrent_requests_cannot_overspend_quota(api: Callable[..., Api]) -> None:
     callers = [api() for _ in range(8)]
     callers[0].post("/events", EVENT)
     leave(3 * (len(OutboxEntry.objects.get().body) + quotas.ROW))
@@ -254,7 +254,7 @@ def test_the_log_warns_once_a_day(api: Callable[..., Api], caplog: pytest.LogCap
         assert caplog.messages == [told] * 2
 
 
-def test_the_admin_shows_it(tenants: None, admin_client: Client) -> None:
+def test_admin_shows_quota(tenants: None, admin_client: Client) -> None:
     Tenant.objects.create(id="silent")
     leave(LIMIT / 4)
     page = admin_client.get(reverse("admin:webhooks_app_tenant_changelist")).content.decode()
@@ -262,8 +262,8 @@ def test_the_admin_shows_it(tenants: None, admin_client: Client) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_large_answer_that_is_kept_is_paid_for(mine: Api) -> None:
-    """It stays for a month, and the caller chooses what is in it."""
+def test_large_stored_response_is_charged(mine: Api) -> None:
+    """The response is stored for a month, and the caller controls its content."""
     path = f"/webhooks/{rows.endpoint().public_id}/replay"
     leave(LIMIT)
     before = RateBucket.objects.get(key="storage:tenant:a").tokens

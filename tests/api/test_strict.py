@@ -1,4 +1,4 @@
-"""The literal fields, one by one."""
+"""Unit tests for the strict serializer fields."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -35,7 +35,7 @@ from webhooks_app.api.serializers.fields import (
         (Object(), {"a": [1, {"b": None}]}),
     ],
 )
-def test_right_values_stay_as_they_are(field: serializers.Field, value: Any) -> None:
+def test_valid_values_are_unchanged(field: serializers.Field, value: Any) -> None:
     kept = field.run_validation(value)
     assert (kept, type(kept)) == (value, type(value))
 
@@ -68,7 +68,7 @@ def test_right_values_stay_as_they_are(field: serializers.Field, value: Any) -> 
         ),
     ],
 )
-def test_everything_else_is_refused(field: serializers.Field, values: list[Any]) -> None:
+def test_invalid_values_are_rejected(field: serializers.Field, values: list[Any]) -> None:
     for value in values:
         with pytest.raises(serializers.ValidationError):
             field.run_validation(value)
@@ -83,24 +83,24 @@ def test_everything_else_is_refused(field: serializers.Field, values: list[Any])
         ("0001-01-01T00:00:00-14:00", datetime(1, 1, 1, 14, tzinfo=UTC)),
     ],
 )
-def test_moments(text: str, moment: datetime) -> None:
+def test_timestamp_parsing(text: str, moment: datetime) -> None:
     assert Timestamp().run_validation(text) == moment
 
 
-def test_moments_are_shown_in_utc_with_milliseconds() -> None:
+def test_timestamps_are_rendered_in_utc_with_milliseconds() -> None:
     assert Timestamp().to_representation(datetime(2026, 1, 2, 3, 4, 5, 678_999, tzinfo=UTC)) == (
         "2026-01-02T03:04:05.678Z"
     )
 
 
 class Pair(StrictSerializer):
-    """An object of two members."""
+    """An object with two fields."""
 
     left = Integer()
     right = Text(required=False)
 
 
-def test_unknown_members_are_named_beside_the_other_faults() -> None:
+def test_unknown_fields_are_reported_with_other_errors() -> None:
     pair = Pair(data={"left": "1", "Right": "x"})
     assert not pair.is_valid()
     assert {name: str(texts[0]) for name, texts in pair.errors.items()} == {

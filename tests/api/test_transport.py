@@ -1,4 +1,4 @@
-"""Below the operations: methods, media types, sizes, JSON's traps, failures of ours."""
+"""HTTP handling: methods, media types, size limits, strict JSON and internal errors."""
 
 import io
 import logging
@@ -33,7 +33,7 @@ def test_allow_is_exact(mine: Api) -> None:
     assert mine.send("GET", "/webhooks/x/pause", None)["Allow"] == "POST"
 
 
-def test_an_unknown_caller_learns_no_methods() -> None:
+def test_unauthenticated_caller_gets_401_instead_of_405() -> None:
     assert Api().send("PUT", "/webhooks", None).status_code == 401
 
 
@@ -120,17 +120,17 @@ def test_411_for_a_chunked_body(mine: Api) -> None:
         (b'{"a":' * 30_000, "nested too deeply"),
     ],
 )
-def test_traps_of_json(mine: Api, body: bytes, message: str) -> None:
+def test_nonstrict_json_is_rejected(mine: Api, body: bytes, message: str) -> None:
     response = mine.post("/webhooks", body)
     assert response.status_code == 400
     assert message.lower() in errors(response)[""].lower()
 
 
-def test_no_body_is_an_empty_object(mine: Api) -> None:
+def test_missing_body_is_an_empty_object(mine: Api) -> None:
     assert set(errors(mine.post("/webhooks", None))) == {"url", "events"}
 
 
-def test_a_failure_of_ours_tells_nothing(
+def test_internal_error_reveals_no_details(
     mine: Api, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object) -> None:
@@ -147,7 +147,7 @@ def test_a_failure_of_ours_tells_nothing(
     assert record.exc_info
 
 
-def test_error_trackers_hear_of_it(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_reaches_error_trackers(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise RuntimeError("S3CRET")
 
@@ -158,7 +158,7 @@ def test_error_trackers_hear_of_it(mine: Api, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("error", [OperationalError, InterfaceError])
-def test_a_database_that_is_away(
+def test_unavailable_database(
     mine: Api, monkeypatch: pytest.MonkeyPatch, error: Callable[..., Exception]
 ) -> None:
     def fail(*_: object) -> None:
@@ -171,27 +171,27 @@ def test_a_database_that_is_away(
     assert "10.0.0.1" not in response.content.decode()
 
 
-def test_nothing_is_kept_by_caches(mine: Api) -> None:
+def test_responses_are_not_cacheable(mine: Api) -> None:
     assert mine.get("/webhooks")["Cache-Control"] == "no-store"
     assert Api().get("/webhooks")["Cache-Control"] == "no-store"
 
 
-def test_messages_are_english_whatever_the_visitor_speaks(mine: Api, settings: Any) -> None:
+def test_messages_are_always_english(mine: Api, settings: Any) -> None:
     settings.LANGUAGE_CODE = "de"
     response = mine.post("/webhooks", {"events": ["*"]}, HTTP_ACCEPT_LANGUAGE="de")
     assert errors(response) == {"url": "This field is required."}
 
 
-def test_views_hold_no_transaction_of_the_host() -> None:
+def test_views_are_exempt_from_atomic_requests() -> None:
     view = webhooks.WebhookViewSet.as_view({"get": "list"})
     assert view._non_atomic_requests >= {"default", "second"}
 
 
-def test_every_answer_has_an_id_of_its_own(mine: Api) -> None:
+def test_every_response_has_a_unique_request_id(mine: Api) -> None:
     assert len({mine.get("/webhooks")["Request-Id"] for _ in range(5)}) == 5
 
 
-def test_an_error_of_a_form_in_a_session_is_a_problem() -> None:
+def test_session_form_error_returns_problem_details() -> None:
     response = Client(raise_request_exception=False).post(f"{ROOT}/webhooks", {"a": "b"})
     check_problem(response)
     assert response.status_code == 401

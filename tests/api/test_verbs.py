@@ -1,4 +1,4 @@
-"""Test and replay, as the API answers them."""
+"""The API's test and replay actions."""
 
 from datetime import timedelta
 from typing import Any
@@ -21,7 +21,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
     monkeypatch.setattr(test_send_module.batches, "send", lambda *_, **__: sent)
 
 
-def test_a_test_that_succeeds(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_successful_test_event(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     answering(monkeypatch, http_status=200, duration_ms=7, headers=(("X-A", "1"),), body=b"ok\0\xff")
     endpoint = rows.endpoint(url="https://x.hooks.test/in?token=S3CRET")
     response = mine.post(f"/webhooks/{endpoint.public_id}/test")
@@ -48,7 +48,7 @@ def test_a_test_that_succeeds(mine: Api, monkeypatch: pytest.MonkeyPatch) -> Non
     }
 
 
-def test_a_test_that_fails_is_an_answer_and_no_error(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_test_event_returns_the_attempt(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     answering(monkeypatch, error="timeout", duration_ms=15_000)
     endpoint = rows.endpoint()
     EndpointState.objects.filter(endpoint=endpoint).update(enabled=False, paused_at=rows.NOW)
@@ -79,7 +79,7 @@ def test_replay_of_a_time_span(mine: Api) -> None:
     assert mine.post(path, {"since": since, "status": "dead"}).json()["queued"] == 0
 
 
-def test_replay_at_a_disabled_webhook(mine: Api) -> None:
+def test_replay_to_disabled_webhook(mine: Api) -> None:
     endpoint = rows.endpoint()
     EndpointState.objects.filter(endpoint=endpoint).update(enabled=False)
     event = rows.event(occurred_at=timezone.now(), recorded_at=timezone.now())
@@ -100,7 +100,7 @@ def test_replay_at_a_disabled_webhook(mine: Api) -> None:
         ({"event_ids": [f"e{n}" for n in range(101)]}, "event_ids"),
     ],
 )
-def test_replay_chooses_one_way(mine: Api, body: Any, path: str) -> None:
+def test_replay_requires_either_ids_or_time_range(mine: Api, body: Any, path: str) -> None:
     endpoint = rows.endpoint()
     assert list(errors(mine.post(f"/webhooks/{endpoint.public_id}/replay", body))) == [path]
 

@@ -1,4 +1,4 @@
-"""Whoever lets requests wait for a stranger's machine keeps no web thread from anybody else."""
+"""Requests that wait for third-party hosts cannot exhaust the web server's threads."""
 
 import http.client
 import json
@@ -28,14 +28,14 @@ CALLS = 3 * THREADS
 
 
 class Handler(WSGIRequestHandler):
-    """Says nothing on the console."""
+    """A request handler that does not log."""
 
     def log_message(self, *args: Any) -> None:
-        """Stay silent."""
+        """Discard the message."""
 
 
 class Web(WSGIServer):
-    """A web server that works on a few requests at once, as gunicorn does."""
+    """A web server with a small thread pool, like Gunicorn."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -57,7 +57,7 @@ class Web(WSGIServer):
         self._pool.shutdown()
 
     def ask(self, method: str, path: str, body: Any = None, *, key: str = "") -> int:
-        """Send a request, and return the status of its answer."""
+        """Send a request and return the response status."""
         headers = {"Host": "testserver", "Content-Type": "application/json", "Connection": "close"}
         connection = http.client.HTTPConnection("127.0.0.1", self.server_port, timeout=PATIENCE)
         try:
@@ -79,7 +79,7 @@ def web() -> Iterator[Web]:
 
 
 class Silence:
-    """A receiver that takes requests and a name server that takes questions, and neither says a word."""
+    """A receiver and a DNS server that accept requests but never respond."""
 
     def __init__(self) -> None:
         self.receiver = Server(hangs)
@@ -93,7 +93,7 @@ class Silence:
 
     @property
     def waiting(self) -> int:
-        """How many wait for an answer."""
+        """The number of requests that are waiting for a response."""
         return self.asked + self.receiver.connections
 
     def end(self) -> None:
@@ -130,7 +130,7 @@ def move(endpoint: Endpoint) -> tuple[str, str, Any]:
 @pytest.mark.parametrize(
     "request_of", [send_test, *(pytest.param(each, marks=pytest.mark.chaos) for each in (create, move))]
 )
-def test_an_anonymous_visitor_is_answered_while_strangers_are_waited_for(
+def test_server_stays_responsive_while_third_parties_hang(
     web: Web,
     silence: Silence,
     api: Callable[..., Api],
@@ -155,13 +155,13 @@ def test_an_anonymous_visitor_is_answered_while_strangers_are_waited_for(
 
 @pytest.fixture
 def spent(db: None) -> None:
-    """Tenant a has used up the time it may wait."""
+    """Exhaust tenant a's waiting time budget."""
     RateBucket.objects.create(key="waiting:tenant:a", tokens=0, updated_at=timezone.now())
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("request_of", [send_test, create, move])
-def test_a_refused_request_may_be_repeated_with_its_key(
+def test_rejected_request_can_reuse_idempotency_key(
     mine: Api, spent: None, request_of: Callable[[Endpoint], tuple[str, str, Any]]
 ) -> None:
     method, path, body = request_of(rows.endpoint("a"))
@@ -175,7 +175,7 @@ def test_a_refused_request_may_be_repeated_with_its_key(
 
 
 @pytest.mark.django_db
-def test_a_url_that_is_refused_frees_the_key_though_time_was_spent(mine: Api) -> None:
+def test_rejected_url_releases_key_despite_wait_charge(mine: Api) -> None:
     refused = {"url": "https://x.hooks.test:9999/", "events": ["*"]}
     assert mine.post("/webhooks", refused, HTTP_IDEMPOTENCY_KEY="k").status_code == 400
     assert RateBucket.objects.filter(key="waiting:tenant:a").exists()

@@ -1,4 +1,4 @@
-"""Every path that names something, with somebody else's and with nobody's id: one and the same answer."""
+"""Every route returns the same response for an out-of-scope ID as for one that does not exist."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -94,14 +94,14 @@ def without_id(response: Any) -> bytes:
     return json.dumps(body).encode()
 
 
-def test_the_walk_is_the_api() -> None:
+def test_all_routes_are_covered() -> None:
     assert {path.split("/")[1] for _, path, _ in WALK} == set(PREFIXES)
     assert {method for method, _, _ in WALK} == {"GET", "POST", "PATCH", "DELETE"}
     assert set(VALID_BODIES) <= {operation for _, _, operation in WALK}
 
 
 @each_operation
-def test_foreign_and_missing_are_one(
+def test_out_of_scope_and_missing_ids_are_indistinguishable(
     api: Callable[..., Api], owned: Owned, method: str, path: str, operation: str
 ) -> None:
     body, foreign = body_of(method, operation), owned.of(path)
@@ -147,18 +147,18 @@ def test_a_partner_reaches_its_tenants(
         return
     body = {"description": "x"} if method == "PATCH" else {} if method == "POST" else None
     response = api("partner:p").send(method, path.format(id=owned.of(path)[0]), body)
-    # Some need more than an empty body, or call the receiver; none says that there is no such thing.
+    # Some operations need a body or call the receiver, but none returns a 404.
     assert response.status_code != 404
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_lists_show_strangers_nothing(api: Callable[..., Api], owned: Owned, path: str) -> None:
+def test_lists_exclude_other_scopes(api: Callable[..., Api], owned: Owned, path: str) -> None:
     (webhook,) = owned.ids["webhooks"]
     filters = {"tenant_id": "a", "webhook_id": webhook, "target_id": webhook}
     assert api("tenant:a").get(path).json()["data"]
     for scope in STRANGERS:
         found = api(scope).get(path).json()["data"]
-        # A stranger's own key was made by somebody, and that is all it finds.
+        # Another tenant sees only the audit entry for the creation of its own key.
         assert {row["target"]["type"] for row in found} <= {"api_key"}
         assert not any(row["tenant_id"] == "a" for row in found)
         for name in filters.keys() & LISTS[path]:
@@ -175,14 +175,14 @@ def test_lists_keep_the_environments_apart(api: Callable[..., Api], owned: Owned
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_filters_by_what_is_missing_and_by_nonsense(api: Callable[..., Api], owned: Owned, path: str) -> None:
+def test_filters_with_unknown_and_malformed_values(api: Callable[..., Api], owned: Owned, path: str) -> None:
     mine = api("tenant:a")
     for name in {"tenant_id", "webhook_id", "target_id"} & LISTS[path]:
         for given in ("b", "whk_x", f"whk_{ULID}", "ä", "%", "' OR 1=1 --"):
             assert mine.get(path, {name: given}).json()["data"] == []
 
 
-def test_without_a_key_nothing_is_told_apart(owned: Owned) -> None:
+def test_unauthenticated_responses_do_not_reveal_existence(owned: Owned) -> None:
     for method, path, _ in WALK:
         answers = {
             without_id(Api().send(method, path.format(id=given), None)) for given in (*owned.of(path), "x")

@@ -1,4 +1,4 @@
-"""Order, rate, policy and a URL that has to prove itself, as clients of the API meet them."""
+"""Ordering, rate limits, policies and unproven URLs in the API."""
 
 from typing import Any
 
@@ -45,7 +45,7 @@ def test_create_and_read(mine: Api) -> None:
         ({"policy": "quick", "ordering": "none"}, ("none", 1)),
     ],
 )
-def test_what_is_left_out_the_policy_says(mine: Api, given: Any, shown: Any) -> None:
+def test_omitted_values_come_from_policy(mine: Api, given: Any, shown: Any) -> None:
     made = mine.post("/webhooks", {**BODY, **given}).json()
     assert (made["ordering"], made["max_in_flight"]) == shown
 
@@ -66,7 +66,7 @@ def test_what_is_left_out_the_policy_says(mine: Api, given: Any, shown: Any) -> 
         ({"policy_overrides": {"total_timeout": 61}}, "policy_overrides/total_timeout"),
     ],
 )
-def test_what_is_refused_is_named(mine: Api, given: Any, path: str) -> None:
+def test_errors_identify_invalid_fields(mine: Api, given: Any, path: str) -> None:
     endpoint = rows.endpoint()
     assert list(errors(mine.post("/webhooks", {**BODY, **given}))) == [path]
     assert list(errors(mine.patch(f"/webhooks/{endpoint.public_id}", given))) == [path]
@@ -74,24 +74,24 @@ def test_what_is_refused_is_named(mine: Api, given: Any, path: str) -> None:
 
 @pytest.mark.parametrize("part", ["auto_disable", "breaker"])
 @pytest.mark.parametrize("value", [True, 5, 0, "false", [], None])
-def test_what_is_neither_an_object_nor_false(mine: Api, part: str, value: Any) -> None:
+def test_override_must_be_object_or_false(mine: Api, part: str, value: Any) -> None:
     refused = mine.post("/webhooks", {**BODY, "policy_overrides": {part: value}})
     assert errors(refused) == {f"policy_overrides/{part}": "Must be a JSON object or false."}
 
 
 @pytest.mark.parametrize("literal", [b"NaN", b"Infinity", b"1e400"])
-def test_numbers_that_are_none(mine: Api, literal: bytes) -> None:
+def test_invalid_numbers(mine: Api, literal: bytes) -> None:
     body = b'{"url": "%s", "events": ["*"], "rate_limit": {"per_second": %s}}' % (URL.encode(), literal)
     assert mine.post("/webhooks", body).status_code == 400
 
 
-def test_a_rate_without_burst_is_filled_in(mine: Api) -> None:
+def test_burst_has_a_default(mine: Api) -> None:
     made = mine.post("/webhooks", {**BODY, "rate_limit": {"per_second": 0.5}}).json()
     assert made["rate_limit"] == {"per_second": 0.5, "burst": 1.0}
     assert mine.patch(f"/webhooks/{made['id']}", {"rate_limit": None}).json()["rate_limit"] is None
 
 
-def test_a_policy_of_the_operators_own(mine: Api, settings: Any) -> None:
+def test_custom_policy(mine: Api, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "POLICIES": {"patient": {"base": "strict"}}}
     assert mine.post("/webhooks", {**BODY, "policy": "patient"}).json()["policy"] == "patient"
 
@@ -106,7 +106,7 @@ def test_breaker_and_warning_are_shown(mine: Api) -> None:
     assert mine.post(f"{path}/resume").json()["breaker"] == "closed"
 
 
-def test_the_document_has_every_override_that_core_knows() -> None:
+def test_document_lists_every_policy_override() -> None:
     with pytest.raises(Fault, match="expected one of") as caught:
         with_overrides(STANDARD, {"nope": 1})
     known = caught.value.message.partition("expected one of ")[2].split(", ")
@@ -114,14 +114,16 @@ def test_the_document_has_every_override_that_core_knows() -> None:
 
 
 @pytest.mark.parametrize("part", ["auto_disable", "breaker"])
-def test_and_every_part_of_those_that_are_objects(part: str) -> None:
+def test_document_lists_every_nested_override(part: str) -> None:
     with pytest.raises(Fault, match="expected one of") as caught:
         with_overrides(STANDARD, {part: {"nope": 1}})
     known = caught.value.message.partition("expected one of ")[2].split(", ")
     assert set(PolicyOverrides().fields[part].shape().fields) == set(known)
 
 
-def test_a_new_url_proves_itself_by_a_test(mine: Api, settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_successful_test_event_proves_new_url(
+    mine: Api, settings: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "URL_CHANGE": "disable"}
     path = f"/webhooks/{rows.endpoint().public_id}"
     moved = mine.patch(path, {"url": "https://y.hooks.test/"}).json()

@@ -1,4 +1,4 @@
-"""Webhooks: create, read, change, delete, and what their answers show."""
+"""Creating, retrieving, updating and deleting endpoints."""
 
 import re
 from collections.abc import Callable
@@ -21,7 +21,7 @@ BODY = {"url": URL, "events": ["order.*", "user.created"]}
 HEADERS = [{"name": "X-Plain", "value": "seen"}, {"name": "X-Key", "value": "hidden-7", "secret": True}]
 
 
-def test_create_with_little(mine: Api) -> None:
+def test_create_with_required_fields(mine: Api) -> None:
     response = mine.post("/webhooks", BODY)
     assert response.status_code == 201
     assert response["Cache-Control"] == "no-store"
@@ -67,7 +67,7 @@ def test_create_with_little(mine: Api) -> None:
     }
 
 
-def test_create_with_everything(mine: Api) -> None:
+def test_create_with_all_fields(mine: Api) -> None:
     fields = {
         "identity_ids": ["u1"],
         "description": "mine",
@@ -88,37 +88,37 @@ def test_create_with_everything(mine: Api) -> None:
     ]
 
 
-def test_an_empty_list_of_events_is_nothing_and_not_everything(mine: Api) -> None:
+def test_empty_event_list_matches_nothing(mine: Api) -> None:
     assert mine.post("/webhooks", {**BODY, "events": []}).json()["events"] == []
     assert errors(mine.post("/webhooks", {"url": URL})) == {"events": "This field is required."}
 
 
-def test_the_same_url_twice_is_told(mine: Api) -> None:
+def test_duplicate_url_is_reported(mine: Api) -> None:
     first = mine.post("/webhooks", BODY).json()["id"]
     again = {**BODY, "url": URL.replace("x.hooks.test", "X.hooks.TEST:443")}
     assert mine.post("/webhooks", again).json()["same_url"] == [first]
 
 
-def test_what_may_be_a_slip_is_told(api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_likely_mistakes_produce_warnings(api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
     operator = api("platform")
     monkeypatch.setattr(catalogue, "_types", {})
     Tenant.objects.create(pk="globex")
     slips = {**BODY, "events": ["order.payed", "orders.*"], "tenant_id": "Globex"}
-    assert [told[:12] for told in operator.post("/webhooks", slips).json()["warnings"]] == ["No tenant an"]
+    assert [told[:12] for told in operator.post("/webhooks", slips).json()["warnings"]] == ["The tenant I"]
     catalogue.event_type("order.paid")
     assert operator.post("/webhooks", slips).json()["warnings"] == [
         'No known event type is "order.payed". Did you mean "order.paid"?',
         'No known event type is "orders.*". Did you mean "order.paid"?',
-        'No tenant and no event so far has the id "Globex". Upper and lower case count.',
+        'The tenant ID "Globex" matches no known tenant or event. IDs are case-sensitive.',
     ]
     Tenant.objects.create(pk="6f9619ff-8b86-d011-b42d-00c04fc964ff")
     told = operator.post("/webhooks", {**BODY, "tenant_id": "6F9619FF-8B86-D011-B42D-00C04FC964FF"}).json()
-    assert told["warnings"][-1].endswith("Upper and lower case count.")
+    assert told["warnings"][-1].endswith("IDs are case-sensitive.")
     right = {**BODY, "events": ["order.*", "order.paid", "webhook.disabled"], "tenant_id": "globex"}
     assert operator.post("/webhooks", right).json()["warnings"] == []
 
 
-def test_a_patch_that_changes_no_place_searches_no_deliveries(
+def test_patch_with_same_destination_does_not_query_deliveries(
     mine: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(catalogue, "_types", {})
@@ -134,7 +134,7 @@ BY_HAND: list[Any] = [7, "x", [], {}, [7], ["X-A: 1"], {"X-A": "1"}, [{"value": 
 
 
 @pytest.mark.parametrize("name", ["headers", "policy_overrides", "rate_limit", "events", "identity_ids"])
-def test_a_row_written_by_hand_spoils_no_list_and_can_be_mended(mine: Api, name: str) -> None:
+def test_manually_edited_row_can_be_listed_and_fixed(mine: Api, name: str) -> None:
     right = mine.get(f"/webhooks/{rows.endpoint().public_id}").json()[name]
     odd = rows.endpoint()
     for value in (Value(None, JSONField()), *BY_HAND):
@@ -148,7 +148,7 @@ def test_a_row_written_by_hand_spoils_no_list_and_can_be_mended(mine: Api, name:
         assert (getattr(mended, name), mended.misshapen) == (right, []), value
 
 
-def test_the_limit(mine: Api, api: Callable[..., Api], settings: Any) -> None:
+def test_webhook_count_limit(mine: Api, api: Callable[..., Api], settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 1}
     assert mine.post("/webhooks", BODY).status_code == 201
     response = mine.post("/webhooks", BODY)
@@ -160,13 +160,13 @@ def test_the_limit(mine: Api, api: Callable[..., Api], settings: Any) -> None:
 
 
 @pytest.mark.parametrize("url", ["https://x.hooks.test:22/", "https://billing.internal/"])
-def test_customers_are_told_of_no_settings(mine: Api, url: str) -> None:
+def test_customer_errors_do_not_mention_settings(mine: Api, url: str) -> None:
     [(field, message)] = errors(mine.post("/webhooks", {**BODY, "url": url})).items()
     assert field == "url"
     assert not re.search("[A-Z]{3,}_", message)
 
 
-def test_a_text_where_a_list_belongs_is_answered_with_an_example(mine: Api) -> None:
+def test_string_instead_of_list_gets_an_example(mine: Api) -> None:
     wrong = {"url": URL, "events": "order.*", "headers": {"X-Team": "blue"}, "identity_ids": "42"}
     assert errors(mine.post("/webhooks", wrong)) == {
         "events": 'Must be a list such as ["order.*"].',
@@ -187,7 +187,7 @@ def test_a_text_where_a_list_belongs_is_answered_with_an_example(mine: Api) -> N
         ("platform", {"partner_id": "q"}, ("partner", None, "q")),
     ],
 )
-def test_whose_it_becomes(api: Callable[..., Api], scope: str, body: Any, owner: Any) -> None:
+def test_owner_of_new_webhook(api: Callable[..., Api], scope: str, body: Any, owner: Any) -> None:
     made = api(scope).post("/webhooks", {**BODY, **body}).json()
     assert (made["scope"], made["tenant_id"], made["partner_id"]) == owner
 
@@ -202,13 +202,13 @@ def test_whose_it_becomes(api: Callable[..., Api], scope: str, body: Any, owner:
         ("partner:p", {"partner_id": "q"}, "partner_not_found"),
     ],
 )
-def test_for_nobody_else(api: Callable[..., Api], scope: str, body: Any, code: str) -> None:
+def test_cannot_create_outside_scope(api: Callable[..., Api], scope: str, body: Any, code: str) -> None:
     response = api(scope).post("/webhooks", {**BODY, **body})
     assert (response.status_code, response.json()["code"]) == (404, code)
     assert not Endpoint.objects.exists()
 
 
-def test_a_key_of_one_environment_sees_only_that(api: Callable[..., Api]) -> None:
+def test_key_sees_only_its_environment(api: Callable[..., Api]) -> None:
     live, test = api(), api(environment="test")
     made = test.post("/webhooks", BODY).json()
     assert made["environment"] == "test"
@@ -247,7 +247,7 @@ def test_rotate_too_often(mine: Api) -> None:
     assert codes[-1] == 409
 
 
-def test_change(mine: Api) -> None:
+def test_update(mine: Api) -> None:
     endpoint = rows.endpoint(identity_ids=["u1"], headers=HEADERS)
     path = f"/webhooks/{endpoint.public_id}"
     changes = {
@@ -268,7 +268,7 @@ def test_change(mine: Api) -> None:
     assert mine.get(path).json() == changed
 
 
-def test_a_change_touches_nothing_else(mine: Api) -> None:
+def test_update_preserves_other_fields(mine: Api) -> None:
     path = f"/webhooks/{rows.endpoint(description='kept').public_id}"
     before = mine.get(path).json()
     after = mine.patch(path, {"max_in_flight": 3}).json()
@@ -285,7 +285,7 @@ def test_enable_and_disable(mine: Api) -> None:
 
 
 @pytest.mark.parametrize("body", [{}, {"retarget_pending": True}, None])
-def test_a_change_of_nothing(mine: Api, body: Any) -> None:
+def test_empty_update(mine: Api, body: Any) -> None:
     path = f"/webhooks/{rows.endpoint().public_id}"
     assert errors(mine.patch(path, body)) == {"": "Must contain at least one field to change."}
 
@@ -299,12 +299,12 @@ def test_a_change_of_nothing(mine: Api, body: Any) -> None:
         ("paused", "pause"),
     ],
 )
-def test_what_a_change_cannot_do_says_what_can(mine: Api, name: str, hint: str) -> None:
+def test_immutable_field_error_suggests_alternative(mine: Api, name: str, hint: str) -> None:
     path = f"/webhooks/{rows.endpoint().public_id}"
     assert hint in errors(mine.patch(path, {name: "a"}))[name]
 
 
-def test_a_new_url_waits_for_open_deliveries(mine: Api) -> None:
+def test_url_change_with_pending_deliveries(mine: Api) -> None:
     endpoint = rows.endpoint()
     rows.delivery(endpoint)
     path, url = f"/webhooks/{endpoint.public_id}", "https://y.hooks.test/"
@@ -317,13 +317,13 @@ def test_a_new_url_waits_for_open_deliveries(mine: Api) -> None:
 @pytest.mark.parametrize(
     "url", ["http://x.hooks.test/", "https://10.0.0.1/", "https://u:p@x.hooks.test/", "x"]
 )
-def test_a_url_that_must_not_be_called(mine: Api, url: str) -> None:
+def test_blocked_url(mine: Api, url: str) -> None:
     response = mine.post("/webhooks", {**BODY, "url": url})
     assert set(errors(response)) == {"url"}
     assert "10.0.0.1" not in response.content.decode()
 
 
-def test_every_fault_in_one_answer(mine: Api) -> None:
+def test_all_errors_are_reported_together(mine: Api) -> None:
     body = {"url": "x", "events": ["no spaces"], "headers": [{"name": "Host", "value": "x"}]}
     assert set(errors(mine.post("/webhooks", body))) == {"url", "events/0", "headers/0/name"}
 
@@ -344,7 +344,7 @@ def test_delete(mine: Api) -> None:
     assert mine.get("/webhooks").json() == {"data": [], "next_cursor": None}
 
 
-def test_the_url_may_be_longer_than_the_column_only_in_an_error(mine: Api) -> None:
+def test_overlong_url_is_rejected(mine: Api) -> None:
     response = mine.post("/webhooks", {**BODY, "url": "https://x.hooks.test/" + "r" * 9000})
     assert "2048" in errors(response)["url"]
 

@@ -1,4 +1,4 @@
-"""Client certificates, private authorities and OAuth clients: kept sealed, refused when useless."""
+"""Validation and encrypted storage of client certificates, private CAs and OAuth clients."""
 
 import datetime
 from collections.abc import Iterator
@@ -61,7 +61,7 @@ def config(path: str) -> EndpointConfig:
 
 @pytest.fixture
 def path(mine: Api) -> str:
-    """Of a webhook that has all of it."""
+    """Set up an endpoint that uses all of these options."""
     made = mine.post("/webhooks", {"url": "https://x.hooks.test/in", "events": ["*"], "authentication": ALL})
     assert made.status_code == 201, made.json()
     return f"/webhooks/{made.json()['id']}"
@@ -87,7 +87,7 @@ def test_secrets_are_used_and_never_shown(mine: Api, path: str) -> None:
     assert "PRIVATE KEY" not in repr(used)
 
 
-def test_what_is_left_out_stays(mine: Api, path: str) -> None:
+def test_omitted_values_are_kept(mine: Api, path: str) -> None:
     before = config(path)
     shown = mine.get(path).json()["authentication"]
     kept = {
@@ -154,14 +154,14 @@ def encrypted() -> dict[str, str]:
         ({"basic": {}}, "basic"),
     ],
 )
-def test_what_could_not_work_is_refused(mine: Api, given: dict[str, Any], at: str) -> None:
+def test_unusable_credentials_are_rejected(mine: Api, given: dict[str, Any], at: str) -> None:
     before = rows.snapshot()
     wanted = {"url": "https://x.hooks.test/in", "events": ["*"], "authentication": given}
     assert list(errors(mine.post("/webhooks", wanted))) == [f"authentication/{at}"]
     assert rows.snapshot() == before
 
 
-def test_they_are_resealed_and_deleted_with_the_webhook(mine: Api, path: str, settings: Any) -> None:
+def test_credentials_are_reencrypted_and_deleted_with_webhook(mine: Api, path: str, settings: Any) -> None:
     before, keys = config(path), settings.WEBHOOKS["MASTER_KEYS"]
     new = "A" * 43 + "="
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new, *keys]}

@@ -1,8 +1,7 @@
-"""How the requests of schemathesis get past the door: hooks, loaded by its own process alone.
+"""Hooks that help Schemathesis requests pass initial validation. Only its subprocess loads them.
 
-It makes ids, keys and values up, and repeats them. Sent so, most requests say nothing of the code behind the
-first check: the id is nobody's, the key belongs to another request, no host has that name. What could be
-replaced is left as it was now and then, and what breaks the schema always is.
+Generated requests mostly fail early on an unknown ID, a reused idempotency key or an unresolvable host. These
+hooks usually substitute working values, but never replace a value that violates the schema.
 """
 
 import atexit
@@ -18,17 +17,17 @@ from typing import Any, Final
 import schemathesis
 from schemathesis.core.parameters import ParameterLocation
 
-# Written by the test: noun of a path -> ids of rows that are there.
+# Input from the test: existing IDs by resource type.
 IDS: Final = Path("ids.json")
-# Written for it: status -> how many answers had it.
+# Output for the test: response counts by status.
 ANSWERS: Final = Path("answers.json")
-# One request in so many is left as it was made up.
+# One in this many requests is left unchanged.
 LEFT: Final = 8
 KEY: Final = re.compile("[!-~](?:[ -~]{0,253}[!-~])?")
-# Methods that get webhooks without open deliveries, which nothing else is done to.
+# These methods use separate endpoints that have no pending deliveries.
 SPARED: Final = ("PATCH", "DELETE")
 NOUN: Final = re.compile(r"/v1/(\w+)/\{id\}")
-# What a value of the schema is replaced with where it would be refused for what no schema can say.
+# Replacements for values that match the schema but would fail other validation.
 POSSIBLE: Final[dict[str, Any]] = {
     "url": "https://hooks.example.com/in",
     "tenant_id": "a",
@@ -71,14 +70,14 @@ _ids: dict[str, Iterator[str]] = {}
 
 @schemathesis.hook
 def before_load_schema(context: Any, raw_schema: dict[str, Any]) -> None:
-    """Read the ids; and try the many values of a policy at POST alone: PATCH reads them the same way."""
+    """Load the IDs. Policy values are tested only with POST, because PATCH parses them the same way."""
     _ids.update({noun: cycle(ids) for noun, ids in json.loads(IDS.read_text()).items()})
     del raw_schema["components"]["schemas"]["PatchedWebhookUpdate"]["properties"]["policy_overrides"]
 
 
 @schemathesis.hook
 def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
-    """Replace what would end the request before it is looked at."""
+    """Replace values that would make the request fail early."""
     number = next(_numbers)
     _take_new_key(case.headers, number)
     if number % LEFT:
@@ -91,14 +90,14 @@ def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
 
 @schemathesis.hook
 def after_call(context: Any, case: Any, response: Any) -> None:
-    """Count the answer."""
+    """Count the response."""
     if not _answers:
         atexit.register(lambda: ANSWERS.write_text(json.dumps(_answers)))
     _answers[response.status_code] += 1
 
 
 def _take_new_key(headers: Any, number: int) -> None:
-    """Send no right key twice, but each as it is once."""
+    """Send each valid idempotency key unchanged once, and never reuse it."""
     key = headers.get("Idempotency-Key", "")
     if key in _sent and KEY.fullmatch(key):
         headers["Idempotency-Key"] = f"call-{number}"
@@ -112,7 +111,7 @@ def _name_a_row(case: Any) -> None:
 
 
 def _make_possible(value: Any) -> None:
-    """Replace members, however deep, without turning a wrong one into a right one."""
+    """Replace fields recursively without making an invalid value valid."""
     if isinstance(value, list):
         for each in value:
             _make_possible(each)
@@ -138,12 +137,12 @@ def _possible(name: str, given: Any) -> Any:
 
 
 def _leave_out(members: dict[str, Any]) -> None:
-    """Drop a made-up cursor, and a partner beside a tenant."""
+    """Drop a generated cursor, and drop the partner if a tenant is also set."""
     for name in ("cursor", "partner_id"):
         if _is_short(members.get(name)):
             del members[name]
 
 
 def _is_short(value: Any) -> bool:
-    """Whether it is a string as the schema wants it everywhere."""
+    """Return whether the value meets the schema's general rules for strings."""
     return isinstance(value, str) and 0 < len(value) <= 64

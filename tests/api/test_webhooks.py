@@ -107,8 +107,8 @@ def test_likely_mistakes_produce_warnings(api: Callable[..., Api], monkeypatch: 
     assert [told[:12] for told in operator.post("/webhooks", slips).json()["warnings"]] == ["The tenant I"]
     catalogue.event_type("order.paid")
     assert operator.post("/webhooks", slips).json()["warnings"] == [
-        'No known event type is "order.payed". Did you mean "order.paid"?',
-        'No known event type is "orders.*". Did you mean "order.paid"?',
+        'Unknown event type "order.payed". Did you mean "order.paid"?',
+        'Unknown event type "orders.*". Did you mean "order.paid"?',
         'The tenant ID "Globex" matches no known tenant or event. IDs are case-sensitive.',
     ]
     Tenant.objects.create(pk="6f9619ff-8b86-d011-b42d-00c04fc964ff")
@@ -264,7 +264,7 @@ def test_update(mine: Api) -> None:
     changed = mine.patch(path, changes).json()
     shown = {**changes, "description": "", "disabled_reason": "manual"}
     assert {name: changed[name] for name in shown} == shown
-    assert changed.pop("warnings") == ["It has no event types, so it receives nothing."]
+    assert changed.pop("warnings") == ["No event types are selected, so this webhook receives no events."]
     assert mine.get(path).json() == changed
 
 

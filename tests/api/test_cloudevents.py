@@ -1,4 +1,4 @@
-"""CloudEvents 1.0.2 as they come in: structured, binary, as a batch; and what is refused of them."""
+"""Ingestion and validation of CloudEvents 1.0.2 in structured, binary and batch mode."""
 
 import json
 from typing import Any
@@ -60,7 +60,7 @@ def entry() -> OutboxEntry:
     return OutboxEntry.objects.get()
 
 
-def test_structured_with_everything(mine: Api) -> None:
+def test_structured_event_with_all_attributes(mine: Api) -> None:
     response = structured(mine, ALL)
     assert response.status_code == 202
     assert response.json() == {"id": entry().event_id, "sequence": 1, "created": True}
@@ -84,15 +84,15 @@ def test_structured_media_types(mine: Api, kind: str) -> None:
     assert structured(mine, EVENT, kind).status_code == 202
 
 
-def test_source_and_id_say_which_event_it_is(mine: Api) -> None:
+def test_source_and_id_identify_the_event(mine: Api) -> None:
     first, again = structured(mine, EVENT).json(), structured(mine, {**EVENT, "data": {}}).json()
     assert (again["id"], again["created"]) == (first["id"], False)
     others = [{**EVENT, "source": "/shop/two"}, {**EVENT, "source": "/shop/on", "id": "e" + EVENT["id"]}]
     assert all(structured(mine, each).json()["created"] for each in others)
 
 
-def test_headers_of_a_structured_event_say_nothing(mine: Api) -> None:
-    """HB-4: all attributes are in the body."""
+def test_structured_mode_ignores_ce_headers(mine: Api) -> None:
+    """In structured mode, all attributes come from the body."""
     assert structured(mine, EVENT, HTTP_CE_TYPE="other.type", HTTP_CE_ID="%zz").status_code == 202
     assert entry().type == "order.paid"
 
@@ -120,12 +120,12 @@ def test_values_of_headers_are_decoded(mine: Api, header: str, subject: str) -> 
     assert entry().subject == subject
 
 
-def test_binary_and_structured_are_one_event(mine: Api) -> None:
+def test_event_is_deduplicated_across_modes(mine: Api) -> None:
     assert binary(mine, {}, **REQUIRED).json()["created"] is True
     assert structured(mine, {**REQUIRED, "data": {}}).json()["created"] is False
 
 
-def test_binary_data_is_json_unless_it_says_else(mine: Api) -> None:
+def test_binary_data_defaults_to_json(mine: Api) -> None:
     assert binary(mine, {"n": 1}, "", **REQUIRED).status_code == 202
     assert binary(mine, {"n": 1}, "text/plain", **REQUIRED).status_code == 415
     assert binary(mine, b"<", "", **REQUIRED).status_code == 400
@@ -137,16 +137,16 @@ def test_binary_without_data(mine: Api) -> None:
     assert json.loads(bytes(entry().body))["data"] == {}
 
 
-def test_a_binary_event_that_lacks_an_attribute_says_so(mine: Api) -> None:
+def test_binary_event_reports_missing_attribute(mine: Api) -> None:
     assert set(errors(binary(mine, {}, type="order.paid"))) == {"specversion", "id", "source"}
 
 
-def test_other_headers_make_no_cloudevent(mine: Api) -> None:
+def test_other_headers_do_not_select_binary_mode(mine: Api) -> None:
     plain = {"type": "order.paid", "data": {}}
     assert mine.post("/events", plain, HTTP_CE_TRACEPARENT="00-x").status_code == 202
 
 
-def test_what_the_official_library_sends(mine: Api) -> None:
+def test_official_sdk_requests_are_accepted(mine: Api) -> None:
     made = CloudEvent({**REQUIRED, "subject": 'é % "x"', "tenantid": "a"}, {"n": 1})
     message = to_structured_event(made)
     assert mine.send("POST", "/events", message.body, message.headers["content-type"]).status_code == 202
@@ -178,14 +178,14 @@ def test_a_batch(mine: Api) -> None:
         ({"type": "not a type"}, "1/type"),
     ],
 )
-def test_a_bad_one_of_a_batch_is_named(mine: Api, bad: Any, path: str) -> None:
+def test_invalid_event_in_batch_is_identified(mine: Api, bad: Any, path: str) -> None:
     response = structured(mine, [EVENT, {**EVENT, "id": "2", **bad}], BATCH)
     assert list(errors(response)) == [path]
     assert not OutboxEntry.objects.exists()
 
 
 @pytest.mark.parametrize("body", [EVENT, [EVENT, 5], ["x"], "x", None, [EVENT] * 501])
-def test_what_is_no_batch(mine: Api, body: Any) -> None:
+def test_malformed_batch_is_rejected(mine: Api, body: Any) -> None:
     assert structured(mine, json.dumps(body).encode(), BATCH).status_code == 400
     assert not OutboxEntry.objects.exists()
 
@@ -197,7 +197,7 @@ def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
         response = structured(mine, put(ALL, path, value))
         if put(ALL, path, value) == ALL:
             continue
-        # An attribute that is null is one that is not there.
+        # A null attribute is treated as absent.
         if value is None and path[0] not in required and path[0] not in ("ownerkind", "ownerid"):
             continue
         assert response.status_code == 400, (path, value)
@@ -234,7 +234,7 @@ def test_every_wrong_value_of_every_attribute(mine: Api) -> None:
         ({"type": "order paid"}, "type"),
     ],
 )
-def test_what_an_event_must_not_say(mine: Api, change: Any, path: str) -> None:
+def test_invalid_events_are_rejected(mine: Api, change: Any, path: str) -> None:
     response = structured(mine, {**EVENT, **change})
     assert response.status_code == 400
     assert list(errors(response)) == [path]
@@ -245,7 +245,7 @@ def test_what_an_event_must_not_say(mine: Api, change: Any, path: str) -> None:
     "extra",
     [{"traceparent": "00-a-b-01"}, {"sequence": 5}, {"sampled": True}, {"x1": None, "subject": None}],
 )
-def test_extensions_are_left_aside(mine: Api, extra: Any) -> None:
+def test_unknown_extensions_are_ignored(mine: Api, extra: Any) -> None:
     assert structured(mine, {**EVENT, **extra}).status_code == 202
 
 
@@ -253,7 +253,7 @@ NOT_KEPT = {"source": "/not-kept", "dataschema": "https://not-kept.example/1", "
 
 
 def test_unsupported_attributes_are_not_stored(mine: Api) -> None:
-    """Taken in every form, and told: the schema, the operation and the reference say what is left out."""
+    """Unsupported attributes are accepted in every mode, but are not stored."""
     event = {**EVENT, **NOT_KEPT}
     assert structured(mine, event).status_code == 202
     assert structured(mine, [{**event, "id": "2"}], BATCH).status_code == 202
@@ -263,18 +263,18 @@ def test_unsupported_attributes_are_not_stored(mine: Api) -> None:
     assert "not-kept" not in "".join(bodies)
 
 
-def test_somebody_elses_tenant(mine: Api) -> None:
+def test_out_of_scope_tenant_is_rejected(mine: Api) -> None:
     response = structured(mine, {**EVENT, "tenantid": "b"})
     assert (response.status_code, response.json()["code"]) == (404, "tenant_not_found")
 
 
-def test_other_paths_take_no_cloudevents(mine: Api) -> None:
+def test_other_routes_reject_cloudevents(mine: Api) -> None:
     for path in ("/events/batch", "/webhooks"):
         assert mine.send("POST", path, EVENT, STRUCTURED).status_code == 415
     assert structured(mine, "<e/>", "application/cloudevents+xml").status_code == 415
 
 
-def test_headers_count_for_the_idempotency_key(mine: Api) -> None:
+def test_idempotency_fingerprint_includes_ce_headers(mine: Api) -> None:
     key = {"HTTP_IDEMPOTENCY_KEY": "k"}
     first = mine.send(
         "POST",

@@ -60,7 +60,7 @@ def member(*groups: str) -> Client:
     return client
 
 
-def test_members_read_and_admins_manage_what_is_their_companys(host: None) -> None:
+def test_members_read_and_admins_manage_their_company(host: None) -> None:
     admin, reader, other = member("company:1", "admins"), member("company:1"), member("company:4")
     made = Api(client=admin).post("/webhooks", BODY)
     assert (made.status_code, made.json()["tenant_id"]) == (201, "1")
@@ -71,12 +71,12 @@ def test_members_read_and_admins_manage_what_is_their_companys(host: None) -> No
     assert Api(client=other).get(f"/webhooks/{made.json()['id']}").status_code == 404
 
 
-def test_who_has_no_company_or_two_is_nobody(host: None) -> None:
+def test_user_without_exactly_one_company_is_rejected(host: None) -> None:
     for client in (Client(), member(), member("company:1", "company:2")):
         assert Api(client=client).get("/webhooks").status_code == 401
 
 
-def test_keys_and_staff_still_have_their_ways_in(host: None, api: Any, admin_client: Client) -> None:
+def test_api_keys_and_staff_sessions_still_work(host: None, api: Any, admin_client: Client) -> None:
     key = api("tenant:9")
     key.client = member("company:1")
     rows.endpoint("1")
@@ -84,7 +84,7 @@ def test_keys_and_staff_still_have_their_ways_in(host: None, api: Any, admin_cli
     assert len(Api(client=admin_client).get("/webhooks").json()["data"]) == 1
 
 
-def test_the_tenancy_answers_what_is_asked(host: None) -> None:
+def test_tenancy_lookups(host: None) -> None:
     assert [partner_of("default", each) for each in ("1", "2", "nobody")] == ["big", None, None]
     assert [days_of("1"), days_of("2"), days_of("nobody"), days_of(None)] == [7, 30, 30, 30]
     asked = [("1", None), ("2", None), ("3", None), (None, "big"), (None, "blocked"), (None, None)]

@@ -211,7 +211,7 @@ def test_occurred_at_lies_within_the_tenants_own_retention(own: int, age: int, t
     if taken:
         assert emit("order.paid", {}, tenant="acme", occurred_at=moment).created
     else:
-        with pytest.raises(InvalidEvent, match=f"within {own} days back"):
+        with pytest.raises(InvalidEvent, match=f"at most {own} days in the past"):
             emit("order.paid", {}, tenant="acme", occurred_at=moment)
 
 

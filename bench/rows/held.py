@@ -15,10 +15,10 @@ from bench.results import Result, at_most
 from bench.rows import Run
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import EndpointState
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.pipeline.record.write import give_back
-from webhooks_app.worker import loop, tick
+from webhooks_app.pipeline.record.write import release_lease
+from webhooks_app.worker import polling, tick
 
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30
@@ -83,7 +83,7 @@ def _times(name: str, work: Callable[[], float]) -> dict[str, float]:
 
 def _look() -> float:
     started = time.perf_counter()
-    loop.look("default")
+    polling.poll_database("default")
     return time.perf_counter() - started
 
 
@@ -95,8 +95,8 @@ def _tick() -> float:
 
 def _lease(ids: list[int]) -> float:
     now, started = db_now("default"), time.perf_counter()
-    held = claim_deliveries("default", Room(1_000, 1_000), now, ids)
+    held = claim_deliveries("default", Capacity(1_000, 1_000), now, ids)
     spent = time.perf_counter() - started
-    if held.units:
-        give_back("default", held)
+    if held.groups:
+        release_lease("default", held)
     return spent

@@ -145,7 +145,7 @@ def test_a_copy_is_never_fanned_out_and_never_replayed():
     anew(row, original)
     copy = Event.objects.get(replay_of=original.pk)
     with reading("default") as tx:
-        assert not read_unfanned(tx, 1, given_up=False)
+        assert not read_unfanned(tx, 1, exhausted=False)
     assert anew(row, copy) == anew(other, copy, webhook_id="same") == 0
     assert replay(OPERATOR, other, since=timezone.now() - DAY).queued == 1
 

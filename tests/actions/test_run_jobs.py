@@ -155,7 +155,7 @@ def test_batches_rest_beside_live_work_and_only_then(monkeypatch):
     run_jobs(rest=rests.append)
     assert set(rests) == {0.0}
     rests.clear()
-    pace.saw_live()
+    pace.record_live_traffic()
     recovery(endpoint_with_dead(10))
     run_jobs(rest=rests.append)
     assert rests

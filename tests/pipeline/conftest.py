@@ -12,7 +12,7 @@ from tests.patience import PATIENCE
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import backoff, publisher
-from webhooks_app.pipeline.fan_out import batch
+from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.worker import loop, throttle
 
 from .receiver import Receiver
@@ -71,7 +71,7 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> Wakes:
 def from_the_start() -> Iterator[None]:
     """Let no test's tenants be in the middle of their turns for the next one."""
     yield
-    batch._after.clear()
+    inline_state.outbox_cursors.clear()
     backoff.clear_all()
 
 

@@ -12,12 +12,12 @@ from tests.patience import PATIENCE
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.base import carry_out
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import Room
-from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, begin
+from webhooks_app.pipeline.admission import Capacity
+from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, prepare_sending
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.write import Recorded
-from webhooks_app.pipeline.send import Configs, post
-from webhooks_app.pipeline.work import Lease, Unit
+from webhooks_app.pipeline.send import ConfigCache, post
+from webhooks_app.pipeline.work import Lease, SendGroup
 from webhooks_app.worker import inline
 from webhooks_app.worker import tick as ticks
 
@@ -73,7 +73,7 @@ def waiting(endpoint: Endpoint, count: int = 1, **values: Any) -> list[Delivery]
 
 def claim(*endpoints: Endpoint, senders: int = 1_000, cautious: int | None = None) -> Lease:
     """Lease what is due at these endpoints."""
-    room = Room(senders, senders if cautious is None else cautious)
+    room = Capacity(senders, senders if cautious is None else cautious)
     return claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(endpoints))
 
 
@@ -90,16 +90,18 @@ def claimed(lease: Lease) -> dict[int, int]:
     return counts
 
 
-def send(held: Lease, *, configs: Configs | None = None, stopping: bool = False) -> Callable[[], Recorded]:
+def send(
+    held: Lease, *, configs: ConfigCache | None = None, stopping: bool = False
+) -> Callable[[], Recorded]:
     """Send what a lease holds, or give it back because the process stops; the returned function records."""
-    configs = configs or Configs()
-    sending = begin(ALIAS, held, configs)
-    for steps in sending.works(configs, lambda: stopping):
+    configs = configs or ConfigCache()
+    sending = prepare_sending(ALIAS, held, configs)
+    for steps in sending.iter_send_steps(configs, lambda: stopping):
         carry_out(steps, post)
     return lambda: sending.record(ALIAS)
 
 
-def send_unit(sending: InFlight, unit: Unit, configs: Configs, *, stopping: bool = False) -> None:
+def send_unit(sending: InFlight, unit: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
     """Send a unit, and wait for its answers."""
     carry_out(sending.send(unit, configs.get(unit[0].endpoint_id), lambda: stopping), post)
 

@@ -42,7 +42,7 @@ def ids_of(rows: Sequence[Delivery]) -> list[str]:
 
 def units_of(held: Lease) -> list[list[int]]:
     """Return the keys of the deliveries in each unit of a lease."""
-    return [[job.id for job in unit] for unit in held.units]
+    return [[job.id for job in unit] for unit in held.groups]
 
 
 def crowd(endpoint: Endpoint, lane: str, count: int) -> None:

@@ -93,7 +93,7 @@ class Scenario:
         endpoint, _ = create_endpoint(
             f"https://r{len(self.responses)}.hooks.test/",
             [choice(list(FILTERS))],
-            tenant,
+            ... if tenant is None else tenant,
             environment=choice(ENVIRONMENTS),
             policy=choice(("standard", "strict", "exponential", "quick")),
             ordering=choice(("none", "none", "fifo")),

@@ -186,10 +186,10 @@ def test_what_left_before_it_opened_moves_nothing(policy: str, answer: Any, rece
     waiting(endpoint, 40)
     receiver.script(endpoint, *[FAILED] * 30, answer)
     early = claim(endpoint)
-    send(replace(early, units=early.units[:30]))()
+    send(replace(early, units=early.groups[:30]))()
     assert breaker_of(endpoint) == "open"
     before = health_of(endpoint)
-    send(replace(early, units=early.units[30:31]))()
+    send(replace(early, units=early.groups[30:31]))()
     assert health_of(endpoint) == before
     assert Attempt.objects.count() == 31
 
@@ -298,7 +298,7 @@ def test_probes_of_several_lanes_are_their_heads(policy: str, receiver: Receiver
     assert found
     assert found == [row.pk for row in heads[: len(found)]]
     assert len(found) <= PROBES[policy]
-    assert all(len(unit) == 1 for unit in held.units)
+    assert all(len(unit) == 1 for unit in held.groups)
     for _ in range(20):
         send(held)()
         set_state(endpoint, probe_at=None)

@@ -104,7 +104,7 @@ def test_a_ping_without_a_sender_waits_a_moment(room: dict[str, int], clock: Clo
     """To look again at once would be in vain, as fast as the broker can."""
     endpoint = opened()
     held = claim(endpoint, **room)
-    assert (held.units, held.more) == ((), False)
+    assert (held.groups, held.more) == ((), False)
     assert next_look(endpoint, held) == pytest.approx(0.1)
 
 

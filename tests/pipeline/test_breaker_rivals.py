@@ -16,7 +16,7 @@ from tests.patience import PATIENCE
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Event
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.work import Lease
 from webhooks_app.signals import breaker_changed, endpoint_disabled
@@ -149,7 +149,7 @@ def test_one_success_among_rival_probes_closes_it_once(receiver: Receiver):
 
 
 def _part(held: Lease, place: int) -> Lease:
-    return replace(held, units=held.units[place : place + 1])
+    return replace(held, units=held.groups[place : place + 1])
 
 
 def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):
@@ -240,6 +240,6 @@ def test_a_crowd_around_a_flapping_receiver_loses_nothing(receiver: Receiver, cl
 
 def test_eight_workers_probe_once():
     endpoint = opened("strict")
-    held = in_threads(*[partial(claim_deliveries, ALIAS, Room(10, 10), timezone.now())] * 8)
-    assert [unit[0].endpoint_id for each in held for unit in each.units] == [endpoint.pk]
+    held = in_threads(*[partial(claim_deliveries, ALIAS, Capacity(10, 10), timezone.now())] * 8)
+    assert [unit[0].endpoint_id for each in held for unit in each.groups] == [endpoint.pk]
     assert timezone.now() - state_of(endpoint).breaker_at < timedelta(minutes=5)

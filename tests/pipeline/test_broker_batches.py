@@ -12,7 +12,7 @@ from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import BATCH_IN_ALL
+from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
 
 from .driving import attempt, claim, claimed, waiting
 from .factories import EndpointFactory
@@ -38,11 +38,11 @@ def queue(**values: object) -> Endpoint:
 @pytest.mark.parametrize("values", [{}, {"tenant_id": None}])
 def test_one_request_takes_a_whole_lease(values: dict[str, object]):
     endpoint = queue(max_in_flight=2, **values)
-    waiting(endpoint, BATCH_IN_ALL + 50)
-    assert [len(unit) for unit in claim(endpoint).units] == [BATCH_IN_ALL]
-    assert [len(unit) for unit in claim(endpoint).units] == [50], "while the first is on its way"
+    waiting(endpoint, MAX_LEASE_SIZE + 50)
+    assert [len(unit) for unit in claim(endpoint).groups] == [MAX_LEASE_SIZE]
+    assert [len(unit) for unit in claim(endpoint).groups] == [50], "while the first is on its way"
     waiting(endpoint)
-    assert not claim(endpoint).units, "two are as many as it may have"
+    assert not claim(endpoint).groups, "two are as many as it may have"
 
 
 def test_a_new_broker_gets_few_events_first(receiver: Receiver):
@@ -57,19 +57,19 @@ def test_a_new_broker_gets_few_events_first(receiver: Receiver):
 
 def test_endpoints_share_evenly():
     broker, https = queue(), EndpointFactory(state__window=100)
-    waiting(broker, BATCH_IN_ALL)
+    waiting(broker, MAX_LEASE_SIZE)
     waiting(https, 30)
-    assert claimed(claim(broker, https)) == {https.pk: 30, broker.pk: BATCH_IN_ALL // 2}
+    assert claimed(claim(broker, https)) == {https.pk: 30, broker.pk: MAX_LEASE_SIZE // 2}
 
 
 def test_priorities_have_their_shares():
     endpoint = queue()
-    rows = waiting(endpoint, 2 * BATCH_IN_ALL)
+    rows = waiting(endpoint, 2 * MAX_LEASE_SIZE)
     for priority, some in enumerate((rows[:150], rows[150:300], rows[300:])):
         Delivery.objects.filter(pk__in=[row.pk for row in some]).update(priority=priority)
-    (unit,) = claim(endpoint).units
+    (unit,) = claim(endpoint).groups
     counts = [sum(each.priority == priority for each in unit) for priority in (0, 1, 2)]
-    assert counts == [0.7 * BATCH_IN_ALL, 0.2 * BATCH_IN_ALL, 0.1 * BATCH_IN_ALL]
+    assert counts == [0.7 * MAX_LEASE_SIZE, 0.2 * MAX_LEASE_SIZE, 0.1 * MAX_LEASE_SIZE]
 
 
 def test_lanes_go_beside_each_other_and_what_has_no_order(

@@ -12,7 +12,7 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint
 from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.record.attempts import BEGINNING, FIRST
+from webhooks_app.pipeline.record.attempts import BEGINNING, DETAILED_ATTEMPTS
 from webhooks_app.worker import inline
 
 from .breakers import opened
@@ -43,9 +43,13 @@ def test_of_failures_the_first_and_the_last_keep_their_replies(receiver: Receive
     receiver.always(endpoint, reply(500, body=b"x" * LARGE, server="x"))
     attempts(endpoint, 7)
     assert Delivery.objects.get(pk=first.pk).state == "exhausted"
-    assert sizes(first) == sizes(second) == [LARGE] + [BEGINNING] * (FIRST - 1) + [0] * 3 + [BEGINNING]
+    assert (
+        sizes(first)
+        == sizes(second)
+        == [LARGE] + [BEGINNING] * (DETAILED_ATTEMPTS - 1) + [0] * 3 + [BEGINNING]
+    )
     told = [bool(row.reply_headers) for row in attempts_of(first)]
-    assert told == [True] * FIRST + [False] * 3 + [True]
+    assert told == [True] * DETAILED_ATTEMPTS + [False] * 3 + [True]
 
 
 @pytest.mark.pg

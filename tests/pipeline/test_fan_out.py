@@ -12,7 +12,7 @@ from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import match
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_own
-from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.worker import inline
 
 from .conftest import Wakes
@@ -58,7 +58,7 @@ def test_an_event_that_nobody_wants_is_done_with():
     assert Event.objects.get().fanned_out_at is not None
     assert OutboxEntry.objects.get().dispatched_at is not None
     assert not Delivery.objects.exists()
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
 
 
 def test_positions_in_a_lane_follow_the_outbox():
@@ -182,7 +182,7 @@ def test_a_second_fan_out_makes_nothing_twice():
     OutboxEntry.objects.update(dispatched_at=None)
     inline.fan_out()
     assert (Event.objects.count(), Delivery.objects.count()) == (3, 3)
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
 
 
 def test_a_lower_key_that_commits_later_is_not_missed():
@@ -207,7 +207,7 @@ def test_a_batch_ends_at_its_number_of_events(monkeypatch: pytest.MonkeyPatch):
 
 
 def small_batches(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    monkeypatch.setattr(fan_out, "plan", lambda items, found: match.plan(items, found, size))
+    monkeypatch.setattr(fan_out, "plan_batch", lambda items, found: match.plan_batch(items, found, size))
 
 
 def test_a_batch_ends_at_its_number_of_deliveries(monkeypatch: pytest.MonkeyPatch):
@@ -231,13 +231,13 @@ def test_an_event_with_more_endpoints_than_a_batch_is_cut_and_goes_on(monkeypatc
     assert receivers() == set(keys_of(endpoints[:3]))
     assert Event.objects.get().fanned_out_at is None
     assert OutboxEntry.objects.filter(dispatched_at__isnull=False).count() == 0
-    assert has_waiting(ALIAS)
+    assert has_pending_entries(ALIAS)
     second = fan_out_batch(ALIAS, ALIAS)
     assert second.endpoint_ids == set(keys_of(endpoints[3:6]))
     inline.fan_out()
     assert Delivery.objects.count() == 16
     assert Event.objects.filter(fanned_out_at__isnull=True).count() == 0
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
 
 
 def test_a_cut_event_goes_on_behind_an_endpoint_that_vanished(monkeypatch: pytest.MonkeyPatch):
@@ -297,7 +297,7 @@ def test_two_at_once_make_nothing_twice_and_lose_nothing():
 
     def run() -> int:
         done = 0
-        while has_waiting(ALIAS):
+        while has_pending_entries(ALIAS):
             done += fan_out_batch(ALIAS, ALIAS).events
         return done
 

@@ -15,7 +15,8 @@ from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import entries, match
 from webhooks_app.pipeline.fan_out.batch import FanOutResult, fan_out_batch
-from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.pipeline.fan_out.entries import has_pending_entries
+from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.worker import inline
 
 from .driving import ALIAS, committed, in_threads
@@ -28,10 +29,12 @@ pytestmark = pytest.mark.django_db
 def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Make batches small: events, deliveries and tenants at most."""
 
-    def change(events: int, *, deliveries: int = 5_000, tenants: int = entries.TENANTS) -> None:
+    def change(events: int, *, deliveries: int = 5_000, tenants: int = entries.MAX_TENANTS) -> None:
         monkeypatch.setattr(fan_out, "MAX_EVENTS", events)
-        monkeypatch.setattr(fan_out, "plan", lambda items, found: match.plan(items, found, deliveries))
-        monkeypatch.setattr(entries, "TENANTS", tenants)
+        monkeypatch.setattr(
+            fan_out, "plan_batch", lambda items, found: match.plan_batch(items, found, deliveries)
+        )
+        monkeypatch.setattr(entries, "MAX_TENANTS", tenants)
 
     return change
 
@@ -42,7 +45,7 @@ def batch() -> FanOutResult:
 
 def batches() -> Iterator[FanOutResult]:
     """Fan out batch after batch until nothing waits."""
-    while has_waiting(ALIAS):
+    while has_pending_entries(ALIAS):
         done = batch()
         assert done.events, "a batch without events, and yet some wait"
         yield done
@@ -115,7 +118,7 @@ def test_shares_that_nobody_needs_pass_on(limit: Callable[..., None]):
     ],
 )
 def test_shares(wanted: dict[str | None, int], limit: int, shares: dict[str | None, int]):
-    assert entries.divide(wanted, limit) == shares
+    assert entries.divide_fairly(wanted, limit) == shares
 
 
 def test_entries_without_tenant_are_one_tenants(limit: Callable[..., None]):
@@ -155,7 +158,7 @@ def test_more_tenants_than_a_batch_has_turns_for():
         with transaction.atomic():
             for tenant in tenants:
                 emit("order.paid", {}, tenant=tenant)
-    for _ in range(math.ceil(len(tenants) / entries.TENANTS)):
+    for _ in range(math.ceil(len(tenants) / entries.MAX_TENANTS)):
         batch()
     assert tenants_of(indexed()).keys() == set(tenants)
     assert sum(1 for _ in batches()) <= 3
@@ -207,7 +210,7 @@ def test_whoever_starts_in_the_middle_says_that_there_is_more(limit: Callable[..
     limit(7)
     for tenant in "abc":
         emit_for(tenant, 3)
-    fan_out._after[ALIAS] = "b"
+    inline_state.outbox_cursors[ALIAS] = "b"
     done = batch()
     assert (done.events, done.more) == (3, True)
 
@@ -219,7 +222,7 @@ def test_a_full_batch_says_that_there_is_more_whatever_comes_behind(limit: Calla
     emit_for("a", type="order.unwanted")
     assert batch().more
     assert not batch().more
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
 
 
 @pytest.mark.parametrize("after", [None, "", "b", "nobody", "zzz"])
@@ -227,13 +230,13 @@ def test_wherever_it_starts_nothing_is_left_out(after: str | None, limit: Callab
     limit(7)
     for tenant in ("a", "b", None, "c"):
         emit_for(tenant, 6)
-    fan_out._after[ALIAS] = after
+    inline_state.outbox_cursors[ALIAS] = after
     assert sum(done.events for done in batches()) == 24
     assert batch() == FanOutResult()
     emit_for("a", 3)
-    fan_out._after[ALIAS] = after
+    inline_state.outbox_cursors[ALIAS] = after
     inline.fan_out()
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
 
 
 def test_what_commits_late_in_a_backlog_is_not_skipped(limit: Callable[..., None]):
@@ -260,7 +263,7 @@ def test_what_commits_while_shares_are_counted_breaks_no_order(
     emit_for("b", 20)
     hidden = OutboxEntry.objects.filter(event_id__in=[ref.id for ref in early])
     hidden.update(dispatched_at=timezone.now())
-    real = entries._found
+    real = entries._count_by_tenant
 
     def found(*values: Any, **options: Any) -> Any:
         wanted = real(*values, **options)
@@ -269,7 +272,7 @@ def test_what_commits_while_shares_are_counted_breaks_no_order(
         return wanted
 
     with monkeypatch.context() as patch:
-        patch.setattr(entries, "_found", found)
+        patch.setattr(entries, "_count_by_tenant", found)
         batch()
     list(batches())
     rows = Delivery.objects.filter(event__owner_id="1").order_by("pk").select_related("event")
@@ -288,7 +291,7 @@ def test_another_databases_tenants_take_turns_too(limit: Callable[..., None], co
     assert Delivery.objects.filter(endpoint=mine).count() == 1
     assert OutboxEntry.objects.using("second").filter(dispatched_at=None).count() == 41
     inline.fan_out()
-    assert not has_waiting("second")
+    assert not has_pending_entries("second")
 
 
 @committed
@@ -304,7 +307,7 @@ def test_two_at_once_in_a_backlog_make_nothing_twice_and_keep_the_order(limit: C
 
     def run() -> int:
         done = 0
-        while has_waiting(ALIAS):
+        while has_pending_entries(ALIAS):
             done += len(batch().dispatched)
         return done
 
@@ -347,7 +350,7 @@ def test_sqlite_reads_what_waits_by_its_index(limit: Callable[..., None]):
 
     with connection.execute_wrapper(wrap):
         inline.fan_out()
-        has_waiting(ALIAS)
+        has_pending_entries(ALIAS)
     assert len(asked) > 8
     with connection.cursor() as cursor:
         for sql, params in asked:

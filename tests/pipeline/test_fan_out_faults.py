@@ -14,10 +14,11 @@ from webhooks_app.models import Delivery, Event, OutboxEntry
 from webhooks_app.pipeline import send
 from webhooks_app.pipeline.fan_out import batch, entries
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
-from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.pipeline.fan_out.entries import has_pending_entries
+from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.signals import entry_set_aside
 from webhooks_app.worker import inline, tick
-from webhooks_app.worker.polling import look
+from webhooks_app.worker.polling import poll_database
 
 from .conftest import Clock
 from .driving import ALIAS, attempts_of, check_books, committed_in_both, next_look, run_path
@@ -83,9 +84,9 @@ def test_an_entry_that_raises_is_set_aside_after_three_tries(
         inline.fan_out()
         assert OutboxEntry.objects.get().failures == failures
     assert OutboxEntry.objects.get().set_aside_at is not None
-    assert not has_waiting(ALIAS)
+    assert not has_pending_entries(ALIAS)
     assert told == [(bad.id, ALIAS)]
-    assert "set aside after 3 failed fan-outs" in caplog.text
+    assert "was quarantined after 3 failed fan-outs" in caplog.text
     inline.fan_out()
     assert OutboxEntry.objects.get().failures == 3
     entry_set_aside.disconnect(listen)
@@ -115,8 +116,8 @@ def test_several_that_raise_are_counted_though_nobody_else_passes(
     for tries in (1, 2, 3):
         inline.fan_out()
         assert failures() == [tries] * 3
-    assert not has_waiting(ALIAS)
-    assert caplog.text.count("is set aside after 3 failed fan-outs") == 3
+    assert not has_pending_entries(ALIAS)
+    assert caplog.text.count("was quarantined after 3 failed fan-outs") == 3
 
 
 @pytest.mark.django_db
@@ -177,7 +178,7 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
     mine = EndpointFactory(tenant_id="a")
     emit_for("z", 9)
     emit_for("a", 9)
-    batch._after[ALIAS] = "b"
+    inline_state.outbox_cursors[ALIAS] = "b"
     while fan_out_batch(ALIAS, ALIAS).more:
         pass
     assert Delivery.objects.filter(endpoint=mine).count() == 9
@@ -188,8 +189,8 @@ def test_one_by_one_is_still_the_order_of_the_outbox(
     poison: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ):
     """Also for an event with more endpoints than a batch: it ends before the next one begins."""
-    real = batch.plan
-    monkeypatch.setattr(batch, "plan", lambda items, found: real(items, found, 2))
+    real = batch.plan_batch
+    monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     endpoints = EndpointFactory.create_batch(5, tenant_id=None)
     refs = [ref for tenant in ("b", "a", None, "b", "a") for ref in emit_for(tenant)]
     poison(refs[2].id)
@@ -211,8 +212,8 @@ def test_the_same_id_from_another_row_is_set_aside_and_told(caplog: pytest.LogCa
     inline.fan_out()
     assert OutboxEntry.objects.get(event_id="mine").set_aside_at is not None
     assert set(Event.objects.values_list("public_id", flat=True)) == {"mine", "next"}
-    assert "another event has its id" in caplog.text
-    assert not has_waiting(ALIAS)
+    assert "another event has its ID" in caplog.text
+    assert not has_pending_entries(ALIAS)
     assert ref.id == "mine"
 
 
@@ -240,8 +241,8 @@ def test_entries_of_both_databases_are_delivered(receiver: Receiver):
     run_path()
     assert sorted(receiver.ids()) == sorted(ref.id for ref in refs)
     assert set(Event.objects.values_list("outbox_alias", flat=True)) == {"default", "second"}
-    assert not has_waiting("default")
-    assert not has_waiting("second")
+    assert not has_pending_entries("default")
+    assert not has_pending_entries("second")
     bodies = {bytes(entry.body) for entry in OutboxEntry.objects.using("second")}
     assert bodies <= {request.body for request in receiver.requests}
     check_books()
@@ -258,8 +259,8 @@ def test_the_same_id_from_another_database_is_set_aside(receiver: Receiver, capl
     assert sorted(receiver.ids()) == ["mine", "next"]
     assert OutboxEntry.objects.using("second").get(event_id="mine").set_aside_at is not None
     assert OutboxEntry.objects.get(event_id="mine").set_aside_at is None
-    assert "outbox second is set aside" in caplog.text
-    assert not has_waiting("second")
+    assert "outbox second was quarantined" in caplog.text
+    assert not has_pending_entries("second")
 
 
 @in_both
@@ -297,12 +298,12 @@ def test_a_crash_between_the_two_commits_makes_nothing_twice(
         patch.setattr(batch, "mark_dispatched", crash)
         with pytest.raises(Crash):
             inline.fan_out()
-    assert has_waiting("second")
+    assert has_pending_entries("second")
     assert Delivery.objects.count() == 3
     Delivery.objects.update(state="delivered", due_at=None, finished_at=timezone.now())
     EndpointFactory(tenant_id=endpoint.tenant_id)  # made after the events; it gets them by replay only
     run_path()
-    assert not has_waiting("second")
+    assert not has_pending_entries("second")
     assert (Event.objects.count(), Delivery.objects.count()) == (len(refs), 3)
     assert not receiver.requests
 
@@ -310,15 +311,15 @@ def test_a_crash_between_the_two_commits_makes_nothing_twice(
 @in_both
 @pytest.mark.usefixtures("both")
 def test_a_cut_event_of_the_other_database_goes_on(monkeypatch: pytest.MonkeyPatch):
-    real = batch.plan
-    monkeypatch.setattr(batch, "plan", lambda items, found: real(items, found, 2))
+    real = batch.plan_batch
+    monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     EndpointFactory.create_batch(5, tenant_id="acme")
     emit_for("acme", using="second")
     for expected in (2, 4, 5):
-        assert has_waiting("second")
+        assert has_pending_entries("second")
         fan_out_batch(ALIAS, "second")
         assert Delivery.objects.count() == expected
-    assert not has_waiting("second")
+    assert not has_pending_entries("second")
 
 
 def fails(alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -434,8 +435,8 @@ def test_a_lost_connection_to_the_other_database_is_dialled_anew(
 def test_a_look_survives_a_lost_connection_to_the_other_database(lose: Callable[[str], None]):
     emit_for("acme", using="second")
     lose("second")
-    look(ALIAS)
-    assert look(ALIAS).outboxes == ["second"]
+    poll_database(ALIAS)
+    assert poll_database(ALIAS).outboxes == ["second"]
 
 
 @committed_in_both

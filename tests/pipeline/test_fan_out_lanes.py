@@ -131,8 +131,8 @@ def test_the_schedule_starts_with_the_recording(outbox: str, configure: Callable
 
 def test_rows_go_in_by_parts(monkeypatch: pytest.MonkeyPatch):
     """A batch may hold more rows than a statement has parameters for."""
-    assert write.ROWS * len(write._COLUMN_TYPES) + 2 < 32_766
-    monkeypatch.setattr(write, "ROWS", 4)
+    assert write.ROWS_PER_STATEMENT * len(write._COLUMN_TYPES) + 2 < 32_766
+    monkeypatch.setattr(write, "ROWS_PER_STATEMENT", 4)
     endpoints = EndpointFactory.create_batch(3, tenant_id="acme", ordering="fifo")
     emit_for("acme", 5)
     inline.fan_out()
@@ -141,8 +141,8 @@ def test_rows_go_in_by_parts(monkeypatch: pytest.MonkeyPatch):
 
 
 def test_a_cut_event_keeps_its_lanes(monkeypatch: pytest.MonkeyPatch):
-    real: Any = batch.plan
-    monkeypatch.setattr(batch, "plan", lambda items, found: real(items, found, 2))
+    real: Any = batch.plan_batch
+    monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     endpoints = EndpointFactory.create_batch(5, tenant_id="acme", ordering="subject")
     emit_for("acme", 2, owner=ORDER)
     inline.fan_out()

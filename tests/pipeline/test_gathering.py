@@ -20,12 +20,12 @@ from webhooks_app.destinations.kinds import batches_of
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.lease import objects
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
-from webhooks_app.pipeline.ordering import CHAIN
-from webhooks_app.pipeline.send import Configs, post
+from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
+from webhooks_app.pipeline.send import ConfigCache, post
 from webhooks_app.worker import inline
 
 from .breakers import breaker_of, opened
@@ -68,13 +68,13 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
     waiting(endpoint, 3)
     run_path()
     assert memory.records_in("heap") == []
-    assert next_look(endpoint, claim(endpoint)) == objects.LOOK_EVERY
+    assert next_look(endpoint, claim(endpoint)) == objects.BUFFER_POLL_SECONDS
     clock.advance(seconds=SECONDS - 5)
     waiting(endpoint)
     run_path()
     assert memory.records_in("heap") == []
     clock.advance(seconds=6)
-    assert [len(unit) for unit in claim(endpoint).units] == [4]
+    assert [len(unit) for unit in claim(endpoint).groups] == [4]
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
@@ -91,8 +91,8 @@ def test_a_batch_is_one_request_in_flight(receiver: Receiver):
     endpoint = heap(max_in_flight=1)
     waiting(endpoint, 2 * MOST)
     held = claim(endpoint)
-    assert [len(unit) for unit in held.units] == [MOST]
-    assert not claim(endpoint).units
+    assert [len(unit) for unit in held.groups] == [MOST]
+    assert not claim(endpoint).groups
 
 
 def test_a_url_may_say_that_events_go_at_once(receiver: Receiver):
@@ -140,7 +140,7 @@ def test_nothing_overtakes_a_failure(receiver: Receiver, monkeypatch: pytest.Mon
 
 def test_only_so_many_bytes_are_read_at_once(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap()
-    monkeypatch.setattr(objects, "BATCH_BYTES", 600)
+    monkeypatch.setattr(objects, "MAX_BATCH_BYTES", 600)
     waiting(endpoint, MOST)
     recorded = attempt(endpoint)
     assert 0 < len(recorded.attempts) < MOST
@@ -208,10 +208,10 @@ def test_a_breaker_is_probed_with_a_whole_object(receiver: Receiver, monkeypatch
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 def test_one_lane_can_fill_an_object(monkeypatch: pytest.MonkeyPatch, ordering: str):
-    monkeypatch.setattr(Heap, "most_events", 2 * CHAIN)
+    monkeypatch.setattr(Heap, "most_events", 2 * MAX_GROUP_SIZE)
     endpoint = heap(ordering=ordering)
-    waiting(endpoint, 2 * CHAIN, owner=("order", "1"))
-    assert [len(unit) for unit in claim(endpoint).units] == [2 * CHAIN]
+    waiting(endpoint, 2 * MAX_GROUP_SIZE, owner=("order", "1"))
+    assert [len(unit) for unit in claim(endpoint).groups] == [2 * MAX_GROUP_SIZE]
 
 
 def test_an_object_that_fills_up_later_does_not_wait_for_its_time(clock: Clock):
@@ -232,7 +232,7 @@ def test_what_waits_is_not_read_again_for_each_new_event():
     alarm = EndpointState.objects.get().next_at
     emit_for(endpoint)
     with CaptureQueriesContext(connection) as queries:
-        done = fan_out_batch(ALIAS, ALIAS, lambda states: claim_due(states, Room(10, 10)))
+        done = fan_out_batch(ALIAS, ALIAS, lambda states: claim_due(states, Capacity(10, 10)))
     assert done.lease is not None
     assert [each["sql"] for each in queries if "FROM webhooks_app_delivery" in each["sql"]] == []
     assert EndpointState.objects.get().next_at == alarm
@@ -252,13 +252,13 @@ def test_a_replayed_event_has_left_its_old_object(clock: Clock, monkeypatch: pyt
 
 def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.MonkeyPatch):
     """Else a crash in between would leave a part of it, to be written again under another name."""
-    monkeypatch.setattr(in_flight, "FULL", 2)
-    endpoint, configs, counts = heap(), Configs(), list[int]()
+    monkeypatch.setattr(in_flight, "RECORD_BATCH_SIZE", 2)
+    endpoint, configs, counts = heap(), ConfigCache(), list[int]()
     waiting(endpoint, MOST)
-    sending = in_flight.begin(
+    sending = in_flight.prepare_sending(
         ALIAS, claim(endpoint), configs, lambda each: counts.append(len(each.record(ALIAS).attempts))
     )
-    for steps in sending.works(configs, lambda: False):
+    for steps in sending.iter_send_steps(configs, lambda: False):
         carry_out(steps, post)
     assert counts == [MOST]
 
@@ -270,7 +270,7 @@ def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
 ):
     chance, endpoint = Random(seed), heap(ordering=ordering)
     if seed % 2:
-        monkeypatch.setattr(objects, "BATCH_BYTES", 700)
+        monkeypatch.setattr(objects, "MAX_BATCH_BYTES", 700)
     answers = [chance.random() < 0.5 for _ in range(10)]
     written, rows = written_to(monkeypatch, *answers), list[Delivery]()
     for turn in range(25):
@@ -318,15 +318,15 @@ def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch:
 
 
 def test_buckets_follow_each_other_without_a_rest_and_past_those_without_senders():
-    endpoints, room = [heap() for _ in range(4 * objects.AT_ONCE)], Room(40, 40)
+    endpoints, room = [heap() for _ in range(4 * objects.MAX_BUFFERS_PER_LEASE)], Capacity(40, 40)
     for endpoint in endpoints:
         waiting(endpoint, MOST)
-    for endpoint in endpoints[: 2 * objects.AT_ONCE]:
-        room.held[endpoint.tenant_id, None] = 200
+    for endpoint in endpoints[: 2 * objects.MAX_BUFFERS_PER_LEASE]:
+        room.used_by_owner[endpoint.tenant_id, None] = 200
     leases = [claim_deliveries(ALIAS, room, db_now(ALIAS)) for _ in range(2)]
-    assert [(len(each.units), each.more) for each in leases] == [
-        (objects.AT_ONCE, True),
-        (objects.AT_ONCE, False),
+    assert [(len(each.groups), each.more) for each in leases] == [
+        (objects.MAX_BUFFERS_PER_LEASE, True),
+        (objects.MAX_BUFFERS_PER_LEASE, False),
     ]
 
 

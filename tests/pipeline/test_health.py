@@ -52,7 +52,7 @@ def test_the_window_doubles_up_to_the_cap(receiver: Receiver):
     sizes = []
     for _ in range(5):
         waiting(endpoint, 25)
-        sizes.append(len(claim(endpoint).units))
+        sizes.append(len(claim(endpoint).groups))
         Delivery.objects.update(lease_token=None, lease_until=None)
         EndpointState.objects.update(claims=None)
         attempt(endpoint)
@@ -142,7 +142,7 @@ def test_outcomes_count_in_the_order_in_which_they_came_in(receiver: Receiver):
     waiting(endpoint, 2)
     receiver.script(endpoint, FAILED, OK)
     held = claim(endpoint)
-    send(replace(held, units=held.units[::-1]))()
+    send(replace(held, units=held.groups[::-1]))()
     assert state_of(endpoint).consecutive_failures == 0
 
 
@@ -196,8 +196,8 @@ def test_two_workers_at_the_threshold_disable_once(receiver: Receiver):
     receiver.always(endpoint, FAILED)
     waiting(endpoint, 2)
     first = claim(endpoint)
-    record_first = send(replace(first, units=first.units[:1]))
-    record_second = send(replace(first, units=first.units[1:]))
+    record_first = send(replace(first, units=first.groups[:1]))
+    record_second = send(replace(first, units=first.groups[1:]))
     assert disabled_by(record_first()) == [(endpoint.pk, "failing")]
     assert disabled_by(record_second()) == []
     assert state_of(endpoint).consecutive_failures == 100

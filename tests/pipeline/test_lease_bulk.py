@@ -4,7 +4,7 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.work import Lease
 
@@ -26,7 +26,7 @@ def due(*, live: int = 0, bulk: int = 0, **values: object) -> Endpoint:
 
 
 def take(*endpoints: Endpoint, bulk: int, senders: int = 100, cautious: int = 100) -> Lease:
-    return claim_deliveries(ALIAS, Room(senders, cautious, bulk=bulk), db_now(ALIAS), keys_of(endpoints))
+    return claim_deliveries(ALIAS, Capacity(senders, cautious, bulk=bulk), db_now(ALIAS), keys_of(endpoints))
 
 
 def taken(held: Lease, priority: int) -> int:

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.models import Delivery, Endpoint, EndpointState, OutboxEntry, Partner, Tenant
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease import choice
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.worker import inline
@@ -155,7 +155,7 @@ def test_what_was_not_due_lives_on_when_enabled_again(receiver: Receiver, clock:
 def test_many_deliveries_of_a_dead_endpoint_end_in_portions(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
-    monkeypatch.setattr(choice, "ENDS_AT_ONCE", 4)
+    monkeypatch.setattr(choice, "MAX_FINISHED_PER_LEASE", 4)
     endpoint = EndpointFactory()
     waiting(endpoint, 10)
     set_state(endpoint, enabled=False)
@@ -310,8 +310,8 @@ def test_ended_deliveries_are_never_claimed():
 
 
 def test_unknown_endpoints_are_ignored():
-    assert not claim_deliveries("default", Room(10, 10), timezone.now(), [4711, 4711]).deliveries
-    assert not claim_deliveries("default", Room(10, 10), timezone.now(), []).deliveries
+    assert not claim_deliveries("default", Capacity(10, 10), timezone.now(), [4711, 4711]).deliveries
+    assert not claim_deliveries("default", Capacity(10, 10), timezone.now(), []).deliveries
 
 
 def test_a_place_that_becomes_free_rings_for_who_waits(receiver: Receiver):

@@ -14,7 +14,7 @@ from tests.patience import PATIENCE
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import Room
+from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.in_flight import OutcomesKeptError
 from webhooks_app.pipeline.lease.claim import claim_deliveries as leasing
 
@@ -113,7 +113,7 @@ def test_a_locked_row_does_not_hold_up_the_leases_of_the_others():
     def lease() -> tuple[object, float]:
         locked.wait(PATIENCE)
         started = time.monotonic()
-        held = leasing(ALIAS, Room(10, 10), db_now(ALIAS))
+        held = leasing(ALIAS, Capacity(10, 10), db_now(ALIAS))
         took = time.monotonic() - started
         done.set()
         return held, took

@@ -6,8 +6,8 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.admission import BATCH, BATCH_IN_ALL, Room
-from webhooks_app.pipeline.lease.choice import share, take_turns
+from webhooks_app.pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
+from webhooks_app.pipeline.lease.choice import pick_by_priority, pick_round_robin
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.worker import inline
 
@@ -70,7 +70,7 @@ def test_a_failed_delivery_becomes_a_retry_and_stays_one(receiver: Receiver, clo
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 10])
 def test_even_a_tiny_grant_leaves_nobody_out_for_ever(size: int):
     many = [["live"] * 20, ["retry"] * 20, ["bulk"] * 20]
-    picked = Counter(name for turn in range(1000) for name in share(size, many, turn / 1000))
+    picked = Counter(name for turn in range(1000) for name in pick_by_priority(size, many, turn / 1000))
     assert picked == {"live": 700 * size, "retry": 200 * size, "bulk": 100 * size}
 
 
@@ -79,14 +79,14 @@ def test_a_grant_is_always_used_up(turn: float):
     for counts in [(9, 0, 0), (0, 9, 1), (1, 1, 9), (3, 3, 3)]:
         queues = [[place] * count for place, count in enumerate(counts)]
         for size in range(1, 9):
-            picked = share(size, queues, turn)
+            picked = pick_by_priority(size, queues, turn)
             assert len(picked) == size
             assert all(picked.count(place) <= count for place, count in enumerate(counts))
 
 
 def test_turns():
-    assert take_turns([[1, 1, 1], [2], [3, 3]], 4) == [1, 2, 3, 1]
-    assert take_turns([], 4) == []
+    assert pick_round_robin([[1, 1, 1], [2], [3, 3]], 4) == [1, 2, 3, 1]
+    assert pick_round_robin([], 4) == []
 
 
 def test_every_endpoint_gets_its_turn_beside_a_busy_one():
@@ -104,10 +104,10 @@ def test_a_quick_endpoint_gets_several_for_each_of_its_places():
     rows = waiting(quick, 70)
     held = claim(quick)
     assert [each.endpoint_id for each in held.deliveries] == [quick.pk] * 70
-    assert {len(unit) for unit in held.units} == {3, 4}
-    assert len(held.units) == held.gates[quick.pk].free == 20
-    assert [unit[0].id for unit in held.units] == [row.pk for row in rows[:20]], "the oldest leave first"
-    assert not claim(quick).units, "its places are taken"
+    assert {len(unit) for unit in held.groups} == {3, 4}
+    assert len(held.groups) == held.endpoints[quick.pk].free_slots == 20
+    assert [unit[0].id for unit in held.groups] == [row.pk for row in rows[:20]], "the oldest leave first"
+    assert not claim(quick).groups, "its places are taken"
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_others_get_one_for_each_place(values: dict[str, object]):
     endpoint = EndpointFactory(**{"state__window": 100, "max_in_flight": 20, **values})
     waiting(endpoint, 70)
     held = claim(endpoint)
-    assert len(held.deliveries) == len(held.units) <= 20
+    assert len(held.deliveries) == len(held.groups) <= 20
 
 
 def test_a_failure_within_a_series_gives_the_rest_back_unattempted(receiver: Receiver):
@@ -143,7 +143,7 @@ def test_two_busy_endpoints_share_evenly():
     for endpoint in (one, two):
         waiting(endpoint, 150)
     held = claim(one, two)
-    fair = min(BATCH, BATCH_IN_ALL // 2)
+    fair = min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 2)
     assert claimed(held) == {one.pk: fair, two.pk: fair}
     assert held.more
 
@@ -154,8 +154,8 @@ def test_a_lease_has_a_size():
         waiting(endpoint, 70)
     held = claim(*endpoints)
     counts = claimed(held)
-    assert sum(counts.values()) <= BATCH_IN_ALL
-    assert min(counts.values()) >= 0.9 * min(BATCH, BATCH_IN_ALL // 4)
+    assert sum(counts.values()) <= MAX_LEASE_SIZE
+    assert min(counts.values()) >= 0.9 * min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 4)
     assert held.more
 
 
@@ -191,14 +191,14 @@ def test_no_owner_takes_all_senders(owner: dict[str, str | None]):
 @pytest.mark.parametrize(("window", "webhooks"), [(100, 1), (4, 10)])
 def test_several_owners_together_do_not_take_all_senders_either(window: int, webhooks: int):
     """Each would get a share of what the others leave, until nothing is left for one with a single event."""
-    room = Room(64, 32, kept=4)
+    room = Capacity(64, 32, reserved=4)
     for owner in range(6):
         his = [EndpointFactory(state__window=window, tenant_id=f"hanging-{owner}") for _ in range(webhooks)]
         for endpoint in his:
             waiting(endpoint, 50 // webhooks)
         held = claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(his))
-        for unit in held.units:
-            room.lend(held.gates[unit[0].endpoint_id])
+        for unit in held.groups:
+            room.acquire(held.endpoints[unit[0].endpoint_id])
     other = EndpointFactory(state__window=4)
     waiting(other, 3)
     assert claimed(claim_deliveries(ALIAS, room, db_now(ALIAS), [other.pk])) == {other.pk: 1}
@@ -207,13 +207,13 @@ def test_several_owners_together_do_not_take_all_senders_either(window: int, web
 def test_a_tenant_whose_receivers_hang_leaves_a_sender_to_each_other_of_its_partner():
     umbrella = PartnerFactory()
     tenants = [TenantFactory(partner=umbrella).pk for _ in range(4)]
-    room = Room(64, 64, kept=8)
+    room = Capacity(64, 64, reserved=8)
     his = [open_endpoint(tenant_id=tenants[0]) for _ in range(4)]
     for endpoint in his:
         waiting(endpoint, 20)
     held = claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(his))
-    for unit in held.units:
-        room.lend(held.gates[unit[0].endpoint_id])
+    for unit in held.groups:
+        room.acquire(held.endpoints[unit[0].endpoint_id])
     others = [open_endpoint(tenant_id=each) for each in tenants[1:]]
     for endpoint in others:
         waiting(endpoint, 20)

@@ -12,9 +12,9 @@ from tests.patience import PATIENCE
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.pipeline import requeue
-from webhooks_app.pipeline.in_flight import begin, payloads_of
-from webhooks_app.pipeline.ordering import CHAIN
-from webhooks_app.pipeline.send import Configs
+from webhooks_app.pipeline.in_flight import payloads_of, prepare_sending
+from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
+from webhooks_app.pipeline.send import ConfigCache
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -68,11 +68,11 @@ def test_large_bodies_do_not_wait_in_memory_for_their_turn(receiver: Receiver):
 @pytest.mark.once
 def test_a_chain_goes_out_at_a_time_and_nothing_beside_it(receiver: Receiver):
     endpoint = ordered("fifo")
-    rows = waiting(endpoint, 2 * CHAIN + 7)
+    rows = waiting(endpoint, 2 * MAX_GROUP_SIZE + 7)
     keys = [row.pk for row in rows]
-    for start in (0, CHAIN, 2 * CHAIN):
+    for start in (0, MAX_GROUP_SIZE, 2 * MAX_GROUP_SIZE):
         held = claim(endpoint)
-        assert units_of(held) == [keys[start : start + CHAIN]]
+        assert units_of(held) == [keys[start : start + MAX_GROUP_SIZE]]
         assert not claim(endpoint).deliveries
         check_lanes()
         send(held)()
@@ -175,7 +175,7 @@ def test_expired_rows_end_and_do_not_stop_a_chain(places: list[int], receiver: R
 def test_a_backlog_that_waited_too_long_ends_and_the_rest_is_sent(receiver: Receiver, clock: Clock):
     """More than a chain of rows that are too late, before one that is not."""
     endpoint = ordered("fifo", policy_overrides={"time_to_live": 3600})
-    old = waiting(endpoint, 3 * CHAIN + 1)
+    old = waiting(endpoint, 3 * MAX_GROUP_SIZE + 1)
     clock.advance(hours=2)
     Delivery.objects.update(started_at=timezone.now())
     fresh = waiting(endpoint, 2)
@@ -321,15 +321,15 @@ def test_a_chain_under_way_wakes_nobody_who_waits_for_its_end(receiver: Receiver
     """What is recorded of it frees no place, so a look at the endpoint would be in vain."""
     endpoint = ordered("fifo")
     waiting(endpoint, 3)
-    held, configs, go_on = claim(endpoint), Configs(), threading.Event()
+    held, configs, go_on = claim(endpoint), ConfigCache(), threading.Event()
 
     def hang(_: Any) -> Any:
         assert go_on.wait(PATIENCE)
         return OK
 
     receiver.script(endpoint, OK, OK, hang)
-    sending = begin(ALIAS, held, configs)
-    sender = threading.Thread(target=lambda: send_unit(sending, held.units[0], configs))
+    sending = prepare_sending(ALIAS, held, configs)
+    sender = threading.Thread(target=lambda: send_unit(sending, held.groups[0], configs))
     sender.start()
     until(lambda: sending._open == 1)
     recorded = sending.record(ALIAS)
@@ -356,9 +356,9 @@ def test_what_waits_behind_a_failed_head_does_not_keep_a_worker_busy(receiver: R
 
 def test_a_chain_that_was_full_is_followed_by_the_next(receiver: Receiver):
     endpoint = ordered("fifo")
-    rows = waiting(endpoint, CHAIN + 1)
+    rows = waiting(endpoint, MAX_GROUP_SIZE + 1)
     claim(endpoint)
-    assert len(rows) == CHAIN + 1
+    assert len(rows) == MAX_GROUP_SIZE + 1
 
 
 def test_rows_with_and_without_a_lane_go_side_by_side(receiver: Receiver):

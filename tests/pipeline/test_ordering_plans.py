@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.ordering import CHAIN, PARKED_AT_ONCE
+from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE
 from webhooks_app.worker import inline
 
 from .driving import claim, ringing
@@ -39,14 +39,14 @@ def test_a_lease(held: Endpoint):
     for owner in ("a", "b", "c"):
         owned(held, owner, 3)
     with explained(analyze=True) as plans:
-        assert len(claim(held).units) == 3
+        assert len(claim(held).groups) == 3
     plans.check()
     assert {"webhooks_delivery_due", "webhooks_delivery_lane"} <= plans.indexes()
-    assert plans.most_read(TABLE) <= PARKED_AT_ONCE
+    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
 
 
 def test_a_record_and_what_comes_next(held: Endpoint, receiver: Receiver):
-    rows = owned(held, "a", CHAIN)
+    rows = owned(held, "a", MAX_GROUP_SIZE)
     receiver.script(held, *[reply(200)] * 5, reply(500))
     with explained() as plans:
         inline.deliver([held.pk])
@@ -60,9 +60,9 @@ def test_a_record_and_what_comes_next(held: Endpoint, receiver: Receiver):
 def test_a_retry_of_the_head_takes_a_chain_and_no_more(held: Endpoint):
     Delivery.objects.exclude(due_at=None).update(due_at=timezone.now())
     with explained(analyze=True) as plans:
-        assert len(claim(held).deliveries) == CHAIN
+        assert len(claim(held).deliveries) == MAX_GROUP_SIZE
     plans.check()
-    assert plans.most_read(TABLE) <= PARKED_AT_ONCE
+    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
 
 
 def test_the_tick_does_not_look_at_what_is_parked(held: Endpoint):
@@ -70,17 +70,17 @@ def test_the_tick_does_not_look_at_what_is_parked(held: Endpoint):
         inline.deliver()
         assert ringing() == []
     plans.check()
-    assert plans.most_read(TABLE) <= CHAIN
+    assert plans.most_read(TABLE) <= MAX_GROUP_SIZE
 
 
 def test_a_blocked_strict_lane_is_asked_for_others_by_its_index(held: Endpoint):
     Endpoint.objects.update(ordering="fifo")
     owned(held, "any", 3)
-    assert len(claim(held).units) == 1
+    assert len(claim(held).groups) == 1
     owned(held, "any", 3)
     Endpoint.objects.update(ordering="subject")  # in strict order it has no place, and nothing is read
     with explained(analyze=True) as plans:
         assert not claim(held).deliveries
     plans.check()
     assert any("lane > ''" in each[0] for each in plans.statements)
-    assert plans.most_read(TABLE) <= PARKED_AT_ONCE
+    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE

@@ -9,9 +9,9 @@ from django.utils import timezone
 from webhooks_app.actions.deliveries.cancel import End, end_open
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.models import Delivery, Endpoint, EndpointState
-from webhooks_app.pipeline.admission import BATCH_IN_ALL
+from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
 from webhooks_app.pipeline.lease import choice
-from webhooks_app.pipeline.ordering import CHAIN, PARKED_AT_ONCE
+from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -51,7 +51,7 @@ def test_events_without_an_owner_are_not_ordered():
     endpoint = ordered("subject")
     rows = waiting(endpoint, 3)
     assert [row.lane for row in rows] == [None] * 3
-    assert len(claim(endpoint).units) == 3
+    assert len(claim(endpoint).groups) == 3
 
 
 def test_what_has_no_owner_hides_nobody_who_has_one(receiver: Receiver):
@@ -61,7 +61,7 @@ def test_what_has_no_owner_hides_nobody_who_has_one(receiver: Receiver):
     [row] = owned(endpoint, "any")
     held = claim(endpoint)
     assert [row.pk] in units_of(held)
-    assert len(held.units) == 2
+    assert len(held.groups) == 2
 
 
 def test_owners_of_several_tenants_are_not_taken_for_one(receiver: Receiver):
@@ -69,7 +69,7 @@ def test_owners_of_several_tenants_are_not_taken_for_one(receiver: Receiver):
     for tenant in ("acme", "globex"):
         emit_for(tenant, 2, owner=("order", "1"))
     inline.fan_out()
-    assert len(claim(endpoint).units) == 2
+    assert len(claim(endpoint).groups) == 2
 
 
 def test_many_owners_share_a_lease():
@@ -80,8 +80,8 @@ def test_many_owners_share_a_lease():
     for number in range(20):
         owned(endpoint, str(number), 30)
     held = claim(endpoint)
-    assert len(held.units) == 20
-    assert {len(unit) for unit in held.units} == {BATCH_IN_ALL // 20}
+    assert len(held.groups) == 20
+    assert {len(unit) for unit in held.groups} == {MAX_LEASE_SIZE // 20}
     assert held.more
 
 
@@ -93,12 +93,12 @@ def test_lanes_in_flight_are_bounded_and_each_counts_once(window: int, most: int
     for number in range(5):
         owned(endpoint, str(number), 3)
     first = claim(endpoint)
-    assert [len(unit) for unit in first.units] == [4] * min(window, most)
+    assert [len(unit) for unit in first.groups] == [4] * min(window, most)
     assert not claim(endpoint).deliveries
     assert ringing() == []
     assert send(first)().more
     EndpointState.objects.update(window=window)
-    assert len(claim(endpoint).units) == min(window, most, 5 - len(first.units))
+    assert len(claim(endpoint).groups) == min(window, most, 5 - len(first.groups))
 
 
 def test_a_failing_owner_blocks_itself_alone(receiver: Receiver, clock: Clock):
@@ -129,7 +129,7 @@ def test_ten_thousand_rows_behind_a_blocked_head_hide_nobody(window: int, receiv
     while not (held := claim(endpoint)).deliveries:
         leases += 1
         assert ringing() == [endpoint.pk] or next_look(endpoint) < 0.2
-        assert leases <= 10_000 / PARKED_AT_ONCE + 1
+        assert leases <= 10_000 / MAX_PARKED_PER_LEASE + 1
     send(held)()
     inline.deliver([endpoint.pk])
     assert set(states(others)) == {"delivered"}
@@ -141,20 +141,20 @@ def test_what_comes_into_a_blocked_lane_is_parked_alone(receiver: Receiver):
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
     block(head)
-    crowd(endpoint, head.lane or "", PARKED_AT_ONCE)
+    crowd(endpoint, head.lane or "", MAX_PARKED_PER_LEASE)
     claim(endpoint)
-    assert parked() == PARKED_AT_ONCE
+    assert parked() == MAX_PARKED_PER_LEASE
     owned(endpoint, "blocked")
     claim(endpoint)
-    assert parked() == PARKED_AT_ONCE + 1
+    assert parked() == MAX_PARKED_PER_LEASE + 1
     assert not receiver.requests
 
 
 def test_what_a_dead_worker_held_behind_a_blocked_head_hides_nobody(receiver: Receiver, clock: Clock):
     """Its claims have lapsed; they come due again with the lane, and count as lapsed then."""
     endpoint = ordered("subject", state__window=4)
-    rows = owned(endpoint, "blocked", CHAIN)
-    assert len(claim(endpoint).deliveries) == CHAIN
+    rows = owned(endpoint, "blocked", MAX_GROUP_SIZE)
+    assert len(claim(endpoint).deliveries) == MAX_GROUP_SIZE
     Delivery.objects.filter(pk=rows[0].pk).update(lease_token=None, lease_until=None)
     block(rows[0], hours=1)
     clock.advance(seconds=31)
@@ -163,16 +163,16 @@ def test_what_a_dead_worker_held_behind_a_blocked_head_hides_nobody(receiver: Re
     assert receiver.ids() == ids_of(others)
     clock.advance(hours=1)
     held = claim(endpoint)
-    assert [each.lapses for each in held.deliveries] == [0] + [1] * (CHAIN - 1)
+    assert [each.lapses for each in held.deliveries] == [0] + [1] * (MAX_GROUP_SIZE - 1)
     send(held)()
     assert receiver.ids() == ids_of(others + rows)
 
 
 def test_a_lane_that_is_being_sent_hides_nobody(receiver: Receiver):
     endpoint = ordered("subject", state__window=4)
-    busy = owned(endpoint, "busy", 3 * CHAIN)
+    busy = owned(endpoint, "busy", 3 * MAX_GROUP_SIZE)
     held = claim(endpoint)
-    assert len(held.units) == 1
+    assert len(held.groups) == 1
     others = owned(endpoint, "other", 2)
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)
@@ -268,7 +268,7 @@ def test_the_end_of_an_endpoint_ends_what_is_parked(
     name: str, lanes: int, receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     """A few rows in each transaction, and no end without one."""
-    monkeypatch.setattr(choice, "ENDS_AT_ONCE", 6)
+    monkeypatch.setattr(choice, "MAX_FINISHED_PER_LEASE", 6)
     endpoint = ordered("subject")
     for number in range(lanes):
         rows = owned(endpoint, str(number), 20)

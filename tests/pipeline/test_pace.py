@@ -2,9 +2,15 @@
 
 import pytest
 
-from webhooks_app.pipeline.admission import BATCH_IN_ALL
+from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
 from webhooks_app.worker import throttle as paces
-from webhooks_app.worker.throttle import AT_ONCE, LIVE_FOR, LONGEST_REST, TIMES, Pace
+from webhooks_app.worker.throttle import (
+    DELAY_FACTOR,
+    LIVE_PERIOD_SECONDS,
+    LONGEST_REST,
+    THROTTLED_BULK_LIMIT,
+    BulkThrottle,
+)
 
 
 @pytest.fixture
@@ -16,20 +22,20 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 def test_bulk_work_is_slowed_beside_live_work_only(now: list[float]):
-    pace = Pace()
-    assert (pace.most, pace.rest(5.0)) == (BATCH_IN_ALL, 0)
-    pace.saw_live()
-    assert pace.most == AT_ONCE
-    assert pace.rest(0.01) == pytest.approx(TIMES * 0.01)
-    assert pace.rest(60.0) == LONGEST_REST, "a rest has an end, however long the step was"
+    pace = BulkThrottle()
+    assert (pace.bulk_limit, pace.get_delay(5.0)) == (MAX_LEASE_SIZE, 0)
+    pace.record_live_traffic()
+    assert pace.bulk_limit == THROTTLED_BULK_LIMIT
+    assert pace.get_delay(0.01) == pytest.approx(DELAY_FACTOR * 0.01)
+    assert pace.get_delay(60.0) == LONGEST_REST, "a rest has an end, however long the step was"
 
 
 def test_without_new_events_full_speed_returns_after_some_seconds(now: list[float]):
-    pace = Pace()
-    pace.saw_live()
+    pace = BulkThrottle()
+    pace.record_live_traffic()
     now[0] += 5.0
-    pace.saw_live()
-    now[0] += LIVE_FOR - 1
-    assert pace.is_beside_live
+    pace.record_live_traffic()
+    now[0] += LIVE_PERIOD_SECONDS - 1
+    assert pace.has_live_traffic
     now[0] += 2
-    assert (pace.is_beside_live, pace.most) == (False, BATCH_IN_ALL)
+    assert (pace.has_live_traffic, pace.bulk_limit) == (False, MAX_LEASE_SIZE)

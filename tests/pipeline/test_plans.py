@@ -10,10 +10,10 @@ from webhooks_app.db.transactions import reading
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.ops.doctor.flow import check_outbox
 from webhooks_app.pipeline.fan_out import batch
-from webhooks_app.pipeline.fan_out.entries import has_waiting
+from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.pipeline.totals import add_up
 from webhooks_app.worker import inline, tick
-from webhooks_app.worker.polling import look
+from webhooks_app.worker.polling import poll_database
 
 from .driving import ALIAS, claim, run_path, waiting
 from .factories import EndpointFactory, emit_for
@@ -89,7 +89,7 @@ def test_statistics_of_a_backlog_that_is_gone(
     for tenant in (crowd[0].tenant_id, "the only one", None):
         emit_for(tenant, 4)
     with explained() as plans:
-        assert has_waiting(ALIAS)
+        assert has_pending_entries(ALIAS)
         inline.fan_out()
     plans.check()
     assert "webhooks_app_outboxentry_pkey" not in plans.indexes_read()
@@ -148,7 +148,7 @@ def test_the_look_and_the_tick(crowd: list[Endpoint]):
     EndpointState.objects.filter(pk=crowd[1].pk).update(next_at=None, due_at=None)
     add_up(ALIAS)  # once a minute; it reads the few audit entries of these tests without an index
     with explained() as plans:
-        assert look(ALIAS).next_at is not None
+        assert poll_database(ALIAS).next_at is not None
         tick.tick(ALIAS)
     plans.check()
 

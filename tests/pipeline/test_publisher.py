@@ -58,7 +58,7 @@ class Broker:
 @pytest.fixture
 def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
     fake = Broker()
-    monkeypatch.setattr(publisher, "BACKOFF", 0.02)
+    monkeypatch.setattr(publisher, "RETRY_SECONDS", 0.02)
     yield fake
     fake.open.set()
 
@@ -82,7 +82,10 @@ def test_there_is_a_gap_between_two_messages(broker: Broker):
         time.sleep(0.002)
     assert mine.flush(PATIENCE)
     assert len(broker.times) < 20
-    assert min(after - before for before, after in pairwise(broker.times)) >= publisher.GAP * 0.9
+    assert (
+        min(after - before for before, after in pairwise(broker.times))
+        >= publisher.MIN_INTERVAL_SECONDS * 0.9
+    )
 
 
 @pytest.mark.parametrize("trouble", ["down", "frozen"])
@@ -106,7 +109,7 @@ def test_the_caller_goes_on_at_once(trouble: str, broker: Broker, caplog: pytest
 
 
 def test_a_dead_broker_is_asked_again_after_a_pause_only(broker: Broker, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(publisher, "BACKOFF", 0.1)
+    monkeypatch.setattr(publisher, "RETRY_SECONDS", 0.1)
     mine = Publisher(broker)
     broker.error = ConnectionError()
     for _ in range(50):
@@ -124,7 +127,7 @@ def test_without_threads_the_caller_publishes_and_leaves_a_dead_broker_alone(
 ):
     """B011"""
     monkeypatch.setattr(publisher, "threads_work", lambda: False)
-    monkeypatch.setattr(publisher, "SILENCE", 0.2)
+    monkeypatch.setattr(publisher, "PAUSE_SECONDS", 0.2)
     mine = Publisher(broker)
     mine.wake(FAN_OUT)
     assert broker.published == [FAN_OUT]
@@ -261,7 +264,7 @@ def test_a_frozen_redis_holds_the_publisher_for_a_moment_only(transport: str):
             asked.append(options)
             return type("Connection", (), {"transport_cls": transport})
 
-    publisher._connection(App())
+    publisher._create_connection(App())
     options = asked[-1]["transport_options"]
     assert asked[-1]["connect_timeout"] <= 0.5
     assert options["visibility_timeout"] == 9

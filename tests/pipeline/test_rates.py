@@ -16,8 +16,8 @@ from tests.patience import PATIENCE
 from webhooks_app.core.rate import Rate
 from webhooks_app.models import Delivery, Endpoint, EndpointState, RateBucket
 from webhooks_app.pipeline.in_flight import payloads_of
-from webhooks_app.pipeline.lease.choice import share
-from webhooks_app.pipeline.limits import host_of
+from webhooks_app.pipeline.lease.choice import pick_by_priority
+from webhooks_app.pipeline.limits import get_host
 from webhooks_app.worker import inline
 
 from .copies import copies
@@ -251,7 +251,7 @@ def test_a_backlog_of_live_events_does_not_starve_retries(frozen: Callable[..., 
 
 @pytest.mark.parametrize("turn", [0.0, 0.35, 0.999])
 def test_however_short_the_tokens_cut_a_grant_it_is_fair(turn: float):
-    picked = share(50, [["live"] * 60, ["retry"] * 60, ["bulk"] * 60], turn)
+    picked = pick_by_priority(50, [["live"] * 60, ["retry"] * 60, ["bulk"] * 60], turn)
     for size in range(10, 51, 10):
         counts = Counter(picked[:size])
         assert abs(counts["live"] - 0.7 * size) <= 1
@@ -308,7 +308,7 @@ def test_endpoints_at_one_host_share_its_bucket(configure: Configure, frozen: Ca
     ],
 )
 def test_hosts(url: str, host: str):
-    assert host_of(url) == host
+    assert get_host(url) == host
 
 
 def test_a_large_body_counts_as_many_requests(configure: Configure, frozen: Callable[..., None]):

@@ -7,21 +7,24 @@ import pytest
 
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline.admission import Room
-from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, begin, prepare
+from webhooks_app.pipeline.admission import Capacity
+from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, load_missing_configs, prepare_sending
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.pipeline.send import Configs, read_payloads
+from webhooks_app.pipeline.send import ConfigCache, read_payloads
 from webhooks_app.worker.loop import Worker
 
 from .driving import ALIAS, attempt, attempts_of, claim, committed, committed_in_both, send_unit, waiting
 from .factories import EndpointFactory
 
 
-def sent_to(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, Configs]:
+def sent_to(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigCache]:
     """Lease at an endpoint and send; nothing is recorded yet."""
-    held, configs = claim_deliveries(ALIAS, Room(senders, senders), db_now(ALIAS), [endpoint.pk]), Configs()
-    sending = begin(ALIAS, held, configs)
-    for unit in held.units:
+    held, configs = (
+        claim_deliveries(ALIAS, Capacity(senders, senders), db_now(ALIAS), [endpoint.pk]),
+        ConfigCache(),
+    )
+    sending = prepare_sending(ALIAS, held, configs)
+    for unit in held.groups:
         send_unit(sending, unit, configs)
     return sending, configs
 
@@ -55,9 +58,9 @@ def test_an_outcome_that_cannot_be_written_at_all_stops_no_other():
         created_at=first.created_at,
     )
     with pytest.raises(OutcomesKeptError):
-        sending.record_singly(ALIAS)
+        sending.record_individually(ALIAS)
     assert [len(attempts_of(each)) for each in others] == [1, 1]
-    assert not sending.settled
+    assert not sending.is_fully_recorded
 
 
 @pytest.mark.django_db
@@ -68,7 +71,7 @@ def test_the_evidence_names_the_url_that_was_sent_to():
     sending, configs = sent_to(endpoint)
     Endpoint.objects.filter(pk=endpoint.pk).update(url="https://moved.example/", revision=2)
     waiting(endpoint)
-    prepare(ALIAS, claim(endpoint), configs)
+    load_missing_configs(ALIAS, claim(endpoint), configs)
     sending.record(ALIAS)
     assert attempts_of(delivery)[0].url == endpoint.url
 

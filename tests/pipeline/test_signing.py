@@ -19,7 +19,7 @@ from webhooks_app.destinations.sealing import seal_header, seal_secret
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState, OutboxEntry
 from webhooks_app.pipeline import announce
 from webhooks_app.pipeline import send as sending
-from webhooks_app.pipeline.send import Configs
+from webhooks_app.pipeline.send import ConfigCache
 from webhooks_app.signals import attempt_recorded
 from webhooks_app.worker import inline
 
@@ -159,7 +159,7 @@ def test_an_overlap_that_ends_needs_no_new_revision(receiver: Receiver, clock: C
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
     rotate(endpoint, timezone.now() + timedelta(hours=1))
     waiting(endpoint, 2)
-    configs = Configs()
+    configs = ConfigCache()
     counts = []
     for _ in range(2):
         held = claim(endpoint)
@@ -262,7 +262,7 @@ def test_a_secret_that_does_not_open_sends_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ):
     """B065, B072"""
-    monkeypatch.setattr(announce, "_next_word_at", 0.0)
+    monkeypatch.setattr(announce, "_next_log_at", 0.0)
     endpoint = EndpointFactory(state__consecutive_failures=5)
     fault(endpoint, configure)
     (delivery,) = waiting(endpoint)
@@ -278,7 +278,7 @@ def test_a_secret_that_does_not_open_sends_nothing(
         None,
     )
     assert EndpointState.objects.get(pk=endpoint.pk).consecutive_failures == 5
-    assert f"no master key opens the secrets of webhook {endpoint.public_id}" in caplog.text
+    assert f"No master key can decrypt the secrets of webhook {endpoint.public_id}" in caplog.text
     assert SECRET not in caplog.text
 
 
@@ -301,7 +301,7 @@ def test_a_changed_url_is_used_from_the_next_lease_on(receiver: Receiver, clock:
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
-    configs = Configs()
+    configs = ConfigCache()
     send(claim(endpoint), configs=configs)()
     Endpoint.objects.update(url="https://new.example/hook", revision=2)
     clock.advance(minutes=1)
@@ -311,7 +311,7 @@ def test_a_changed_url_is_used_from_the_next_lease_on(receiver: Receiver, clock:
 
 
 def test_a_process_keeps_a_bounded_number_of_configurations():
-    configs = Configs(size=2)
+    configs = ConfigCache(size=2)
     endpoints = EndpointFactory.create_batch(3)
     for endpoint in (*endpoints, endpoints[1]):
         configs.add(load_configs("default", [endpoint.pk]))
@@ -321,11 +321,11 @@ def test_a_process_keeps_a_bounded_number_of_configurations():
 
 
 def test_opened_secrets_are_forgotten_after_a_minute(monkeypatch: pytest.MonkeyPatch):
-    configs, endpoint = Configs(), EndpointFactory()
+    configs, endpoint = ConfigCache(), EndpointFactory()
     configs.add(load_configs("default", [endpoint.pk]))
     later = sending.time.monotonic() + 61
     monkeypatch.setattr(sending.time, "monotonic", lambda: later)
-    configs.forget_old()
+    configs.evict_expired()
     assert configs.get(endpoint.pk) is None
 
 

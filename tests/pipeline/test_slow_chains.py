@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.work import LONGEST_UNIT
+from webhooks_app.pipeline.work import MAX_GROUP_SECONDS
 from webhooks_app.worker.loop import Worker
 
 from .driving import check_books, claim, committed, send, waiting
@@ -23,7 +23,7 @@ ROWS = 5
 @pytest.fixture
 def short_units(monkeypatch: pytest.MonkeyPatch) -> None:
     """Chains that end after a fifth of a second instead of a whole one."""
-    monkeypatch.setattr(in_flight, "LONGEST_UNIT", 0.2)
+    monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.2)
 
 
 def claims_made() -> int:
@@ -37,7 +37,7 @@ def test_what_is_left_when_the_time_is_over_is_due_at_once(
 ):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, ROWS)
-    monkeypatch.setattr(in_flight, "LONGEST_UNIT", 0.0)
+    monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.0)
     recorded = send(claim(endpoint))()
     assert (len(recorded.attempts), recorded.released, recorded.more) == (1, ROWS - 1, True)
     again = claim(endpoint)
@@ -105,8 +105,8 @@ def test_a_chain_under_way_follows_a_change_of_its_endpoint_within_a_second(
     worker().wake()
     until(lambda: receiver.requests)
     Endpoint.objects.update(url="https://new.customer.com/in", revision=F("revision") + 1)
-    assert LONGEST_UNIT <= 1
-    threading.Event().wait(LONGEST_UNIT)
+    assert MAX_GROUP_SECONDS <= 1
+    threading.Event().wait(MAX_GROUP_SECONDS)
     go_on.set()
     until(lambda: Delivery.objects.filter(state="delivered").count() == 3)
     assert receiver.ids() == ids

@@ -16,7 +16,7 @@ from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import Delivery, Event, Job, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline, tick
-from webhooks_app.worker.polling import look
+from webhooks_app.worker.polling import poll_database
 
 from .conftest import Clock
 from .driving import ALIAS, committed_in_both, waiting
@@ -66,7 +66,7 @@ def work() -> None:
     tick.tick(ALIAS)
     inline.deliver()
     for _ in range(50):
-        sources = look(ALIAS).outboxes
+        sources = poll_database(ALIAS).outboxes
         if not sources:
             return
         for source in sources:

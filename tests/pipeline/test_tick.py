@@ -25,17 +25,17 @@ def without_alarms() -> None:
 
 def test_an_idle_system_gives_nothing_to_do():
     EndpointFactory()
-    found = polling.look(ALIAS)
+    found = polling.poll_database(ALIAS)
     assert (found.outboxes, found.next_at) == ([], None)
 
 
 def test_events_are_found_in_the_outbox_and_among_the_senders_own(receiver: Receiver):
     emit_for("acme")
-    assert polling.look(ALIAS).outboxes == ["default"]
+    assert polling.poll_database(ALIAS).outboxes == ["default"]
     inline.fan_out()
-    assert polling.look(ALIAS).outboxes == []
+    assert polling.poll_database(ALIAS).outboxes == []
     Event.objects.update(outbox_id=None, fanned_out_at=None)
-    assert polling.look(ALIAS).outboxes == [None]
+    assert polling.poll_database(ALIAS).outboxes == [None]
 
 
 def test_the_first_alarm_is_found():
@@ -43,9 +43,9 @@ def test_the_first_alarm_is_found():
     now = timezone.now()
     for endpoint, seconds in ((late, 20), (early, 3)):
         EndpointState.objects.filter(pk=endpoint.pk).update(next_at=now + timedelta(seconds=seconds))
-    assert polling.look(ALIAS).next_at == now + timedelta(seconds=3)
+    assert polling.poll_database(ALIAS).next_at == now + timedelta(seconds=3)
     since = now + timedelta(seconds=5)
-    assert polling.look(ALIAS, since).next_at == now + timedelta(seconds=20)
+    assert polling.poll_database(ALIAS, since).next_at == now + timedelta(seconds=20)
 
 
 def test_an_alarm_that_is_missing_is_set(receiver: Receiver):
@@ -86,7 +86,7 @@ def test_an_alarm_that_waits_for_a_probe_no_longer_needed_is_set(receiver: Recei
 
 
 def test_the_sweep_goes_round_all_endpoints(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(tick, "SWEPT", 3)
+    monkeypatch.setattr(tick, "ENDPOINTS_PER_SWEEP", 3)
     endpoints = EndpointFactory.create_batch(7)
     for endpoint in endpoints:
         waiting(endpoint)

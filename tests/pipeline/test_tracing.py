@@ -158,8 +158,8 @@ def test_an_event_that_is_set_aside_is_an_error(spans: Spans, monkeypatch: pytes
     emit_for(EndpointFactory())
     [entry] = OutboxEntry.objects.all()
     OutboxEntry.objects.update(failures=2)
-    monkeypatch.setattr(batch, "plan", lambda *_: 1 / 0)
-    monkeypatch.setattr(batch, "passes", lambda *_: True)
+    monkeypatch.setattr(batch, "plan_batch", lambda *_: 1 / 0)
+    monkeypatch.setattr(batch, "run_control", lambda *_: True)
     inline.fan_out()
     [fan_out] = spans("fan_out")
     assert error_of(fan_out) == "set_aside"

@@ -4,7 +4,7 @@ import pytest
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.lease import candidates
+from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.worker import inline
 
 from .driving import claim, send
@@ -66,7 +66,7 @@ def test_each_turn_is_read_by_its_index():
     emit_for(loud, 300)
     emit_for(quiet, 300)
     inline.fan_out()
-    candidates._turns[endpoint.pk, Delivery.Priority.LIVE] = -1
+    inline_state.tenant_cursors[endpoint.pk, Delivery.Priority.LIVE] = -1
     with explained(analyze=True) as plans:
         assert len(claim(endpoint).deliveries) == WINDOW
     assert "webhooks_delivery_turn" in plans.indexes()

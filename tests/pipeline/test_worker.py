@@ -15,11 +15,11 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.admission import BATCH
+from webhooks_app.pipeline.admission import MAX_REQUESTS_PER_ENDPOINT
 from webhooks_app.worker import loop, polling, process, senders
 from webhooks_app.worker.loop import Worker
-from webhooks_app.worker.polling import is_late, look
-from webhooks_app.worker.throttle import AT_ONCE, pace
+from webhooks_app.worker.polling import has_overdue_work, poll_database
+from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, pace
 
 from .conftest import Wakes
 from .driving import ALIAS, check_books, claim, committed, waiting
@@ -82,18 +82,18 @@ def test_what_is_late_takes_more_than_those_who_are_called(
     now = db_now(ALIAS)
     due_at = None if due_for is None else now - timedelta(seconds=due_for)
     EndpointFactory(state__next_at=now - timedelta(seconds=rings_for), state__due_at=due_at)
-    found = look(ALIAS)
+    found = poll_database(ALIAS)
     found.now = now
-    assert is_late(ALIAS, found) == expected
+    assert has_overdue_work(ALIAS, found) == expected
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(0.05, False), (0.3, True)])
 def test_events_that_nobody_fans_out_are_late_too(seconds: float, expected: bool):
     emit_for(EndpointFactory())
-    found = look(ALIAS)
+    found = poll_database(ALIAS)
     found.now = db_now(ALIAS)
     OutboxEntry.objects.update(recorded_at=found.now - timedelta(seconds=seconds))
-    assert is_late(ALIAS, found) == expected
+    assert has_overdue_work(ALIAS, found) == expected
 
 
 def test_a_process_that_nobody_calls_hears_alarms_all_the_same(
@@ -232,8 +232,8 @@ def test_no_more_is_leased_than_there_are_senders(
     monkeypatch: pytest.MonkeyPatch,
 ):
     configure(SENDER_THREADS=2, MAX_SENDER_THREADS=4)
-    looks, real = [], polling.look
-    monkeypatch.setattr(polling, "look", lambda *args: looks.append(1) or real(*args))
+    looks, real = [], polling.poll_database
+    monkeypatch.setattr(polling, "poll_database", lambda *args: looks.append(1) or real(*args))
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 10)
     receiver.always(endpoint, door)
@@ -274,30 +274,30 @@ def test_what_comes_while_a_lease_is_under_way_is_sent_beside_it(
 ):
     endpoint = EndpointFactory(state__window=100)
     receiver.always(endpoint, door)
-    waiting(endpoint, BATCH)
+    waiting(endpoint, MAX_REQUESTS_PER_ENDPOINT)
     worker().wake()
-    for _ in range(BATCH):
+    for _ in range(MAX_REQUESTS_PER_ENDPOINT):
         assert door.arrived.acquire(timeout=PATIENCE)
     emit_for(endpoint, 3)
     for _ in range(3):
         assert door.arrived.acquire(timeout=PATIENCE)
     door.opened.set()
-    until(lambda: delivered(endpoint) == BATCH + 3)
+    until(lambda: delivered(endpoint) == MAX_REQUESTS_PER_ENDPOINT + 3)
 
 
 def test_live_work_goes_first_while_bulk_work_rests(worker: GetWorker, receiver: Receiver, until: Until):
     endpoint = EndpointFactory(state__window=100)
-    pace.saw_live()
-    bulk = bulk_work(endpoint, 2 * AT_ONCE + 1)
+    pace.record_live_traffic()
+    bulk = bulk_work(endpoint, 2 * THROTTLED_BULK_LIMIT + 1)
     live = waiting(endpoint, 60)
     worker().wake()
     until(lambda: delivered(endpoint) == len(bulk) + len(live))
     sent = [headers_of(each)["webhook-id"] for each in receiver.to(endpoint)]
-    early = {each.event.public_id for each in bulk} & set(sent[:BATCH])
-    assert len(early) <= AT_ONCE, "a tenth of the first lease at most"
+    early = {each.event.public_id for each in bulk} & set(sent[:MAX_REQUESTS_PER_ENDPOINT])
+    assert len(early) <= THROTTLED_BULK_LIMIT, "a tenth of the first lease at most"
 
 
-@pytest.mark.parametrize(("live", "most"), [(False, 60), (True, AT_ONCE)])
+@pytest.mark.parametrize(("live", "most"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_beside_live_work_little_of_bulk_work_is_under_way(
     live: bool, most: int, worker: GetWorker, receiver: Receiver, until: Until, door: Door
 ):
@@ -305,7 +305,7 @@ def test_beside_live_work_little_of_bulk_work_is_under_way(
     receiver.always(endpoint, door)
     bulk_work(endpoint, 60)
     if live:
-        pace.saw_live()
+        pace.record_live_traffic()
     worker().wake()
     for _ in range(most):
         assert door.arrived.acquire(timeout=PATIENCE)
@@ -322,7 +322,7 @@ def test_a_process_sees_live_work_in_what_it_sends(
     waiting(endpoint) if live else bulk_work(endpoint, 1)
     worker().wake()
     until(lambda: delivered(endpoint) == 1)
-    assert pace.is_beside_live is live
+    assert pace.has_live_traffic is live
 
 
 @pytest.mark.pg
@@ -347,7 +347,7 @@ def test_a_drain_gives_back_what_was_not_sent_and_records_what_is_open(
 ):
     """B004, B021"""
     configure(SENDER_THREADS=2, MAX_SENDER_THREADS=10)
-    monkeypatch.setattr(senders, "STUCK_AFTER", 60)
+    monkeypatch.setattr(senders, "SLOW_REQUEST_SECONDS", 60)
     endpoint = EndpointFactory(state__window=8)
     waiting(endpoint, 8)
     receiver.always(endpoint, door)
@@ -405,11 +405,11 @@ def test_a_worker_may_open_many_files(monkeypatch: pytest.MonkeyPatch):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1_024), hard))
-        process.allow_many_files()
+        process.raise_file_limit()
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == min(hard, 65_536)
-        monkeypatch.setattr(process, "MOST_FILES", hard + 1)
+        monkeypatch.setattr(process, "MAX_OPEN_FILES", hard + 1)
         monkeypatch.setattr(process.resource, "getrlimit", lambda _: (1_024, resource.RLIM_INFINITY))
-        process.allow_many_files()  # refused, and the worker begins all the same
+        process.raise_file_limit()  # refused, and the worker begins all the same
         monkeypatch.undo()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -421,7 +421,7 @@ def test_a_worker_that_cannot_have_connections_of_its_own_works_with_the_ordinar
     def refuse(*_: Any) -> None:
         raise RuntimeError("another kind of connection")
 
-    monkeypatch.setattr(process, "dedicate", refuse)
+    monkeypatch.setattr(process, "dedicate_connection", refuse)
     worker()
     emit_for(EndpointFactory())
     until(lambda: delivered() == 1)

@@ -32,7 +32,7 @@ Until = Callable[..., None]
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Repeat what failed soon."""
-    monkeypatch.setattr(loop, "AGAIN", 0.02)
+    monkeypatch.setattr(loop, "RETRY_SECONDS", 0.02)
 
 
 class Failing:
@@ -68,7 +68,7 @@ def test_outcomes_are_kept_while_they_cannot_be_recorded(
     monkeypatch: pytest.MonkeyPatch,
     until: Until,
 ):
-    failing = fail(monkeypatch, in_flight, "record", error, times=5)
+    failing = fail(monkeypatch, in_flight, "record_results", error, times=5)
     worker()
     emit_for(EndpointFactory(), 3)
     until(lambda: states() == {"delivered"})
@@ -87,8 +87,8 @@ def test_outcomes_are_given_up_when_the_claim_has_lapsed_and_sent_again(
 ):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
-    failing = fail(monkeypatch, in_flight, "record", OperationalError("away"), times=10**9)
-    monkeypatch.setattr(in_flight.InFlight, "record_singly", lambda *_: None)
+    failing = fail(monkeypatch, in_flight, "record_results", OperationalError("away"), times=10**9)
+    monkeypatch.setattr(in_flight.InFlight, "record_individually", lambda *_: None)
     worker().wake()
     until(lambda: failing.calls > 2)
     (held,) = worker()._in_flight
@@ -108,14 +108,14 @@ def test_an_outcome_that_cannot_be_written_stops_no_other(
 ):
     endpoint = EndpointFactory()
     bad, *good = waiting(endpoint, 3)
-    real = in_flight.record
+    real = in_flight.record_results
 
     def record(alias: str, lease: Any, done: Any) -> Any:
         if any(each.delivery.id == bad.pk and each.sent and each.sent.result.body for each in done):
             raise DataError("a value the database refuses")
         return real(alias, lease, done)
 
-    monkeypatch.setattr(in_flight, "record", record)
+    monkeypatch.setattr(in_flight, "record_results", record)
     receiver.always(endpoint, reply(200, body=b"ok"))
     worker().wake()
     until(lambda: states() == {"delivered"})
@@ -127,15 +127,15 @@ def test_an_outcome_that_cannot_be_written_stops_no_other(
 
 
 STEPS = [
-    (polling, "look"),
+    (polling, "poll_database"),
     (loop, "claim_deliveries"),
     (loop, "claim_due"),
-    (in_flight, "prepare"),
+    (in_flight, "load_missing_configs"),
     (in_flight, "payloads_of"),
     (loop, "fan_out_batch"),
     (loop, "fan_out_own"),
     (loop.announce, "ended"),
-    (loop.announce, "leased"),
+    (loop.announce, "report_lease"),
 ]
 
 
@@ -167,12 +167,12 @@ def test_a_fault_in_a_step_ends_neither_the_worker_nor_the_work(
     check_books()
 
 
-@pytest.mark.parametrize("name", ["prepare", "payloads_of"])
+@pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.payloads_of.__name__])
 def test_a_claim_that_cannot_be_sent_is_given_back(
     name: str, worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     """It neither keeps its deliveries until it lapses, nor counts against them."""
-    monkeypatch.setattr("webhooks_app.pipeline.record.write.AWAY", timedelta(seconds=0.2))
+    monkeypatch.setattr("webhooks_app.pipeline.record.write.UNAVAILABLE_BODY_DELAY", timedelta(seconds=0.2))
     waiting(EndpointFactory(), 2)
     failing = fail(monkeypatch, in_flight, name, OperationalError("away"))
     worker().wake()
@@ -217,7 +217,7 @@ def test_a_fault_while_sending_is_an_outcome_and_gives_the_sender_back(
     emit_for(EndpointFactory(), 3)
     until(lambda: Attempt.objects.count() == 3)
     assert set(Attempt.objects.values_list("error", flat=True)) == {"worker_lost"}
-    until(lambda: worker().room().senders == worker().senders.most)
+    until(lambda: worker().get_capacity().slots == worker().senders.max_requests)
 
 
 def test_a_process_without_threads_to_spare_goes_on(
@@ -294,8 +294,8 @@ def test_a_look_survives_an_outbox_whose_connection_is_closed(
 
     waiting(EndpointFactory())
     configure(OUTBOX_DATABASES=["second"])
-    monkeypatch.setattr(polling, "has_waiting", closed)
-    found = polling.look(ALIAS)
+    monkeypatch.setattr(polling, "has_pending_entries", closed)
+    found = polling.poll_database(ALIAS)
     assert found.next_at is not None
     assert not found.outboxes
 
@@ -313,10 +313,10 @@ def test_three_tries_of_an_entry_are_not_made_in_one_breath(
         return real(entry, *rest)
 
     looks: list[float] = []
-    look = loop.Worker._look
+    look = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "of", of)
     monkeypatch.setattr(faults.failing_tenants, "min_delay", 10 * PATIENCE)  # however slow the machine is
-    monkeypatch.setattr(loop.Worker, "_look", lambda self, now: (looks.append(now), look(self, now)))
+    monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
     worker()
     with transaction.atomic():
         (bad,) = emit_for("acme", type="order.bad")
@@ -340,7 +340,7 @@ def work(task: Callable[[], object]) -> Any:
 def test_the_pool_grows_while_requests_hang_and_shrinks_when_idle(
     monkeypatch: pytest.MonkeyPatch, until: Until
 ):
-    monkeypatch.setattr(senders, "IDLE_EXIT", 0.05)
+    monkeypatch.setattr(senders, "IDLE_EXIT_SECONDS", 0.05)
     pool = SenderPool(2, 6)
     hanging, done = threading.Event(), []
 
@@ -394,15 +394,15 @@ def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     """Beside an old snapshot each look walks over all that is done."""
-    looks: list[polling.Work] = []
-    real = polling.look
+    looks: list[polling.PollResult] = []
+    real = polling.poll_database
 
-    def slow(*args: Any) -> polling.Work:
+    def slow(*args: Any) -> polling.PollResult:
         looks.append(real(*args))
-        looks[-1].took = 60.0
+        looks[-1].query_seconds = 60.0
         return looks[-1]
 
-    monkeypatch.setattr(polling, "look", slow)
+    monkeypatch.setattr(polling, "poll_database", slow)
     began = time.monotonic()
     worker()
     endpoint = EndpointFactory()
@@ -411,4 +411,4 @@ def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
         until(lambda number=number: len(receiver.to(endpoint)) == number)
     until(lambda: states() == {"delivered"})
     # One for each wake, and now and then one without.
-    assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE
+    assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE_POLL_SECONDS

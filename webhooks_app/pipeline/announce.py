@@ -1,4 +1,4 @@
-"""What the path tells others after a commit: log lines and signals."""
+"""Write log messages and send signals after a pipeline transaction has committed."""
 
 import logging
 import time
@@ -20,32 +20,32 @@ from ..signals import (
     endpoint_warned,
 )
 from . import tracing
-from .operational_events import TOLD_ALONE
-from .record.outcomes import JudgedAttempt
+from .operational_events import MAX_INDIVIDUAL_REPORTS
+from .record.outcomes import EvaluatedAttempt
 from .record.write import Recorded
 from .work import Ended, HealthChange, Lease
 
 logger = logging.getLogger("webhooks_app.deliveries")
 
 
-def recorded(result: Recorded, now: datetime) -> None:
-    """Tell of a committed record."""
-    _unsealed(result.attempts)
+def report_recorded(result: Recorded, now: datetime) -> None:
+    """Report the attempts, failed deliveries and health changes that were recorded."""
+    _log_undecryptable_secrets(result.attempts)
     if attempt_recorded.has_listeners(Attempt):
-        names = _endpoint_names({each.delivery.endpoint_id for each in result.attempts})
+        public_ids = _get_endpoint_ids({each.delivery.endpoint_id for each in result.attempts})
         for each in result.attempts:
-            _attempt(each, names.get(each.delivery.endpoint_id, ""))
+            _send_attempt_signal(each, public_ids.get(each.delivery.endpoint_id, ""))
     ended(result.ended, now)
     changed(result.changes)
 
 
-def leased(claim: Lease) -> None:
-    """Tell of a committed lease: what it ended or changed."""
-    ended(claim.ended, claim.claimed_at)
-    changed(claim.changes)
+def report_lease(lease: Lease) -> None:
+    """Report the failed deliveries and health changes of a committed lease."""
+    ended(lease.ended, lease.claimed_at)
+    changed(lease.changes)
 
 
-def _attempt(each: JudgedAttempt, endpoint_id: str) -> None:
+def _send_attempt_signal(each: EvaluatedAttempt, endpoint_id: str) -> None:
     payload = each.done.payload
     attempt_recorded.send_robust(
         sender=Attempt,
@@ -60,26 +60,31 @@ def _attempt(each: JudgedAttempt, endpoint_id: str) -> None:
     )
 
 
-def _unsealed(attempts: Iterable[JudgedAttempt]) -> None:
-    """Say that secrets do not open, at most once a minute: nothing is sent until an operator acts."""
-    global _next_word_at
-    closed = {each.delivery.endpoint_id for each in attempts if each.outcome.error == "secret_unavailable"}
+def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
+    """Log secrets that cannot be decrypted, at most once a minute.
+
+    They block sending until an operator acts.
+    """
+    global _next_log_at
+    endpoint_ids = {
+        each.delivery.endpoint_id for each in attempts if each.outcome.error == "secret_unavailable"
+    }
     now = time.monotonic()
-    if closed and now >= _next_word_at:
-        _next_word_at = now + 60.0
-        names = ", ".join(sorted(_endpoint_names(closed).values())[:10])
-        logger.error("no master key opens the secrets of webhook %s; see webhooks_doctor", names)
+    if endpoint_ids and now >= _next_log_at:
+        _next_log_at = now + 60.0
+        public_ids = ", ".join(sorted(_get_endpoint_ids(endpoint_ids).values())[:10])
+        logger.error("No master key can decrypt the secrets of webhook %s. Run webhooks_doctor.", public_ids)
 
 
-_next_word_at = 0.0
+_next_log_at = 0.0
 
 
 def changed(changes: Collection[HealthChange]) -> None:
-    """Tell of changes of health: one warning in the log each, and a signal."""
-    names = _endpoint_names({each.endpoint_id for each in changes}) if changes else {}
+    """Log each change of an endpoint's health and send its signal."""
+    public_ids = _get_endpoint_ids({each.endpoint_id for each in changes}) if changes else {}
     for each in changes:
-        public_id = names.get(each.endpoint_id, "")
-        logger.log(_LEVELS.get(each.kind, logging.WARNING), _LINES[each.kind], public_id, each.reason)
+        public_id = public_ids.get(each.endpoint_id, "")
+        logger.log(_LEVELS.get(each.kind, logging.WARNING), _LOG_MESSAGES[each.kind], public_id, each.reason)
         signal, values = _SIGNALS[each.kind]
         signal.send_robust(sender=Endpoint, endpoint_id=public_id, reason=each.reason, **values)
 
@@ -87,13 +92,13 @@ def changed(changes: Collection[HealthChange]) -> None:
 _LEVELS = dict.fromkeys(
     ("webhook.recovered", "webhook.breaker_half_opened", "webhook.breaker_closed"), logging.INFO
 )
-_LINES = {
-    "webhook.disabled": "webhook %s was disabled: %s",
-    "webhook.warned": "webhook %s is not well: %s",
-    "webhook.recovered": "webhook %s is well again: %s",
-    "webhook.breaker_opened": "webhook %s fails (%s); its deliveries are held and it is probed",
-    "webhook.breaker_half_opened": "webhook %s is tried again (held for %s)",
-    "webhook.breaker_closed": "webhook %s gets everything again (was held for %s)",
+_LOG_MESSAGES = {
+    "webhook.disabled": "Webhook %s was disabled: %s",
+    "webhook.warned": "Webhook %s is unhealthy: %s",
+    "webhook.recovered": "Webhook %s has recovered: %s",
+    "webhook.breaker_opened": "The circuit breaker of webhook %s opened (%s). Its deliveries are on hold.",
+    "webhook.breaker_half_opened": "The circuit breaker of webhook %s is half-open (opened by %s).",
+    "webhook.breaker_closed": "The circuit breaker of webhook %s closed (opened by %s). Deliveries resume.",
 }
 _SIGNALS: dict[str, tuple[Signal, dict[str, str]]] = {
     "webhook.disabled": (endpoint_disabled, {}),
@@ -106,25 +111,25 @@ _SIGNALS: dict[str, tuple[Signal, dict[str, str]]] = {
 
 
 def ended(deliveries: Collection[Ended], now: datetime) -> None:
-    """Tell of deliveries that ended otherwise than delivered, without URL or payload: a signal for each.
+    """Log unsuccessful deliveries, without URL or payload, and send a signal for each.
 
-    Of many at an endpoint, for the same reason, the log has the first few and the number of the others.
+    If many deliveries to one endpoint fail for the same reason, only the first few and a count are logged.
     """
     if not deliveries:
         return
-    endpoints = _endpoint_names({each.endpoint_id for each in deliveries})
-    events = _event_names({each.event_id for each in deliveries})
+    endpoints = _get_endpoint_ids({each.endpoint_id for each in deliveries})
+    events = _get_event_ids({each.event_id for each in deliveries})
     if current().TRACING:
-        tracing.given_up(deliveries, endpoints, events)
-    alike = Counter((each.endpoint_id, each.state, each.error) for each in deliveries)
-    told: Counter[tuple[int, str, str]] = Counter()
+        tracing.trace_failures(deliveries, endpoints, events)
+    totals = Counter((each.endpoint_id, each.state, each.error) for each in deliveries)
+    seen: Counter[tuple[int, str, str]] = Counter()
     for each in deliveries:
         endpoint_id, event_id = endpoints.get(each.endpoint_id, ""), events.get(each.event_id, "")
         kind = each.endpoint_id, each.state, each.error
-        told[kind] += 1
-        if told[kind] <= TOLD_ALONE:
+        seen[kind] += 1
+        if seen[kind] <= MAX_INDIVIDUAL_REPORTS:
             logger.warning(
-                "delivery %s of event %s to webhook %s ended as %s after %d attempts: %s (event is %d s old)",
+                "Delivery %s of event %s to webhook %s ended as %s after %d attempts: %s (event is %d s old)",
                 each.public_id,
                 event_id,
                 endpoint_id,
@@ -133,9 +138,11 @@ def ended(deliveries: Collection[Ended], now: datetime) -> None:
                 each.error or "none",
                 now.timestamp() - each.occurred,
             )
-        elif told[kind] == alike[kind]:
-            more = alike[kind] - TOLD_ALONE
-            logger.warning("%d more deliveries to webhook %s ended so (%s)", more, endpoint_id, each.state)
+        elif seen[kind] == totals[kind]:
+            omitted = totals[kind] - MAX_INDIVIDUAL_REPORTS
+            logger.warning(
+                "%d more deliveries to webhook %s ended the same way (%s).", omitted, endpoint_id, each.state
+            )
         delivery_ended.send_robust(
             sender=Delivery,
             endpoint_id=endpoint_id,
@@ -146,16 +153,16 @@ def ended(deliveries: Collection[Ended], now: datetime) -> None:
         )
 
 
-def _endpoint_names(keys: Collection[int]) -> dict[int, str]:
-    return _names(Endpoint, keys)
+def _get_endpoint_ids(keys: Collection[int]) -> dict[int, str]:
+    return _get_public_ids(Endpoint, keys)
 
 
-def _event_names(keys: Collection[int]) -> dict[int, str]:
-    return _names(Event, keys)
+def _get_event_ids(keys: Collection[int]) -> dict[int, str]:
+    return _get_public_ids(Event, keys)
 
 
-def _names(model: type[Endpoint] | type[Event], keys: Collection[int]) -> dict[int, str]:
-    """Return public ids; the keys themselves while the database does not answer."""
+def _get_public_ids(model: type[Endpoint] | type[Event], keys: Collection[int]) -> dict[int, str]:
+    """Return public IDs by primary key. If the database is unavailable, use the primary keys as IDs."""
     try:
         rows = model._default_manager.using(current().DATABASE).filter(pk__in=keys)
         return dict(rows.values_list("pk", "public_id"))

@@ -21,7 +21,7 @@ from ..tenancy import host, is_host_error, partner_by, partners_of
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-MAX_DELAY = 30.0
+MAX_DELAY_SECONDS = 30.0
 # A call that fails slowly blocks the worker. The next call waits this many times as long as it took.
 DELAY_PER_BLOCKED_SECOND = 10
 
@@ -49,7 +49,7 @@ class Backoff(Generic[K]):
             return set()
         now, failures = _now(), self._failures.copy()
         for key, failure in failures.items():
-            if failure.retry_at < now - MAX_DELAY:
+            if failure.retry_at < now - MAX_DELAY_SECONDS:
                 self._failures.pop(key, None)
         return {key for key, failure in failures.items() if failure.retry_at > now}
 
@@ -57,7 +57,7 @@ class Backoff(Generic[K]):
         """Record a failure and return the delay in seconds."""
         now = _now()
         since = self._failures.get(key, _Failure(now, now)).since
-        delay = backoff(now - since, minimum=self.min_delay, maximum=MAX_DELAY)
+        delay = backoff(now - since, minimum=self.min_delay, maximum=MAX_DELAY_SECONDS)
         delay = max(delay, DELAY_PER_BLOCKED_SECOND * blocked_for)
         self._failures[key] = _Failure(since, now + delay)
         return delay

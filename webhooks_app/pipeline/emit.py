@@ -1,7 +1,6 @@
-"""The beginning of the path: what was given to `emit` is checked, and written to the outbox.
+"""Validate the arguments of `emit()` and write events to the outbox, in the caller's transaction.
 
-A draft is a validated event, all of its outbox row but the sequence and the body. Drafts become rows in the
-caller's own transaction.
+A draft is a validated event. It has all values of its outbox row except the sequence number and the body.
 """
 
 import json
@@ -42,18 +41,18 @@ _TYPES = types_of(
     occurred_at, expires_at, failures, traceparent""",
 )
 _warned: set[str] = set()
-_django_form = DjangoJSONEncoder().default
+_django_default = DjangoJSONEncoder().default
 
 ENVIRONMENTS = ("live", "test")
-AHEAD = timedelta(hours=1)
-_LENGTHS = {"tenant": 128, "identity": 128, "owner kind": 64, "owner id": 128, "subject": 256}
+MAX_FUTURE_OFFSET = timedelta(hours=1)
+_MAX_LENGTHS = {"tenant": 128, "identity": 128, "owner kind": 64, "owner id": 128, "subject": 256}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draft:
-    """One event as given, every value checked but `data`. `event_id` is None when the sender makes it.
+    """An event whose values, except `data`, have been validated.
 
-    `traceparent` is no argument of anybody's: it names the span of the emit, see `tracing`.
+    `event_id` is None if an ID is to be generated. `traceparent` is set by `tracing`, not by the caller.
     """
 
     path: str = ""
@@ -87,58 +86,58 @@ class Draft:
 
 
 def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "") -> Draft:
-    """Check the arguments of one emit.
+    """Validate the arguments for one event and return its draft.
 
     Args:
-        days: says how many days a tenant's events are retained; not asked about events of the last day.
-        path: leads to the values in a list.
+        days: returns a tenant's retention period in days. It is not called for events of the last day.
+        path: the event's position in a list, as a prefix for error paths.
 
     Raises:
-        InvalidEvent: naming the argument.
+        InvalidEvent: an argument is invalid. The error names it.
     """
     try:
-        return _draft(values, days, now, path)
+        return _build_draft(values, days, now, path)
     except InvalidEvent as error:
         raise InvalidEvent(f"{path}/{error.path}" if path else error.path, error.message) from None
 
 
-def _draft(values: Mapping[str, Any], days: Days, now: datetime, path: str) -> Draft:
+def _build_draft(values: Mapping[str, Any], days: Days, now: datetime, path: str) -> Draft:
     owner = values.get("owner")
     return Draft(
         path=path,
-        type=_type(values["type"]),
+        type=_clean_type(values["type"]),
         data=values["data"],
-        tenant_id=(tenant_id := _reference("tenant", values.get("tenant"))),
-        identity_id=_reference("identity", values.get("identity")),
-        owner=_owner(owner),
+        tenant_id=(tenant_id := _clean_reference("tenant", values.get("tenant"))),
+        identity_id=_clean_reference("identity", values.get("identity")),
+        owner=_clean_owner(owner),
         owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
-        subject=_reference("subject", values.get("subject")),
-        event_id=_event_id(values.get("event_id")),
-        occurred_at=_occurred_at(values.get("occurred_at"), tenant_id, days, now),
-        expires_at=_expires_at(values.get("expires_at"), now),
-        environment=_environment(values.get("environment", "live")),
+        subject=_clean_reference("subject", values.get("subject")),
+        event_id=_clean_event_id(values.get("event_id")),
+        occurred_at=_clean_occurred_at(values.get("occurred_at"), tenant_id, days, now),
+        expires_at=_clean_expires_at(values.get("expires_at"), now),
+        environment=_clean_environment(values.get("environment", "live")),
     )
 
 
-def _type(value: object) -> str:
+def _clean_type(value: object) -> str:
     if not isinstance(value, str) or len(value) > 128 or not EVENT_TYPE.fullmatch(value):
         raise InvalidEvent("type", EVENT_TYPE_RULE)
     if value.startswith(OWN):
-        raise InvalidEvent("type", "types under webhook. are the sender's own; choose another first word")
+        raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
     return value
 
 
-def _reference(name: str, value: object) -> str | None:
-    """A string, a key that is written as one, or a saved model instance standing for its primary key."""
+def _clean_reference(name: str, value: object) -> str | None:
+    """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
     if value is None:
         return None
-    value = _key_of(name, value) if isinstance(value, Model) else id_text(value)
-    limit = _LENGTHS[name]
+    value = _get_saved_pk(name, value) if isinstance(value, Model) else id_text(value)
+    limit = _MAX_LENGTHS[name]
     if not isinstance(value, str) or not 0 < len(value) <= limit:
-        told = f"must be a string of 1 to {limit} characters, a number, a UUID or a saved model instance"
-        raise InvalidEvent(name, told)
+        message = f"must be a string of 1 to {limit} characters, a number, a UUID or a saved model instance"
+        raise InvalidEvent(name, message)
     if "\x00" in value or not _is_encodable(value):
-        raise InvalidEvent(name, "must not hold NUL or half of a surrogate pair")
+        raise InvalidEvent(name, "must not contain NUL or an unpaired surrogate")
     # IDs are not trimmed, because existing endpoints can be registered under the untrimmed value.
     if name in ("tenant", "identity") and trim(value) != value and _is_first_warning(f"{name}={value}"):
         logger.warning(
@@ -149,7 +148,7 @@ def _reference(name: str, value: object) -> str | None:
     return value
 
 
-def _key_of(name: str, instance: Model) -> str:
+def _get_saved_pk(name: str, instance: Model) -> str:
     if instance.pk is None or instance._state.adding:
         raise InvalidEvent(name, "is a model instance that is not saved yet; save it first")
     return str(instance.pk)
@@ -163,20 +162,20 @@ def _is_encodable(text: str) -> bool:
     return True
 
 
-def _owner(value: object) -> tuple[str, str] | None:
+def _clean_owner(value: object) -> tuple[str, str] | None:
     if value is None:
         return None
     if isinstance(value, Model):
-        return str((value._meta.concrete_model or value)._meta.model_name), _key_of("owner", value)
+        return str((value._meta.concrete_model or value)._meta.model_name), _get_saved_pk("owner", value)
     if not isinstance(value, tuple | list) or len(value) != 2:
         raise InvalidEvent("owner", "must be a pair (kind, id) or a saved model instance")
-    kind, owner_id = _reference("owner kind", value[0]), _reference("owner id", value[1])
+    kind, owner_id = _clean_reference("owner kind", value[0]), _clean_reference("owner id", value[1])
     if kind is None or owner_id is None:
         raise InvalidEvent("owner", "must be a pair (kind, id) without None")
     return kind, owner_id
 
 
-def _event_id(value: object) -> str | None:
+def _clean_event_id(value: object) -> str | None:
     if value is None:
         return None
     value = id_text(value)
@@ -187,34 +186,36 @@ def _event_id(value: object) -> str | None:
     return str(value)
 
 
-def _occurred_at(value: object, tenant_id: str | None, days: Days, now: datetime) -> datetime:
+def _clean_occurred_at(value: object, tenant_id: str | None, days: Days, now: datetime) -> datetime:
     if value is None:
         return now
-    moment = _aware("occurred_at", value)
-    if now - LEAST < moment <= now + AHEAD:
-        return moment
-    kept = days(tenant_id)
-    if not now - timedelta(days=kept) < moment <= now + AHEAD:
-        raise InvalidEvent("occurred_at", f"must lie within {kept} days back and 1 hour ahead")
-    return moment
+    timestamp = _require_aware("occurred_at", value)
+    if now - LEAST < timestamp <= now + MAX_FUTURE_OFFSET:
+        return timestamp
+    retention_days = days(tenant_id)
+    if not now - timedelta(days=retention_days) < timestamp <= now + MAX_FUTURE_OFFSET:
+        raise InvalidEvent(
+            "occurred_at", f"must be at most {retention_days} days in the past and 1 hour in the future"
+        )
+    return timestamp
 
 
-def _expires_at(value: object, now: datetime) -> datetime | None:
+def _clean_expires_at(value: object, now: datetime) -> datetime | None:
     if value is None:
         return None
-    moment = _aware("expires_at", value)
-    if moment <= now:
+    timestamp = _require_aware("expires_at", value)
+    if timestamp <= now:
         raise InvalidEvent("expires_at", "must be in the future")
-    return moment
+    return timestamp
 
 
-def _aware(name: str, value: object) -> datetime:
+def _require_aware(name: str, value: object) -> datetime:
     if not isinstance(value, datetime) or value.utcoffset() is None:
         raise InvalidEvent(name, "must be a datetime with a time zone")
     return value
 
 
-def _environment(value: object) -> str:
+def _clean_environment(value: object) -> str:
     if value not in ENVIRONMENTS:
         raise InvalidEvent("environment", f"must be one of {', '.join(ENVIRONMENTS)}")
     return str(value)
@@ -222,7 +223,7 @@ def _environment(value: object) -> str:
 
 @dataclass(frozen=True, slots=True)
 class EventRef:
-    """An event in the outbox; `created` is False when its id was there before."""
+    """A reference to an emitted event. `created` is False if an event with this ID already existed."""
 
     id: str
     sequence: int | None
@@ -230,15 +231,15 @@ class EventRef:
 
 
 class _LostRaceError(Exception):
-    """Another transaction committed one of the given event ids between our look and our insert."""
+    """Another transaction committed one of the event IDs between the duplicate check and the insert."""
 
 
 def append(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
-    """Write the drafts to the outbox of database `alias`; one statement per table.
+    """Write the drafts to the outbox of database `alias`, with one statement per table.
 
     Raises:
-        InvalidEvent: for a value of `data` that is refused; the caller's transaction stays usable.
-        EventTooLarge: for an envelope above MAX_BODY_BYTES.
+        InvalidEvent: `data` contains an invalid value. The caller's transaction remains usable.
+        EventTooLarge: an envelope exceeds MAX_BODY_BYTES.
     """
     if all(draft.event_id is None for draft in drafts):
         with reading(alias) as tx:
@@ -268,11 +269,11 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
     if any(getattr(entry, name) != getattr(draft, name) for name in labels):
         return False
     parts = serialize(event_id, replace(draft, occurred_at=entry.occurred_at), settings)
-    return bool(entries.update(body=_body(parts, entry.sequence)))
+    return bool(entries.update(body=_join_body(parts, entry.sequence)))
 
 
-# The commonest emit in one trip to the database: draw the number, put it into the body, insert.
-_ONE = """WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
+# The most common case in one round trip: allocate the sequence number, add it to the body and insert the row.
+_INSERT_ONE = """WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
 VALUES (%s, %s, %s, 1) ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + 1 RETURNING last)
 INSERT INTO webhooks_app_outboxentry (event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id,
 subject, environment, body, occurred_at, expires_at, failures, traceparent)
@@ -286,8 +287,9 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
     rest = (draft.occurred_at, draft.expires_at, draft.traceparent)
     owner = draft.owner_columns(settings)
-    tx.execute(_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
-    return EventRef(event_id, tx.row()[0], True)
+    tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
+    (sequence,) = tx.row()
+    return EventRef(event_id, sequence, True)
 
 
 def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
@@ -306,8 +308,8 @@ def _append(tx: Tx, drafts: Sequence[Draft], settings: Settings) -> list[EventRe
     rows = []
     for (event_id, index), number in zip(new.items(), numbers, strict=True):
         stored[event_id] = StoredEvent(drafts[index].type, number)
-        body = _body(parts[event_id], number)
-        rows.append(_row(tx.dialect, event_id, drafts[index], body, number=number, settings=settings))
+        body = _join_body(parts[event_id], number)
+        rows.append(_build_row(tx.dialect, event_id, drafts[index], body, number=number, settings=settings))
     _insert(tx, rows)
     for event_id, each in zip(ids, drafts, strict=True):
         if stored[event_id].type != each.type and _is_first_warning(f"duplicate={each.type}"):
@@ -339,39 +341,40 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
     except envelope.PayloadError as error:
         kind = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
         raise kind(draft.path + error.path, error.message) from None
-    _warn_once(draft.type, len(parts[0]) + len(parts[1]), settings.WARN_BODY_BYTES)
+    _warn_if_large(draft.type, len(parts[0]) + len(parts[1]), settings.WARN_BODY_BYTES)
     if settings.VALIDATE_EVENTS != "off":
         _check_schema(draft, parts[1], is_strict=settings.VALIDATE_EVENTS == "error")
     return parts
 
 
 def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
-    """Compare the data, as it is written, with the schema of its type, if there is one."""
-    known = known_type(draft.type)
-    if known is None or known.validator is None:
+    """Validate the serialized data against the schema of its event type, if there is one."""
+    event_type = known_type(draft.type)
+    if event_type is None or event_type.validator is None:
         return
-    fault = known.fault_in(json.loads(b"{" + after[1:])["data"])
-    if fault is None:
+    violation = event_type.fault_in(json.loads(b"{" + after[1:])["data"])
+    if violation is None:
         return
     if is_strict:
         raise InvalidEvent(
-            f"{draft.path}/data{fault.path}", f"breaks the rule {fault.detail} in the schema of {draft.type}"
+            f"{draft.path}/data{violation.path}",
+            f"breaks the rule {violation.detail} in the schema of {draft.type}",
         )
-    # Names in the data may be a stranger's.
-    if _is_first_warning(f"{draft.type} {fault.detail}"):
-        where = shown(fault.path)
+    # Field names in the data can be untrusted input.
+    if _is_first_warning(f"{draft.type} {violation.detail}"):
+        where = shown(violation.path)
         logger.warning(
-            "an event of type %s breaks the rule %s of its schema at %s", draft.type, fault.detail, where
+            "An event of type %s breaks the rule %s of its schema at %s", draft.type, violation.detail, where
         )
 
 
 def json_form(value: object) -> Any:
-    """Return what Django's JSON encoder writes for a value, unless nobody could say what it means."""
+    """Convert a value as Django's JSON encoder does, but reject naive datetimes and non-finite decimals."""
     if isinstance(value, datetime) and value.utcoffset() is None:
-        raise Unfit("a naive datetime names no moment; give it a time zone")
+        raise Unfit("a naive datetime is ambiguous; give it a time zone")
     if isinstance(value, Decimal) and not value.is_finite():
-        raise Unfit("NaN and Infinity are no JSON numbers")
-    return _django_form(value)
+        raise Unfit("NaN and Infinity are not valid JSON numbers")
+    return _django_default(value)
 
 
 def _is_first_warning(topic: str) -> bool:
@@ -382,18 +385,21 @@ def _is_first_warning(topic: str) -> bool:
     return True
 
 
-def _warn_once(event_type: str, size: int, limit: int) -> None:
+def _warn_if_large(event_type: str, size: int, limit: int) -> None:
     if size > limit and _is_first_warning(event_type):
         logger.warning(
-            "events of type %s are above %d bytes (%d); receivers prefer small ones", event_type, limit, size
+            "An event of type %s exceeds %d bytes (%d). Some receivers reject large requests.",
+            event_type,
+            limit,
+            size,
         )
 
 
-def _body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
+def _join_body(parts: tuple[bytes, bytes], number: int | None) -> bytes:
     return (b"null" if number is None else b"%d" % number).join(parts)
 
 
-def _row(
+def _build_row(
     dialect: Dialect, event_id: str, draft: Draft, body: bytes, *, number: int | None, settings: Settings
 ) -> tuple[Any, ...]:
     kind, owner_id = draft.owner_columns(settings)

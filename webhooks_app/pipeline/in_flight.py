@@ -1,4 +1,4 @@
-"""What is in flight: the deliveries of one lease, from when they are claimed until all is recorded."""
+"""Track the deliveries of one lease from the claim until all their results are recorded."""
 
 import logging
 import threading
@@ -15,26 +15,30 @@ from ..destinations.base import Sent, Steps
 from ..destinations.config import EndpointConfig, load_configs
 from ..exceptions import OutOfResources
 from . import announce
-from .lease.probes import ping_payloads
-from .limits import charge_bytes, tokens_for_bytes
-from .record.write import Recorded, give_back, record
-from .send import Configs, lost, read_payloads, send_delivery, send_together
-from .work import BATCH_BYTES, LONGEST_UNIT, ClaimedDelivery, Done, Lease, Payload, Unit
+from .admission import EndpointSnapshot
+from .lease.probes import build_ping_payloads
+from .limits import charge_bytes, count_size_tokens
+from .record.write import Recorded, record_results, release_lease
+from .send import ConfigCache, build_lost_result, read_payloads, send_batch, send_delivery
+from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-FULL = 100
-LINGER = 0.1
-# Bytes of bodies that wait in one chain behind what is being sent; the memory of a process is everybody's.
-WAITING = 262_144
+RECORD_BATCH_SIZE = 100
+MAX_RECORD_DELAY_SECONDS = 0.1
+# The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
+MAX_WAITING_BYTES = 262_144
 
 
 class OutcomesKeptError(Exception):
-    """Some outcomes were not written, because the state rows of their endpoints are locked."""
+    """Some results were not recorded, because the state rows of their endpoints are locked."""
 
 
 class InFlight:
-    """Claimed deliveries and what became of them. `finish` is called by senders, the rest by the worker."""
+    """The claimed deliveries of a lease and their results.
+
+    The send steps, including `finish()`, can run in sender threads. Only the worker thread records results.
+    """
 
     def __init__(
         self, lease: Lease, payloads: dict[int, Payload], notify: Callable[["InFlight"], None]
@@ -46,266 +50,298 @@ class InFlight:
         self._notify = notify
         self._lock = threading.Lock()
         self._open = len(lease.deliveries)
-        self._needed = Counter(delivery.event_id for delivery in lease.deliveries)
-        self._units = {unit[-1].id: unit for unit in lease.units}
-        # Those that have ended, until the worker has taken their senders back.
-        self.ended: deque[Unit] = deque()
-        self._done: list[Done] = [
-            lost(lease, delivery, payloads.get(delivery.event_id)) for delivery in lease.lost
+        self._payload_references = Counter(delivery.event_id for delivery in lease.deliveries)
+        self._groups_by_last_id = {group[-1].id: group for group in lease.groups}
+        # Finished send groups whose request slots the worker has not released yet.
+        self.finished_groups: deque[SendGroup] = deque()
+        self._results: list[SendResult] = [
+            build_lost_result(lease, delivery, payloads.get(delivery.event_id)) for delivery in lease.lost
         ]
-        self._first_at = self.sent_at if self._done else 0.0
-        # A broker takes many events at once, so there is nothing that small leases would divide.
-        self.is_for_brokers = all(lease.gates[unit[0].endpoint_id].together > 1 for unit in lease.units)
+        self._first_result_at = self.sent_at if self._results else 0.0
+        # A broker accepts many events per request, so the next lease does not have to wait for free slots.
+        self.is_for_brokers = all(
+            lease.endpoints[group[0].endpoint_id].max_batch_size > 1 for group in lease.groups
+        )
 
-    def works(self, configs: Configs, stopping: Callable[[], bool]) -> Iterator[Steps[None]]:
-        """Yield the work that sends everything, a piece for each unit."""
-        for unit in self.lease.units:
-            config = configs.get(unit[0].endpoint_id)
+    def iter_send_steps(self, configs: ConfigCache, stopping: Callable[[], bool]) -> Iterator[Steps[None]]:
+        """Yield one generator of send steps for each send group."""
+        for group in self.lease.groups:
+            config = configs.get(group[0].endpoint_id)
             if config is None or config.is_http:
-                yield self.send(unit, config, stopping)
+                yield self.send(group, config, stopping)
             else:
-                yield self._send_together(unit, config, stopping)
+                yield self._send_batch(group, config, stopping)
 
-    def _send_together(self, unit: Unit, config: EndpointConfig, stopping: Callable[[], bool]) -> Steps[None]:
-        """Send a unit to a broker in rounds: of each lane one delivery at a time, of what has no order all.
+    def _send_batch(
+        self, group: SendGroup, config: EndpointConfig, stopping: Callable[[], bool]
+    ) -> Steps[None]:
+        """Send a group to a broker in rounds.
 
-        All outcomes are handed in at once: recorded in parts, an object could be repeated in parts.
+        A round has all unordered deliveries and one delivery from each ordering group. All results are
+        submitted together. Otherwise an atomic batch could be recorded, and then retried, in parts.
         """
-        waiting, outcomes = list(unit), list[Done]()
+        waiting, outcomes = list(group), list[SendResult]()
         while waiting:
-            turn, behind = (waiting, []) if self._is_object(unit) else _next_round(waiting)
-            found = yield from self._send_round(turn, config, stopping)
-            stopped = {done.delivery.lane for done in found if behind and not self._goes_on(done)}
-            waiting = [delivery for delivery in behind if delivery.lane not in stopped]
-            outcomes += [*found, *(self._unsent(each) for each in behind if each.lane in stopped)]
+            current_round, remaining = (waiting, []) if self._is_atomic(group) else _split_round(waiting)
+            results = yield from self._send_round(current_round, config, stopping)
+            stopped = {
+                done.delivery.lane for done in results if remaining and not self._should_continue(done)
+            }
+            waiting = [delivery for delivery in remaining if delivery.lane not in stopped]
+            outcomes += [
+                *results,
+                *(self._build_unsent_result(each) for each in remaining if each.lane in stopped),
+            ]
         self.finish(outcomes)
 
-    def _is_object(self, unit: Sequence[ClaimedDelivery]) -> bool:
-        """Whether a unit becomes one object, whose lines are in order."""
-        return self.lease.gates[unit[0].endpoint_id].gathers is not None
+    def _is_atomic(self, group: Sequence[ClaimedDelivery]) -> bool:
+        """Return whether the group is written as a whole, which preserves its order."""
+        return self.lease.endpoints[group[0].endpoint_id].atomic_batches
 
     def _send_round(
         self, deliveries: Sequence[ClaimedDelivery], config: EndpointConfig, stopping: Callable[[], bool]
-    ) -> Steps[list[Done]]:
+    ) -> Steps[list[SendResult]]:
         try:
-            found = yield from send_together(
+            results = yield from send_batch(
                 self.lease,
                 deliveries,
                 config,
                 self._payloads,
                 stopping=stopping(),
-                in_order=any(each.lane is not None for each in deliveries) and self._is_object(deliveries),
+                in_order=any(each.lane is not None for each in deliveries) and self._is_atomic(deliveries),
             )
         except OutOfResources:
             now = self.lease.now(time.monotonic())
-            found = [Done(delivery, None, None, now) for delivery in deliveries]
+            results = [SendResult(delivery, None, None, now) for delivery in deliveries]
         except Exception as error:
-            logger.error("a batch met a fault of ours: %s", type(error).__name__)
-            found = [lost(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries]
-        for done in found:
+            logger.error("Internal error while sending a batch: %s", type(error).__name__)
+            results = [
+                build_lost_result(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries
+            ]
+        for done in results:
             done.url = config.shown_url
-        return found
+        return results
 
-    def _goes_on(self, done: Done) -> bool:
-        """Whether the next one of a unit follows."""
-        in_time = time.monotonic() - self.sent_at < LONGEST_UNIT
+    def _should_continue(self, done: SendResult) -> bool:
+        """Return whether to send the next delivery of the group."""
+        in_time = time.monotonic() - self.sent_at < MAX_GROUP_SECONDS
         return in_time and done.sent is not None and done.sent.result.ok
 
-    def _unsent(self, delivery: ClaimedDelivery) -> Done:
-        """Return the end of a delivery that is given back."""
-        return Done(delivery, self._payloads.get(delivery.event_id), None, self.lease.now(time.monotonic()))
+    def _build_unsent_result(self, delivery: ClaimedDelivery) -> SendResult:
+        """Return the result for a delivery that is released without an attempt."""
+        return SendResult(
+            delivery, self._payloads.get(delivery.event_id), None, self.lease.now(time.monotonic())
+        )
 
-    def send(self, unit: Unit, config: EndpointConfig | None, stopping: Callable[[], bool]) -> Steps[None]:
-        """Send a unit's deliveries one after another.
+    def send(
+        self, group: SendGroup, config: EndpointConfig | None, stopping: Callable[[], bool]
+    ) -> Steps[None]:
+        """Send a group's deliveries in sequence.
 
-        The first that does not succeed ends it, and so does the end of its time; what comes behind is given
-        back unattempted.
+        After the first failure, or at the group's time limit, the remaining deliveries are released without
+        an attempt.
         """
-        for place, delivery in enumerate(unit, 1):
+        for index, delivery in enumerate(group, 1):
             done = yield from self._send(delivery, config, stopping)
             done.url = config.shown_url if config else ""
-            if not self._goes_on(done):
-                self.finish([done, *map(self._unsent, unit[place:])])
+            if not self._should_continue(done):
+                self.finish([done, *map(self._build_unsent_result, group[index:])])
                 return
             self.finish([done])
 
     def _send(
         self, delivery: ClaimedDelivery, config: EndpointConfig | None, stopping: Callable[[], bool]
-    ) -> Steps[Done]:
+    ) -> Steps[SendResult]:
         payload = self._payloads.get(delivery.event_id)
         try:
             return (yield from send_delivery(self.lease, delivery, config, payload, stopping=stopping()))
         except OutOfResources:
-            # No fault of the receiver's: given back without its payload, it waits a moment.
-            return Done(delivery, None, None, self.lease.now(time.monotonic()))
-        except Exception as error:  # without an outcome it would keep a sender's place for ever
-            logger.error("a request met a fault of ours: %s", type(error).__name__)
-            return lost(self.lease, delivery, payload)
+            # This is not the receiver's failure. A result without a payload is retried after a short delay.
+            return SendResult(delivery, None, None, self.lease.now(time.monotonic()))
+        except Exception as error:  # Without a result, the request slot would never be released.
+            logger.error("Internal error while sending a request: %s", type(error).__name__)
+            return build_lost_result(self.lease, delivery, payload)
 
-    def finish(self, outcomes: Sequence[Done]) -> None:
-        """Take outcomes; the worker is told when there is enough to record. A unit's last frees a sender."""
+    def finish(self, outcomes: Sequence[SendResult]) -> None:
+        """Store results, and notify the worker when there are enough to record.
+
+        The last result of a send group frees its request slot.
+        """
         with self._lock:
-            self._first_at = self._first_at or time.monotonic()
-            self._done += outcomes
+            self._first_result_at = self._first_result_at or time.monotonic()
+            self._results += outcomes
             self._open -= len(outcomes)
             for done in outcomes:
-                self._needed[done.delivery.event_id] -= 1
-                if not self._needed[done.delivery.event_id]:
+                self._payload_references[done.delivery.event_id] -= 1
+                if not self._payload_references[done.delivery.event_id]:
                     self._payloads.pop(done.delivery.event_id, None)
-                if unit := self._units.pop(done.delivery.id, None):
-                    self.ended.append(unit)
-            ripe = not self._open or len(self._done) >= FULL
-        if ripe:
+                if group := self._groups_by_last_id.pop(done.delivery.id, None):
+                    self.finished_groups.append(group)
+            should_notify = not self._open or len(self._results) >= RECORD_BATCH_SIZE
+        if should_notify:
             self._notify(self)
 
     @property
-    def settled(self) -> bool:
-        """Whether everything is recorded."""
-        return not self._open and not self._done
+    def is_fully_recorded(self) -> bool:
+        """Whether all results have been recorded."""
+        return not self._open and not self._results
 
-    def is_ripe(self, now: float) -> bool:
-        """Whether outcomes wait that should be recorded now."""
-        if not self._done or now < self.retry_at:
+    def is_ready_to_record(self, now: float) -> bool:
+        """Return whether there are results that should be recorded now."""
+        if not self._results or now < self.retry_at:
             return False
-        return not self._open or len(self._done) >= FULL or now - self._first_at >= LINGER
+        return (
+            not self._open
+            or len(self._results) >= RECORD_BATCH_SIZE
+            or now - self._first_result_at >= MAX_RECORD_DELAY_SECONDS
+        )
 
     def record(self, alias: str) -> Recorded:
-        """Record what is done; the outcomes are kept when the database fails.
+        """Record the available results. If the database fails, they are kept for a retry.
 
         Raises:
-            OutcomesKeptError: those of some endpoints were kept, the others are recorded.
+            ResultsNotRecordedError: the results of some endpoints were kept, and the others were recorded.
         """
         with self._lock:
-            done, self._done = self._done, []
-            self._first_at = 0.0
+            done, self._results = self._results, []
+            self._first_result_at = 0.0
         try:
-            result = record(alias, self.lease, done)
+            result = record_results(alias, self.lease, done)
         except Exception:
             with self._lock:
-                self._done = done + self._done
-                self._first_at = self._first_at or time.monotonic()
+                self._results = done + self._results
+                self._first_result_at = self._first_result_at or time.monotonic()
             raise
-        if result.kept:
+        if result.unrecorded:
             with self._lock:
-                self._done = result.kept + self._done
-                self._first_at = self._first_at or time.monotonic()
-        announce.recorded(result, self.lease.now(time.monotonic()))
-        if result.kept:
+                self._results = result.unrecorded + self._results
+                self._first_result_at = self._first_result_at or time.monotonic()
+        announce.report_recorded(result, self.lease.now(time.monotonic()))
+        if result.unrecorded:
             raise OutcomesKeptError
         return result
 
-    def record_singly(self, alias: str) -> None:
-        """Record outcome by outcome, after all together were refused: one faulty one stops no other.
+    def record_individually(self, alias: str) -> None:
+        """Record the results one by one after the batch was rejected, so that one cannot block the others.
 
-        An outcome that cannot be written is recorded without what its receiver answered.
+        If the database rejects a result, it is recorded without the response.
 
         Raises:
-            OutcomesKeptError: some could not be written even so.
+            ResultsNotRecordedError: some results still could not be recorded.
         """
         with self._lock:
-            done, self._done = self._done, []
-        refused: list[Done] = []
+            done, self._results = self._results, []
+        rejected: list[SendResult] = []
         try:
             while done:
                 try:
                     self._record_one(done[0], alias)
                 except (OperationalError, InterfaceError, OutcomesKeptError):
                     raise
-                except Exception:  # whatever is wrong with this one, the next may be fine
-                    refused.append(done[0])
+                except Exception:  # The next result may be valid.
+                    rejected.append(done[0])
                 del done[0]
         finally:
             with self._lock:
-                self._done = refused + done + self._done
-        if refused:
+                self._results = rejected + done + self._results
+        if rejected:
             raise OutcomesKeptError
 
-    def _record_one(self, done: Done, alias: str) -> None:
+    def _record_one(self, done: SendResult, alias: str) -> None:
         try:
-            result = record(alias, self.lease, [done])
+            result = record_results(alias, self.lease, [done])
         except (DataError, IntegrityError):
-            result = record(alias, self.lease, [_bare(done)])
-        announce.recorded(result, self.lease.now(time.monotonic()))
-        if result.kept:
+            result = record_results(alias, self.lease, [_strip_response(done)])
+        announce.report_recorded(result, self.lease.now(time.monotonic()))
+        if result.unrecorded:
             raise OutcomesKeptError
 
-    def give_up(self) -> int:
-        """Forget outcomes that could not be recorded before the claim lapsed; another worker has it."""
+    def discard_results(self) -> int:
+        """Discard the unrecorded results of an expired lease, and return their number."""
         with self._lock:
-            dropped, self._done = len(self._done), []
+            dropped, self._results = len(self._results), []
         return dropped
 
 
-def _next_round(
+def _split_round(
     deliveries: Sequence[ClaimedDelivery],
 ) -> tuple[list[ClaimedDelivery], list[ClaimedDelivery]]:
-    """Return what may go to a broker now, and what is behind that in its lanes."""
-    first, behind, lanes = list[ClaimedDelivery](), list[ClaimedDelivery](), set[str]()
+    """Split deliveries into those that can be sent now and those that follow them in an ordering group."""
+    first, remaining, lanes = list[ClaimedDelivery](), list[ClaimedDelivery](), set[str]()
     for delivery in deliveries:
-        (behind if delivery.lane in lanes else first).append(delivery)
+        (remaining if delivery.lane in lanes else first).append(delivery)
         if delivery.lane is not None:
             lanes.add(delivery.lane)
-    return first, behind
+    return first, remaining
 
 
-def _bare(done: Done) -> Done:
+def _strip_response(done: SendResult) -> SendResult:
     if done.sent is None:
         return done
     result = replace(done.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
     return replace(done, sent=Sent(result))
 
 
-def begin(
-    alias: str, lease: Lease, configs: Configs, notify: Callable[[InFlight], None] = lambda _: None
+def prepare_sending(
+    alias: str, lease: Lease, configs: ConfigCache, notify: Callable[[InFlight], None] = lambda _: None
 ) -> InFlight:
-    """Read what the requests of a lease need; when that fails the lease is given back.
+    """Load the configurations and payloads for a lease.
 
-    Else it would keep its deliveries until it lapses, and count against them.
+    If that fails, the lease is released. Otherwise its deliveries would wait until it expires, and the expiry
+    would count against them.
     """
     try:
-        prepare(alias, lease, configs)
+        load_missing_configs(alias, lease, configs)
         return InFlight(lease, payloads_of(alias, lease), notify)
     except Exception:
-        give_back(alias, lease)
+        release_lease(alias, lease)
         raise
 
 
-def prepare(alias: str, lease: Lease, configs: Configs) -> None:
-    """Load the configurations that a lease's endpoints need and the process does not have."""
-    wanted = {delivery.endpoint_id for delivery in lease.deliveries}
-    missing = configs.missing({endpoint_id: lease.gates[endpoint_id].revision for endpoint_id in wanted})
+def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None:
+    """Load the endpoint configurations that the lease needs and that are not cached."""
+    endpoint_ids = {delivery.endpoint_id for delivery in lease.deliveries}
+    missing = configs.missing(
+        {endpoint_id: lease.endpoints[endpoint_id].revision for endpoint_id in endpoint_ids}
+    )
     if missing:
         configs.add(load_configs(alias, missing))
 
 
 def payloads_of(alias: str, lease: Lease) -> dict[int, Payload]:
-    """Return what a lease sends, by event; large bodies cost more tokens of shared limits."""
+    """Return the payloads by event key, and charge large bodies to the shared rate limits."""
     deliveries = (*lease.deliveries, *lease.lost)
     payloads = read_payloads(alias, {delivery.event_id for delivery in deliveries if not delivery.is_ping})
-    _put_off(lease, payloads)
+    _defer_large_bodies(lease, payloads)
     sizes = {key: len(each.body or b"") for key, each in payloads.items()}
-    if tokens := tokens_for_bytes(lease, sizes):
+    if tokens := count_size_tokens(lease, sizes):
         run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False)
-    return {**payloads, **ping_payloads(deliveries, lease.gates, lease.claimed_at)}
+    return {**payloads, **build_ping_payloads(deliveries, lease.endpoints, lease.claimed_at)}
 
 
-def _put_off(lease: Lease, payloads: dict[int, Payload]) -> None:
-    """Let go of bodies that would wait behind many others of their lane; a later claim reads them again."""
-    units = lease.units
-    if all(len(unit) == 1 for unit in units):
+def _get_memory_limit(endpoint: EndpointSnapshot) -> float:
+    if endpoint.atomic_batches:
+        return inf  # The batch was limited in size when it was claimed, and must not be split.
+    return MAX_BATCH_BYTES if endpoint.max_batch_size > 1 else MAX_WAITING_BYTES
+
+
+def _defer_large_bodies(lease: Lease, payloads: dict[int, Payload]) -> None:
+    """Drop the bodies that exceed a send group's memory limit. A later lease loads them again."""
+    groups = lease.groups
+    if all(len(group) == 1 for group in groups):
         return
     sent: set[int] = set()
-    for unit in units:
+    for group in groups:
         waiting = 0
-        gate = lease.gates[unit[0].endpoint_id]
-        most = inf if gate.gathers is not None else BATCH_BYTES if gate.together > 1 else WAITING
-        for place, delivery in enumerate(unit):
+        endpoint = lease.endpoints[group[0].endpoint_id]
+        max_bytes = _get_memory_limit(endpoint)
+        for index, delivery in enumerate(group):
             payload = payloads.get(delivery.event_id)
-            waiting += len(payload.body or b"") if place and payload else 0
-            if waiting > most:
+            waiting += len(payload.body or b"") if index and payload else 0
+            if waiting > max_bytes:
                 break
             sent.add(delivery.event_id)
-    for unit in units:
-        for delivery in unit:
+    for group in groups:
+        for delivery in group:
             if delivery.event_id not in sent and (payload := payloads.get(delivery.event_id)):
-                payloads[delivery.event_id] = replace(payload, body=b"", is_put_off=True)
+                payloads[delivery.event_id] = replace(payload, body=b"", is_deferred=True)

@@ -1,11 +1,12 @@
-"""Rate limits in a lease: token buckets of endpoints (in their state rows), tenants and target hosts.
+"""Rate limits, as token buckets for endpoints, tenants and target hosts.
 
-A webhook that has failed and never succeeded is unproven: nobody has shown that its receiver wants anything.
-All of one host share a bucket that lets a trickle through, so that nobody can turn retries against a
-stranger, and one owner has half as much, so that others there get theirs; the first success ends that.
+A lease takes tokens in the transaction that claims the deliveries. Deliveries released without an attempt
+return their tokens. An endpoint's bucket is in its state row. Shared buckets are separate rows, which are
+locked in key order after the state rows.
 
-Whoever claims deliveries takes their tokens in the same transaction; what is released unattempted gives them
-back. The buckets of tenants and hosts are rows of their own, locked by key after the state rows.
+An endpoint is unproven if it has failed and never succeeded. All unproven endpoints of a host share a very
+low limit, so that retries cannot be used to flood a third party. Each owner can use half of it, which leaves
+tokens for other owners. The first success lifts this limit.
 """
 
 import re
@@ -20,45 +21,47 @@ from ..conf import current
 from ..core.rate import Rate, available, parse_rate, wait_for_one
 from ..db.transactions import Tx
 from ..models import EndpointState
-from .admission import Gate
+from .admission import EndpointSnapshot
+from .scheduler_state import SchedulerState
 from .work import ClaimedDelivery, Lease
 
-# Seconds of a rate that a wake takes in one go: a hundred a second need no hundred wakes. Of a shared rate it
-# is more: each of those who wait for it would else look in vain ten times a second.
+# An empty bucket refills for this long before the next poll, so that 100 requests per second do not need 100
+# polls. Shared buckets refill for longer, because every waiting endpoint would otherwise poll ten times per
+# second.
 GATHERING, GATHERING_SHARED = 0.1, 5.0
 TOKEN_BYTES = 65_536
-# Part of a shared limit that each process gives out without asking its row: quiet hosts cost no statement.
-UNASKED, MOST_UNASKED = 0.01, 50_000
+# Each worker can use this fraction of a shared limit without reading its row, so quiet hosts need no query.
+LOCAL_FRACTION, MAX_LOCAL_BUCKETS = 0.01, 50_000
 UNPROVEN_HOST = "unproven:host:"
 
 
 @lru_cache(maxsize=4096)
 def resolve_rate(text: str) -> Rate | None:
-    """Return the limit that a row holds (JSON text); None for one that no action writes."""
+    """Parse a stored rate limit from JSON. Return None if it is invalid."""
     try:
         return parse_rate(loads(text))
     except ValueError:
         return None
 
 
-# RFC 3986 §3.2: the authority ends at "/", "?" or "#"; a literal IPv6 address stands in brackets.
+# RFC 3986 §3.2: the authority ends at "/", "?" or "#", and an IPv6 address is in brackets.
 _HOST = re.compile(r"^[^:]*://(?:[^/?#]*@)?(\[[^\]/?#]*\]|[^:/?#]*)")
 
 
-def host_of(url: str) -> str:
+def get_host(url: str) -> str:
     """Return the host of a stored URL, in lower case."""
     match = _HOST.match(url)
     return match[1].lower().rstrip(".") if match else ""
 
 
 def gathered(rate: Rate, seconds: float) -> float:
-    """Return the tokens that an empty bucket holds after so many seconds, but no less than one."""
+    """Return the tokens that an empty bucket gains in `seconds`, but at least one."""
     return max(1.0, min(rate.burst, rate.per_second * seconds))
 
 
 @dataclass(slots=True)
 class Bucket:
-    """The tokens there are `at` the present moment, and how many were taken."""
+    """A token bucket that holds `tokens` at the time `at`, of which this transaction has used `taken`."""
 
     rate: Rate
     tokens: float
@@ -67,26 +70,26 @@ class Bucket:
 
     @property
     def left(self) -> int:
-        """Whole tokens left."""
+        """The number of whole tokens that remain."""
         return int(self.tokens + 1e-9) - self.taken
 
-    def wait(self, gathering: float) -> float:
-        """Return the seconds until it holds what flows in within `gathering` seconds, one token at least."""
-        return wait_for_one(self.rate, self.tokens - self.taken - gathered(self.rate, gathering) + 1.0)
+    def wait(self, refill_seconds: float) -> float:
+        """Return the seconds until the bucket holds `refill_seconds` worth of tokens, and at least one."""
+        return wait_for_one(self.rate, self.tokens - self.taken - gathered(self.rate, refill_seconds) + 1.0)
 
 
-def _bucket(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> Bucket:
-    """Return a bucket as full as it is now.
+def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> Bucket:
+    """Return a bucket refilled up to `now`.
 
-    Who waited for its lock may come with an earlier moment than the one before: time never goes back, or what
-    flowed in meanwhile would flow in twice.
+    A transaction that waited for the lock can have an earlier `now` than the previous one. The bucket's time
+    never moves back, because that would add the same tokens twice.
     """
     return Bucket(rate, available(rate, tokens, since, now), now if since is None else max(since, now))
 
 
 @dataclass(slots=True)
 class Buckets:
-    """Every limit that concerns the endpoints of a lease; empty when there is none."""
+    """The buckets that apply to the endpoints of a lease. The object is false if there are none."""
 
     own: dict[int, Bucket] = field(default_factory=dict)
     shared: dict[str, Bucket] = field(default_factory=dict)
@@ -96,97 +99,114 @@ class Buckets:
         return bool(self.own) or bool(self.shared)
 
     def take(self, endpoint_id: int, wanted: int) -> int:
-        """Take so many tokens of an endpoint, or as many as there are; return how many that is."""
-        mine = self._of(endpoint_id)
-        taken = max(0, min([wanted, *(bucket.left for bucket in mine)]))
-        for bucket in mine:
+        """Take up to `wanted` tokens from each of the endpoint's buckets, and return the number taken."""
+        buckets = self._get_all(endpoint_id)
+        taken = max(0, min([wanted, *(bucket.left for bucket in buckets)]))
+        for bucket in buckets:
             bucket.taken += taken
         return taken
 
-    def put_back(self, endpoint_id: int, count: int) -> None:
-        """Give back what was taken for something that is not claimed after all."""
-        for bucket in self._of(endpoint_id):
+    def refund(self, endpoint_id: int, count: int) -> None:
+        """Return the tokens of deliveries that are not claimed after all."""
+        for bucket in self._get_all(endpoint_id):
             bucket.taken -= count
 
-    def wait(self, endpoint_id: int, turn: float) -> float:
-        """Return in how many seconds the endpoint may have more tokens from its empty buckets.
+    def wait(self, endpoint_id: int, offset: float) -> float:
+        """Return the seconds until the endpoint's empty buckets have tokens again.
 
-        `turn` in [0, 1) chooses the moment for a shared one, or the same endpoints would always be first. All
-        of a lease come together.
+        `offset` in [0, 1) adds jitter for shared buckets, so that the same endpoints are not always first.
+        All endpoints of a lease use the same offset.
         """
         own = self.own[endpoint_id].wait(GATHERING) if endpoint_id in self.own else 0.0
-        empty = [bucket for bucket in self._shared(endpoint_id) if bucket.left < 1]
+        empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.left < 1]
         waits = [(each.wait(GATHERING_SHARED / 2), each.wait(GATHERING_SHARED)) for each in empty]
-        return max([own, *(soonest + turn * (latest - soonest) for soonest, latest in waits)])
+        return max([own, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
 
-    def _shared(self, endpoint_id: int) -> list[Bucket]:
+    def _get_shared(self, endpoint_id: int) -> list[Bucket]:
         return [self.shared[key] for key in self.keys.get(endpoint_id, ())]
 
-    def _of(self, endpoint_id: int) -> list[Bucket]:
-        mine = self._shared(endpoint_id)
-        return [*mine, self.own[endpoint_id]] if endpoint_id in self.own else mine
+    def _get_all(self, endpoint_id: int) -> list[Bucket]:
+        buckets = self._get_shared(endpoint_id)
+        return [*buckets, self.own[endpoint_id]] if endpoint_id in self.own else buckets
 
 
 def shared_limits(
     tenant_id: str | None, partner_id: str | None, url: str, *, unproven: bool
 ) -> dict[str, Rate]:
-    """Return the limits that an endpoint has in common with others, by the keys of their buckets."""
+    """Return the rate limits that an endpoint shares with others, by bucket key."""
     settings, limits = current(), {}
     owner = f"partner:{partner_id}" if tenant_id is None else f"tenant:{tenant_id}"
-    is_platforms = tenant_id is None and partner_id is None
-    if settings.TENANT_RATE_LIMIT is not None and not is_platforms:
+    is_platform = tenant_id is None and partner_id is None
+    if settings.TENANT_RATE_LIMIT is not None and not is_platform:
         limits[owner] = settings.TENANT_RATE_LIMIT
     if settings.HOST_RATE_LIMIT is not None:
-        limits[f"host:{host_of(url)}"] = settings.HOST_RATE_LIMIT
-    if unproven and (trickle := settings.UNPROVEN_RATE_LIMIT) is not None:
-        limits[f"{UNPROVEN_HOST}{host_of(url)}"] = trickle
-        # One owner may know a thousand names of the same stranger.
-        if not is_platforms:
-            limits[f"unproven:{owner}"] = Rate(trickle.per_second / 2, max(1.0, trickle.burst / 2))
+        limits[f"host:{get_host(url)}"] = settings.HOST_RATE_LIMIT
+    if unproven and (unproven_rate := settings.UNPROVEN_RATE_LIMIT) is not None:
+        limits[f"{UNPROVEN_HOST}{get_host(url)}"] = unproven_rate
+        # One owner could use many host names that point to the same third party.
+        if not is_platform:
+            limits[f"unproven:{owner}"] = Rate(
+                unproven_rate.per_second / 2, max(1.0, unproven_rate.burst / 2)
+            )
     return limits
 
 
-def read_buckets(tx: Tx, gates: Sequence[Gate], due: Mapping[int, int], now: datetime) -> Buckets:
-    """Read the buckets of these endpoints, as full as they are now; lock those that are shared.
+def read_buckets(
+    tx: Tx,
+    endpoints: Sequence[EndpointSnapshot],
+    due: Mapping[int, int],
+    now: datetime,
+    *,
+    scheduler: SchedulerState,
+) -> Buckets:
+    """Read and refill the buckets of these endpoints, and lock the shared ones.
 
-    `due` is how many deliveries of each could leave. A bucket that hardly notices them is left out.
+    `due` is the number of requests that each endpoint could send. A shared bucket is skipped if the local
+    allowance covers them.
     """
     buckets = Buckets()
     wanted: dict[str, int] = {}
     limits: dict[str, Rate] = {}
-    for gate in gates:
-        if gate.rate is not None:
-            buckets.own[gate.endpoint_id] = _bucket(gate.rate, gate.state.tokens, gate.state.tokens_at, now)
-        for key in gate.shared:
-            wanted[key] = wanted.get(key, 0) + due[gate.endpoint_id]
-        limits |= gate.shared
-    asked = {key: rate for key, rate in limits.items() if not _is_little(key, rate, wanted[key], now)}
-    if asked:
-        buckets.keys = {gate.endpoint_id: tuple(asked.keys() & gate.shared.keys()) for gate in gates}
-        buckets.shared = lock_buckets(tx, asked, now)
+    for endpoint in endpoints:
+        if endpoint.rate is not None:
+            buckets.own[endpoint.endpoint_id] = _refill_bucket(
+                endpoint.rate, endpoint.state.tokens, endpoint.state.tokens_at, now
+            )
+        for key in endpoint.shared:
+            wanted[key] = wanted.get(key, 0) + due[endpoint.endpoint_id]
+        limits |= endpoint.shared
+    to_lock = {
+        key: rate
+        for key, rate in limits.items()
+        if not _take_local_tokens(key, rate, wanted[key], now, local_tokens=scheduler.local_tokens)
+    }
+    if to_lock:
+        buckets.keys = {
+            endpoint.endpoint_id: tuple(to_lock.keys() & endpoint.shared.keys()) for endpoint in endpoints
+        }
+        buckets.shared = lock_buckets(tx, to_lock, now)
     return buckets
 
 
-_unasked: dict[str, tuple[float, datetime]] = {}
-
-
 @lru_cache(maxsize=16)
-def _own_share(rate: Rate) -> Rate:
-    return Rate(rate.per_second * UNASKED, rate.burst * UNASKED)
+def _get_local_rate(rate: Rate) -> Rate:
+    return Rate(rate.per_second * LOCAL_FRACTION, rate.burst * LOCAL_FRACTION)
 
 
-def _is_little(key: str, rate: Rate, wanted: int, now: datetime) -> bool:
-    """Whether this process may let so many through on its own account, and note them there."""
-    own = _own_share(rate)
+def _take_local_tokens(
+    key: str, rate: Rate, wanted: int, now: datetime, *, local_tokens: dict[str, tuple[float, datetime]]
+) -> bool:
+    """Take `wanted` tokens from the local allowance of a shared limit, and return whether it had enough."""
+    own = _get_local_rate(rate)
     if own.burst < wanted:
         return False
-    tokens, since = _unasked.get(key, (None, None))
+    tokens, since = local_tokens.get(key, (None, None))
     left = available(own, tokens, since, now) - wanted
     if left < 0:
         return False
-    if len(_unasked) >= MOST_UNASKED:
-        _unasked.clear()
-    _unasked[key] = left, now
+    if len(local_tokens) >= MAX_LOCAL_BUCKETS:
+        local_tokens.clear()
+    local_tokens[key] = left, now
     return True
 
 
@@ -195,46 +215,49 @@ _TYPES = {"key": "text", "tokens": "double precision", "updated_at": "timestampt
 
 
 def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str, Bucket]:
-    """Lock buckets by key and return them as full as they are now; new ones are full."""
-    keys, moment = sorted(limits), tx.dialect.time(now)
-    # Each time: whoever made the missing ones behind the lock of others could lock somebody up.
+    """Lock the buckets in key order and return them refilled. A new bucket starts full."""
+    keys, timestamp = sorted(limits), tx.dialect.time(now)
+    # Always insert first. Inserting the missing rows after locking the others could deadlock.
     tx.insert(
         "webhooks_app_ratebucket",
         _TYPES,
-        [(key, limits[key].burst, moment) for key in keys],
+        [(key, limits[key].burst, timestamp) for key in keys],
         tail="ON CONFLICT (key) DO NOTHING",
     )
     condition, values = tx.dialect.among("key", keys)
-    # Waiting even where state rows are skipped: a bucket is held for the length of a lease only.
+    # Wait for the lock even if `tx.skip` is set, because a bucket is locked only for one short transaction.
     tx.execute(f"{_LOCK.format(condition)} {tx.dialect.lock_row}", values)
-    found = {key: (tokens, tx.dialect.moment(at)) for key, tokens, at in tx.rows()}
-    # One that is pruned in between had been full for long.
-    return {key: _bucket(limits[key], *found.get(key, (None, None)), now) for key in keys}
+    stored = {key: (tokens, tx.dialect.moment(at)) for key, tokens, at in tx.rows()}
+    # A bucket that was pruned between the two statements had been full for a long time.
+    return {key: _refill_bucket(limits[key], *stored.get(key, (None, None)), now) for key in keys}
 
 
-def tokens_for_bytes(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
-    """Return by endpoint a token for each 64 KiB of a body, or of an object; `sizes` are bytes by event."""
+def count_size_tokens(lease: Lease, sizes: Mapping[int, int]) -> Counter[int]:
+    """Return each endpoint's extra tokens: one per 64 KiB of a request.
+
+    `sizes` has the body sizes by event key.
+    """
     tokens: Counter[int] = Counter()
-    for unit in lease.units:
-        key, bodies = unit[0].endpoint_id, [sizes.get(each.event_id, 0) for each in unit]
+    for group in lease.groups:
+        key, bodies = group[0].endpoint_id, [sizes.get(each.event_id, 0) for each in group]
         if (total := sum(bodies)) >= TOKEN_BYTES:
-            is_object = lease.gates[key].gathers is not None
-            tokens[key] += sum(size // TOKEN_BYTES for size in ([total] if is_object else bodies))
+            is_atomic = lease.endpoints[key].atomic_batches
+            tokens[key] += sum(size // TOKEN_BYTES for size in ([total] if is_atomic else bodies))
     return +tokens
 
 
 def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
-    """Take so many more tokens from the shared buckets of each endpoint; they may go into debt.
+    """Take extra tokens from each endpoint's shared buckets, which may become negative.
 
-    Few requests of many bytes are a flood as well.
+    A few large requests can overload a host just as many small ones can.
     """
     costs: dict[str, int] = {}
     limits: dict[str, Rate] = {}
-    for endpoint_id, more in tokens.items():
-        for key, rate in lease.gates[endpoint_id].shared.items():
-            if not key.startswith(UNPROVEN_HOST):  # its debt would keep others from being retried there
+    for endpoint_id, extra in tokens.items():
+        for key, rate in lease.endpoints[endpoint_id].shared.items():
+            if not key.startswith(UNPROVEN_HOST):  # A negative balance would block other owners' retries.
                 limits[key] = rate
-                costs[key] = costs.get(key, 0) + more
+                costs[key] = costs.get(key, 0) + extra
     if costs:
         buckets = lock_buckets(tx, limits, lease.claimed_at)
         for key, bucket in buckets.items():
@@ -243,7 +266,7 @@ def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
 
 
 def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
-    """Write back the shared buckets that tokens were taken from."""
+    """Save the shared buckets from which tokens were taken."""
     time = tx.dialect.time
     rows = [(key, each.tokens - each.taken, time(each.at)) for key, each in buckets.items() if each.taken]
     if rows:
@@ -257,18 +280,21 @@ def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
         )
 
 
-def give_back(
+def refund_tokens(
     tx: Tx, lease: Lease, released: Sequence[ClaimedDelivery], states: Mapping[int, EndpointState]
 ) -> None:
-    """Return the tokens of what was claimed and not attempted; buckets never exceed their burst."""
+    """Refund the tokens of deliveries released without an attempt.
+
+    Buckets are capped at their burst size when read.
+    """
     shared: Counter[str] = Counter()
     for delivery in released:
-        gate, state = lease.gates[delivery.endpoint_id], states[delivery.endpoint_id]
-        if gate.gathers is not None:
-            continue  # all have taken one together
-        if gate.rate is not None and state.tokens is not None:
+        endpoint, state = lease.endpoints[delivery.endpoint_id], states[delivery.endpoint_id]
+        if endpoint.atomic_batches:
+            continue  # The whole batch used only one token.
+        if endpoint.rate is not None and state.tokens is not None:
             state.tokens += 1
-        shared.update(gate.shared.keys() & lease.limits)
+        shared.update(endpoint.shared.keys() & lease.limits)
     if shared:
         condition, values = tx.dialect.among("key", sorted(shared))
         tx.execute(f"{_LOCK.format(condition)} {tx.dialect.lock_row}", values)

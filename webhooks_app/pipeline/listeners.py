@@ -22,17 +22,20 @@ from ..db.drivers import bypass_pools
 from ..db.reconnect import close_broken_connections
 from ..exceptions import ConfigurationError
 from ..models import OutboxEntry
-from .fan_out.match import Planned
+from .fan_out.match import PlannedEvent
 
 logger = logging.getLogger("webhooks_app.listeners")
 
-# Events that may wait for slow listeners.
-MOST: Final = 10_000
+# The maximum number of calls that can wait for slow listeners.
+MAX_QUEUED_CALLS: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class FannedOut:
-    """An event that is on its way to `webhooks` of them."""
+    """The argument of an `on_event` function.
+
+    `webhooks` is the number of endpoints that receive the event.
+    """
 
     event_id: str
     type: str
@@ -44,7 +47,7 @@ class FannedOut:
     _place: tuple[str, int]
 
     def data(self) -> Any:
-        """Read its data; None when its payload is gone."""
+        """Load the event's data from the outbox. Return None if the payload has been removed."""
         alias, key = self._place
         rows = OutboxEntry.objects.using(alias).filter(pk=key, event_id=self.event_id)
         body = rows.values_list("body", flat=True).first()
@@ -57,28 +60,31 @@ _listeners: list[tuple[list[str], Listener]] = []
 
 
 def on_event(*patterns: str) -> Callable[[L], L]:
-    """Have a function called with each event of these types, or of all, after it is fanned out.
+    """Register a function to call after each matching event is fanned out.
+
+    Without patterns, all events match.
 
         @on_event("message.*")
         def notify(event): ...
 
-    Raises ConfigurationError for a pattern that is none.
+    Raises:
+        ConfigurationError: a pattern is invalid.
     """
-    wanted = list(patterns) or [EVERYTHING]
+    type_patterns = list(patterns) or [EVERYTHING]
     try:
-        check_patterns(wanted)
-    except Fault as fault:
-        raise ConfigurationError(f"on_event: {fault}") from None
+        check_patterns(type_patterns)
+    except Fault as error:
+        raise ConfigurationError(f"on_event: {error}") from None
 
     def register(function: L) -> L:
-        _listeners.append((wanted, function))
+        _listeners.append((type_patterns, function))
         return function
 
     return register
 
 
 # None only wakes the thread.
-_waiting: queue.Queue[tuple[Listener, FannedOut] | None] = queue.Queue(MOST)
+_waiting: queue.Queue[tuple[Listener, FannedOut] | None] = queue.Queue(MAX_QUEUED_CALLS)
 
 
 class ListenerThread:
@@ -101,7 +107,7 @@ class ListenerThread:
         if not self._thread.is_alive():
             return True
         for _, event in _take_queued():
-            _log(event, "the worker shut down before the call")
+            _log_failure(event, "the worker shut down before the call")
         return False
 
     def _run(self) -> None:
@@ -117,7 +123,7 @@ class ListenerThread:
                 close_broken_connections()
 
 
-def run_waiting() -> None:
+def run_queued_calls() -> None:
     """Make all queued calls in the current thread."""
     for call in _take_queued():
         _call(*call)
@@ -135,20 +141,20 @@ def _call(listener: Listener, event: FannedOut) -> None:
         listener(event)
     except KeyboardInterrupt:
         raise
-    except BaseException as error:  # also `sys.exit()`, which would end the thread of all
-        _log(event, type(error).__name__, error)
+    except BaseException as error:  # This includes SystemExit, which would end the shared thread.
+        _log_failure(event, type(error).__name__, error)
 
 
 def _after_fork() -> None:
     global _waiting
-    _waiting = queue.Queue(MOST)
+    _waiting = queue.Queue(MAX_QUEUED_CALLS)
 
 
 os.register_at_fork(after_in_child=_after_fork)
 
 
-def tell(outbox_alias: str, events: Sequence[Planned]) -> None:
-    """Tell listeners of events whose fan-out is committed. Never waits, never raises."""
+def queue_calls(outbox_alias: str, events: Sequence[PlannedEvent]) -> None:
+    """Queue the listener calls for events whose fan-out has committed. This never blocks or raises."""
     for each in events if _listeners else ():
         entry = each.item.entry
         if entry is None or not each.finished:
@@ -172,9 +178,9 @@ def _put(listener: Listener, event: FannedOut) -> None:
     try:
         _waiting.put_nowait((listener, event))
     except queue.Full:
-        _log(event, "too many wait")
+        _log_failure(event, "the listener queue is full")
 
 
-def _log(event: FannedOut, why: str, error: BaseException | None = None) -> None:
-    told = "notifier_handoff_failed: event %s of tenant %s: %s"
-    logger.error(told, event.event_id, event.tenant_id, why, exc_info=error)
+def _log_failure(event: FannedOut, reason: str, error: BaseException | None = None) -> None:
+    message = "notifier_handoff_failed: event %s of tenant %s: %s"
+    logger.error(message, event.event_id, event.tenant_id, reason, exc_info=error)

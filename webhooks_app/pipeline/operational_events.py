@@ -1,6 +1,7 @@
-"""Events the sender itself makes, written straight into the index with their body, and the audit of its acts.
+"""Write operational events, such as `webhook.disabled`, and the pipeline's audit entries.
 
-Both belong to the transaction of the change they tell of.
+Both are written in the transaction of the change that they report. Operational events bypass the outbox and
+store their body in the Event row.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -30,7 +31,7 @@ from .work import Ended, HealthChange
 def own_body(
     event_id: str, type: str, data: Mapping[str, Any], *, tenant_id: str | None, at: datetime
 ) -> bytes:
-    """Return the envelope of an event that has no owner, and so no number."""
+    """Return the envelope of an operational event, which has no sequence number."""
     settings = current()
     parts = envelope.build_parts(
         id=event_id,
@@ -45,14 +46,14 @@ def own_body(
     return b"null".join(parts)
 
 
-# What people are told by an event; all else is in the audit alone.
-_EVENT_OF = {
+# The event type for each kind of change. Other kinds appear only in the audit log.
+_EVENT_TYPES = {
     "webhook.disabled": "webhook.disabled",
     "webhook.recovered": "webhook.recovered",
     "webhook.warned": "webhook.warning",
 }
-# More deliveries that end at an endpoint in one transaction, for the same reason, share an event.
-TOLD_ALONE = 10
+# If more deliveries to one endpoint fail for the same reason in one transaction, they share one event.
+MAX_INDIVIDUAL_REPORTS = 10
 # The `fan_out_cursor` of an event whose partner could not be looked up. See `resolve_partners`.
 PARTNER_UNKNOWN = -1
 _partner_lookups = Backoff[str]("the fan-out of operational events")
@@ -73,10 +74,12 @@ _AUDIT_TYPES = types_of(
 
 @dataclass(frozen=True, slots=True)
 class _Subject:
-    """The endpoint that an event or entry is about; `partner_id` is its own or its tenant's.
+    """The endpoint that an event or audit entry is about.
 
-    `notify_tenant`, of its policy, lets the tenant's other endpoints have the events about it.
-    `hears_of_gaps`: it is the subscription of an MCP client, which is told of what it will not get.
+    Attributes:
+        partner_id: the partner of the endpoint or of its tenant.
+        notify_tenant: the policy lets the tenant's other endpoints receive events about this one.
+        reports_gaps: the endpoint's format notifies the receiver of events that it will not get.
     """
 
     key: int
@@ -86,41 +89,42 @@ class _Subject:
     environment: str
     partner_id: str | None
     notify_tenant: bool
-    hears_of_gaps: bool
+    reports_gaps: bool
     is_partner_known: bool = True
 
 
 def write_changes(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
-    """Write the audit entries and the events of changes of health.
+    """Write the audit entries and operational events for health changes.
 
-    An event's id follows from what caused it, so a repeated record cannot write it twice.
+    An event's ID is derived from its cause, so a retried transaction cannot create a duplicate.
     """
     if not changes:
         return
-    subjects = _subjects(tx, {change.endpoint_id for change in changes})
-    events = [(_EVENT_OF[change.kind], change) for change in changes if change.kind in _EVENT_OF]
+    subjects = _read_subjects(tx, {change.endpoint_id for change in changes})
+    events = [(_EVENT_TYPES[change.kind], change) for change in changes if change.kind in _EVENT_TYPES]
     ids = _insert_events(tx, events, subjects, now=now)
     for change in changes:
-        details = {"reason": change.reason, **_plain(change.data)}
-        if change.kind in _EVENT_OF:
+        details = {"reason": change.reason, **_format_datetimes(change.data)}
+        if change.kind in _EVENT_TYPES:
             details["event_id"] = ids[change.kind, change.endpoint_id, change.reason]
-        _audit(tx, change.kind, subjects[change.endpoint_id], details, now=now)
+        _write_audit_entry(tx, change.kind, subjects[change.endpoint_id], details, now=now)
 
 
-def write_audit(tx: Tx, change: Sequence[HealthChange], now: datetime) -> None:
+def write_audit(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
     """Write the audit entries of changes that no attempt caused."""
-    subjects = _subjects(tx, {each.endpoint_id for each in change})
-    for each in change:
-        _audit(tx, each.kind, subjects[each.endpoint_id], {"reason": each.reason}, now=now)
+    subjects = _read_subjects(tx, {each.endpoint_id for each in changes})
+    for each in changes:
+        _write_audit_entry(tx, each.kind, subjects[each.endpoint_id], {"reason": each.reason}, now=now)
 
 
-def write_given_up(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
-    """Write `webhook.attempt_exhausted` about deliveries that ended without arriving, unless by hand.
+def write_failure_events(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
+    """Write `webhook.attempt_exhausted` events for unsuccessful deliveries, except canceled ones.
 
-    Returns the keys of the webhooks that have something due because of it: dead letters, or a gap.
+    Deliveries of operational events are ignored, because two failing receivers would otherwise report each
+    other forever. Many failures at one endpoint share an event, because disabling it can fail millions of
+    deliveries.
 
-    Never about an operational event: two dead receivers of those would tell each other for ever. Many that
-    end together at an endpoint are told of in one: disabling it may end a million.
+    Return the IDs of endpoints that now have dead letters or gap notices due.
     """
     if not ended:
         return set()
@@ -133,33 +137,33 @@ def write_given_up(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
             groups.setdefault((each.endpoint_id, each.state, each.error), []).append(each)
     events = []
     for group in groups.values():
-        told, count = (group, 1) if len(group) <= TOLD_ALONE else (group[:1], len(group))
-        events += [(GIVEN_UP, _given_up(each, *names[each.event_id], count)) for each in told]
+        reported, count = (group, 1) if len(group) <= MAX_INDIVIDUAL_REPORTS else (group[:1], len(group))
+        events += [(GIVEN_UP, _describe_failure(each, *names[each.event_id], count)) for each in reported]
     if not events:
         return set()
-    subjects = _subjects(tx, {key for key, _, _ in groups})
+    subjects = _read_subjects(tx, {key for key, _, _ in groups})
     _insert_events(tx, events, subjects, now=now)
     gaps = _write_gaps(tx, [change for _, change in events], subjects, now)
     return gaps | write_dead_letters(tx, [each for group in groups.values() for each in group], now)
 
 
 def _write_gaps(
-    tx: Tx, given_up: Sequence[HealthChange], subjects: Mapping[int, _Subject], now: datetime
+    tx: Tx, failures: Sequence[HealthChange], subjects: Mapping[int, _Subject], now: datetime
 ) -> set[int]:
-    """Queue one of the events about it at each MCP subscription, whose format makes a `gap` of it."""
+    """Queue one failure event at each affected endpoint whose format sends it as a gap notice."""
     gaps = {
-        each.endpoint_id: _id(GIVEN_UP, subjects[each.endpoint_id], each, now)
-        for each in given_up
-        if subjects[each.endpoint_id].hears_of_gaps and each.data["error"] not in NO_GAP
+        each.endpoint_id: _derive_event_id(GIVEN_UP, subjects[each.endpoint_id], each, now)
+        for each in failures
+        if subjects[each.endpoint_id].reports_gaps and each.data["error"] not in NO_GAP
     }
     for key, event_id in sorted(gaps.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
-        places = [requeue.Place(row[0], None, None, now, None) for row in tx.rows()]
-        requeue.queue(tx, key, places, priority=requeue.RETRY, now=now)
+        items = [requeue.Place(event_key, None, None, now, None) for (event_key,) in tx.rows()]
+        requeue.queue(tx, key, items, priority=requeue.RETRY, now=now)
     return set(gaps)
 
 
-def _given_up(each: Ended, event_id: str, event_type: str, count: int) -> HealthChange:
+def _describe_failure(each: Ended, event_id: str, event_type: str, count: int) -> HealthChange:
     data = {
         "state": each.state,
         "event_id": event_id,
@@ -171,10 +175,10 @@ def _given_up(each: Ended, event_id: str, event_type: str, count: int) -> Health
     return HealthChange(GIVEN_UP, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}")
 
 
-def _subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
+def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
     condition, values = tx.dialect.among("id", sorted(keys))
     tx.execute(_SUBJECTS.format(condition), values)
-    found = {
+    subjects = {
         key: _Subject(
             key,
             public_id,
@@ -187,7 +191,7 @@ def _subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         )
         for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
     }
-    tenants = {each.tenant_id for each in found.values() if each.tenant_id is not None}
+    tenants = {each.tenant_id for each in subjects.values() if each.tenant_id is not None}
     partners = look_up_partners(tx, tenants, _partner_lookups)
     return {
         key: replace(
@@ -195,7 +199,7 @@ def _subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         )
         if each.tenant_id is not None
         else each
-        for key, each in found.items()
+        for key, each in subjects.items()
     }
 
 
@@ -222,18 +226,18 @@ def _has_cursor(formats: str | None) -> bool:
 def _insert_events(
     tx: Tx, events: Sequence[tuple[str, HealthChange]], subjects: Mapping[int, _Subject], *, now: datetime
 ) -> dict[tuple[str, int, str], str]:
-    """Insert the events; return their ids by kind of change, endpoint and reason."""
+    """Insert the events, and return their IDs by kind of change, endpoint and reason."""
     rows: dict[str, tuple[Any, ...]] = {}
     ids: dict[tuple[str, int, str], str] = {}
-    moment = tx.dialect.time(now)
+    timestamp = tx.dialect.time(now)
     for type, change in events:
         subject = subjects[change.endpoint_id]
-        event_id = _id(type, subject, change, now)
-        told = subject.tenant_id if subject.notify_tenant else None
-        body = _body(event_id, type, subject, change, at=now)
-        who = (told, subject.partner_id, subject.environment)
+        event_id = _derive_event_id(type, subject, change, now)
+        tenant_id = subject.tenant_id if subject.notify_tenant else None
+        body = _build_body(event_id, type, subject, change, at=now)
+        scope = (tenant_id, subject.partner_id, subject.environment)
         cursor = 0 if subject.is_partner_known else PARTNER_UNKNOWN
-        rows[event_id] = (event_id, type, *who, moment, moment, body, subject.key, cursor)
+        rows[event_id] = (event_id, type, *scope, timestamp, timestamp, body, subject.key, cursor)
         ids[change.kind, change.endpoint_id, change.reason] = event_id
     if rows:
         tail = "ON CONFLICT (public_id) DO NOTHING"
@@ -241,27 +245,29 @@ def _insert_events(
     return ids
 
 
-def _id(type: str, subject: _Subject, change: HealthChange, now: datetime) -> str:
+def _derive_event_id(type: str, subject: _Subject, change: HealthChange, now: datetime) -> str:
     seed = f"{type}:{subject.public_id}:{change.cause}"
     if type == "webhook.warning":
         seed += f":{change.reason}"
     return system_event_id(at=change.at or now, seed=seed)
 
 
-def _body(event_id: str, type: str, subject: _Subject, change: HealthChange, *, at: datetime) -> bytes:
+def _build_body(event_id: str, type: str, subject: _Subject, change: HealthChange, *, at: datetime) -> bytes:
     reason = {} if type == GIVEN_UP else {"reason": change.reason}
-    data = {"webhook_id": subject.public_id, **reason, **_plain(change.data)}
+    data = {"webhook_id": subject.public_id, **reason, **_format_datetimes(change.data)}
     return own_body(event_id, type, data, tenant_id=subject.tenant_id, at=at)
 
 
-def _plain(data: Mapping[str, Any]) -> dict[str, Any]:
+def _format_datetimes(data: Mapping[str, Any]) -> dict[str, Any]:
     return {
         name: envelope.timestamp(value) if isinstance(value, datetime) else value
         for name, value in data.items()
     }
 
 
-def _audit(tx: Tx, action: str, subject: _Subject, details: Mapping[str, Any], *, now: datetime) -> None:
-    who = ("system", "deliveries", "webhook", subject.public_id, subject.tenant_id, subject.own_partner_id)
-    entry = (new_id("aud"), action, *who, "", dumps(details), tx.dialect.time(now))
+def _write_audit_entry(
+    tx: Tx, action: str, subject: _Subject, details: Mapping[str, Any], *, now: datetime
+) -> None:
+    scope = ("system", "deliveries", "webhook", subject.public_id, subject.tenant_id, subject.own_partner_id)
+    entry = (new_id("aud"), action, *scope, "", dumps(details), tx.dialect.time(now))
     tx.insert("webhooks_app_auditentry", _AUDIT_TYPES, [entry])

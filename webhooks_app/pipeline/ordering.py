@@ -1,12 +1,14 @@
-"""Lanes: deliveries that go one after another, oldest position first.
+"""Ordering groups: deliveries with the same endpoint and `lane` column, which are sent in `position` order.
 
-A lease takes the oldest rows of a lane as a chain that one sender works through. A lane is blocked while its
-head waits for its next attempt or is being sent; rows that came due behind it are parked (`due_at` NULL), for
-they would hide the due rows of other lanes, and the tick would find them again and again. Only behind a head
-that is being sent in the lane '' of strict order nothing is parked, as its turn comes in a moment; but for
-what a change of the endpoint's ordering has left, there is no other lane.
+A lease claims the oldest rows of a group, and one request slot sends them in sequence. A group is blocked
+while its first row is in flight or waits for a retry. Due rows behind it are then parked by setting `due_at`
+to NULL. Otherwise they would hide the due rows of other groups, and the periodic sweep would find them
+repeatedly.
 
-Invariant: the pending row of a lane with the lowest position has a `due_at`.
+A FIFO endpoint has the single group "". Its rows are not parked behind a request in flight, because they will
+be sent shortly, unless other groups remain from an earlier ordering mode.
+
+Invariant: the pending row with the lowest position in each group has a `due_at`.
 """
 
 from collections import Counter
@@ -20,32 +22,32 @@ from ..db.transactions import Tx
 
 Lane: TypeAlias = tuple[int, str]
 
-STRICT = ""
+FIFO_LANE = ""
 
-CHAIN = 50
-PARKED_AT_ONCE = 500
+MAX_GROUP_SIZE = 50
+MAX_PARKED_PER_LEASE = 500
 
 _ORDER = "state = 'pending' AND lane IS NOT NULL"
 _HEADS = """SELECT {columns}, lane, COALESCE(due_at > %s, FALSE), COALESCE(lease_until >= %s, FALSE)
 FROM webhooks_app_delivery WHERE endpoint_id = {endpoint} AND lane = {lane} AND {order}
 ORDER BY position LIMIT %s"""
-# Of the due range, not of the lane, which may have a million parked rows. What a worker that died held comes
-# too: a claim that has lapsed hides others like any due row.
+# This scans the due rows instead of the group, which can have millions of parked rows. It includes rows with
+# an expired lease, because they hide other rows too.
 _DUE = """SELECT id, endpoint_id, lane FROM webhooks_app_delivery WHERE endpoint_id = {endpoint}
 AND priority = 3 AND state = 'pending' AND due_at <= %s AND (lease_until IS NULL OR lease_until < %s)
 ORDER BY due_at, id LIMIT %s"""
-_OTHERS = """SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_id = {endpoint} AND lane > ''
+_OTHER_LANES = """SELECT endpoint_id FROM webhooks_app_delivery WHERE endpoint_id = {endpoint} AND lane > ''
 AND {order} ORDER BY lane LIMIT 1"""
 _FIRST = """SELECT id, endpoint_id, due_at FROM webhooks_app_delivery WHERE endpoint_id = {endpoint}
 AND lane = {lane} AND {order} ORDER BY position LIMIT %s"""
-_MANY = "SELECT d.* FROM unnest({arrays}) AS q({names}) CROSS JOIN LATERAL ({question}) d"
+_LATERAL = "SELECT d.* FROM unnest({arrays}) AS q({names}) CROSS JOIN LATERAL ({query}) d"
 _NAMES = ("endpoint", "lane")
 _KINDS = ("bigint", "text")
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """A pending row of a lane: the columns asked for, and what keeps it from being sent."""
+class OrderedRow:
+    """A pending row of an ordering group: the requested columns, and what blocks it."""
 
     columns: tuple[Any, ...]
     is_later: bool
@@ -53,87 +55,85 @@ class Row:
 
 
 def read_heads(
-    tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime, *, most: int
-) -> dict[Lane, list[Row]]:
-    """Read the oldest rows of each lane, at most so many; `columns` begins with id and endpoint_id."""
-    moment = tx.dialect.time(now)
-    found: dict[Lane, list[Row]] = {}
-    question = _HEADS.replace("{columns}", columns)
-    for row in _ask(tx, question, lanes, before=(moment, moment), after=(most,)):
-        *asked, lane, is_later, is_leased = row
-        each = Row(tuple(asked), bool(is_later), bool(is_leased))
-        found.setdefault((asked[1], lane), []).append(each)
-    return found
+    tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime, *, limit: int
+) -> dict[Lane, list[OrderedRow]]:
+    """Read at most `limit` of the oldest rows of each group. `columns` must start with id and endpoint_id."""
+    timestamp = tx.dialect.time(now)
+    heads: dict[Lane, list[OrderedRow]] = {}
+    query = _HEADS.replace("{columns}", columns)
+    for row in _query_each(tx, query, lanes, before=(timestamp, timestamp), after=(limit,)):
+        delivery_id, endpoint_id, *others, lane, is_later, is_leased = row
+        each = OrderedRow((delivery_id, endpoint_id, *others), bool(is_later), bool(is_leased))
+        heads.setdefault((endpoint_id, lane), []).append(each)
+    return heads
 
 
-def park(tx: Tx, blocked: Mapping[Lane, Row], now: datetime) -> tuple[set[int], set[int]]:
-    """Take what is due in these lanes out of the due range, because nothing of it may be sent now.
+def park_blocked(tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime) -> tuple[set[int], set[int]]:
+    """Park the due rows of blocked ordering groups. `blocked` maps each group to the row that blocks it.
 
-    `blocked` names the row that each of them waits for.
-
-    Returns:
-        What was parked, and the endpoints that have more that is due.
+    Return the IDs of the parked deliveries, and the IDs of the endpoints that have more due rows.
     """
-    busy = {lane for lane, row in blocked.items() if lane[1] == STRICT and row.is_leased}
-    mixed = {row[0] for row in _ask(tx, _OTHERS, [(endpoint_id,) for endpoint_id, _ in sorted(busy)])}
-    hiding = {lane for lane in blocked if lane not in busy or lane[0] in mixed}
+    busy = {(key, lane) for (key, lane), row in blocked.items() if lane == FIFO_LANE and row.is_leased}
+    mixed = {
+        key for (key,) in _query_each(tx, _OTHER_LANES, [(endpoint_id,) for endpoint_id, _ in sorted(busy)])
+    }
+    hiding = {(key, lane) for key, lane in blocked if (key, lane) not in busy or key in mixed}
     endpoints = sorted({endpoint_id for endpoint_id, _ in hiding})
-    # Each time at least as many as a lease looks at, or those would be looked at again.
-    most = max(CHAIN, PARKED_AT_ONCE // max(1, len(endpoints)))
-    moment = tx.dialect.time(now)
-    due = _ask(tx, _DUE, [(each,) for each in endpoints], after=(moment, moment, most))
-    rows = [row for row in due if (row[1], row[2]) in hiding]
-    if rows:
-        condition, values = tx.dialect.among("id", sorted(row[0] for row in rows))
+    # Park at least as many rows as a lease reads, or the next lease would read them again.
+    limit = max(MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE // max(1, len(endpoints)))
+    timestamp = tx.dialect.time(now)
+    due = _query_each(tx, _DUE, [(each,) for each in endpoints], after=(timestamp, timestamp, limit))
+    to_park = {delivery_id: key for delivery_id, key, lane in due if (key, lane) in hiding}
+    if to_park:
+        condition, values = tx.dialect.among("id", sorted(to_park))
         tx.execute(f"UPDATE webhooks_app_delivery SET due_at = NULL WHERE {condition}", values)
-    found, parked = (Counter(row[1] for row in some) for some in (due, rows))
-    more = {each for each in endpoints if found[each] == most or found[each] > parked[each]}
-    return {row[0] for row in rows}, more
+    due_counts, parked = Counter(key for _, key, _ in due), Counter(to_park.values())
+    more = {each for each in endpoints if due_counts[each] == limit or due_counts[each] > parked[each]}
+    return set(to_park), more
 
 
-def promote(tx: Tx, lanes: Collection[Lane], now: datetime, *, most: int = 1) -> set[int]:
-    """Restore the invariant after rows of these lanes ended or moved; the state rows are locked.
+def promote_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int = 1) -> set[int]:
+    """Make the first rows of these groups due, after earlier rows were finished or moved.
 
-    `most` rows of a lane come due at once; more than one where all are to end.
-
-    Returns:
-        The endpoints that have a row due now because of it.
+    The caller holds the state row locks. `limit` is the number of rows per group, and is more than 1 if the
+    whole group is going to fail. Return the IDs of the endpoints that now have a due row.
     """
-    parked = [row for row in _ask(tx, _FIRST, sorted(set(lanes)), after=(most,)) if row[2] is None]
+    rows = _query_each(tx, _FIRST, sorted(set(lanes)), after=(limit,))
+    parked = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
     if parked:
-        condition, values = tx.dialect.among("id", sorted(row[0] for row in parked))
+        condition, values = tx.dialect.among("id", sorted(parked))
         tx.execute(
             f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}",
             [tx.dialect.time(now), *values],
         )
-    return {row[1] for row in parked}
+    return set(parked.values())
 
 
-def _ask(
+def _query_each(
     tx: Tx,
-    question: str,
-    about: Sequence[tuple[Any, ...]],
+    query: str,
+    keys: Sequence[tuple[Any, ...]],
     *,
     before: tuple[Any, ...] = (),
     after: tuple[Any, ...] = (),
 ) -> list[tuple[Any, ...]]:
-    """Put a question about each lane, in one statement where the database can.
+    """Run a query for each key, in one statement if the database supports lateral joins.
 
-    Its marks are those of `before`, the lane's own (endpoint, lane), and `after`.
+    The query's parameters are `before`, then the key (an endpoint ID and optionally a lane), then `after`.
     """
-    if not about:
+    if not keys:
         return []
-    width = len(about[0])
+    width = len(keys[0])
     if tx.dialect.at_once:
-        asked = question.format(endpoint="q.endpoint", lane="q.lane", order=_ORDER)
+        subquery = query.format(endpoint="q.endpoint", lane="q.lane", order=_ORDER)
         arrays = ", ".join(f"%s::{kind}[]" for kind in _KINDS[:width])
-        statement = _MANY.format(arrays=arrays, names=", ".join(_NAMES[:width]), question=asked)
-        columns = zip(_KINDS, zip(*about, strict=True), strict=False)
+        statement = _LATERAL.format(arrays=arrays, names=", ".join(_NAMES[:width]), query=subquery)
+        columns = zip(_KINDS, zip(*keys, strict=True), strict=False)
         tx.execute(statement, [*(literal(kind, column) for kind, column in columns), *before, *after])
         return tx.rows()
-    statement = question.format(endpoint="%s", lane="%s", order=_ORDER)
+    statement = query.format(endpoint="%s", lane="%s", order=_ORDER)
     rows: list[tuple[Any, ...]] = []
-    for lane in about:
+    for lane in keys:
         tx.execute(statement, [*before, *lane, *after])
         rows += tx.rows()
     return rows

@@ -29,14 +29,14 @@ RUN_JOBS = "webhooks_app.run_jobs"
 ALERT = "webhooks_app.alert"
 
 # The minimum interval between messages. A woken worker keeps polling frequently for longer than this.
-GAP = 0.05
+MIN_INTERVAL_SECONDS = 0.05
 # Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
-EXIT_PATIENCE = 0.5
+EXIT_TIMEOUT_SECONDS = 0.5
 # After a failure, the publisher thread retries. Without a thread, publishing pauses instead.
-BACKOFF, SILENCE = 1.0, 5.0
+RETRY_SECONDS, PAUSE_SECONDS = 1.0, 5.0
 # An older message is useless, because workers have polled since it was sent.
-EXPIRES = 60.0
+MESSAGE_TTL_SECONDS = 60.0
 # Without these timeouts, an unresponsive Redis server would block the publisher indefinitely.
 _REDIS_TIMEOUTS = {"socket_connect_timeout": 0.3, "socket_timeout": 0.3, "retry_on_timeout": False}
 
@@ -68,11 +68,13 @@ class CeleryQueue:
         bulk = settings.BULK_QUEUE_NAME if task == RUN_JOBS else None
         try:
             if self._producer is None:
-                self._producer = current_app.amqp.Producer(_connection(current_app), auto_declare=False)
+                self._producer = current_app.amqp.Producer(
+                    _create_connection(current_app), auto_declare=False
+                )
             current_app.send_task(
                 task,
                 queue=bulk or settings.QUEUE_NAME,
-                expires=EXPIRES,
+                expires=MESSAGE_TTL_SECONDS,
                 ignore_result=True,
                 retry=False,
                 producer=self._producer,
@@ -88,10 +90,10 @@ class CeleryQueue:
             try:
                 producer.connection.close()
             except Exception:  # Each transport raises different errors for a broken connection.
-                logger.debug("closing the broker connection failed", exc_info=True)
+                logger.debug("Could not close the broker connection.", exc_info=True)
 
 
-def _connection(app: Any) -> Any:
+def _create_connection(app: Any) -> Any:
     options = dict(app.conf.broker_transport_options or {})
     probe = app.connection_for_write()
     if probe.transport_cls in ("redis", "rediss"):
@@ -122,7 +124,7 @@ def ping(timeout: float) -> None:
     """Connect to the broker within `timeout` seconds, or raise the transport's exception."""
     from celery import current_app
 
-    connection = _connection(current_app)
+    connection = _create_connection(current_app)
     try:
         connection.ensure_connection(max_retries=1, timeout=timeout, interval_start=0)
     finally:
@@ -162,11 +164,11 @@ class Publisher:
         self._eager_queue: Queue | None = None
         self._lock = threading.Lock()
         self._waiting: dict[str, None] = {}
-        self._called = threading.Event()
+        self._wakeup = threading.Event()
         self._idle = threading.Event()
         self._idle.set()
         self._thread: threading.Thread | None = None
-        self._silent_until = 0.0
+        self._paused_until = 0.0
 
     def wake(self, task: str) -> None:
         """Queue a wake-up message.
@@ -184,9 +186,9 @@ class Publisher:
             self._waiting[task] = None
             self._idle.clear()
         if self._has_thread():
-            self._called.set()
-        elif time.monotonic() >= self._silent_until and not self._publish():
-            self._silent_until = time.monotonic() + SILENCE
+            self._wakeup.set()
+        elif time.monotonic() >= self._paused_until and not self._publish():
+            self._paused_until = time.monotonic() + PAUSE_SECONDS
 
     def run_eagerly(self, task: str) -> None:
         """Do the task's work in the calling thread. As with a worker, an error does not reach the caller."""
@@ -216,12 +218,12 @@ class Publisher:
 
     def _run(self) -> None:
         while True:
-            self._called.wait()
-            self._called.clear()
+            self._wakeup.wait()
+            self._wakeup.clear()
             if not self._publish():
-                time.sleep(BACKOFF)
-                self._called.set()
-            time.sleep(GAP)
+                time.sleep(RETRY_SECONDS)
+                self._wakeup.set()
+            time.sleep(MIN_INTERVAL_SECONDS)
 
     def _publish(self) -> bool:
         with self._lock:
@@ -230,7 +232,11 @@ class Publisher:
             for task in tasks:
                 self._queue.publish(task)
         except Exception as error:  # A transport can raise anything. The work remains in the database.
-            logger.warning("the broker took no wake (%s); workers will find the work", type(error).__name__)
+            logger.warning(
+                "Could not publish a wake-up message to the broker (%s). "
+                "Workers will find pending work when they next poll the database.",
+                type(error).__name__,
+            )
             with self._lock:
                 self._waiting = {**tasks, **self._waiting}
             return False
@@ -247,14 +253,14 @@ def threads_work() -> bool:
 
 
 _publisher: Publisher | None = None
-_making = threading.Lock()
+_creation_lock = threading.Lock()
 
 
 def publisher() -> Publisher:
     """Return the process's publisher."""
     global _publisher
     if _publisher is None:
-        with _making:
+        with _creation_lock:
             if _publisher is None:
                 _publisher = Publisher(_QUEUES[current().QUEUE]())
     return _publisher
@@ -268,8 +274,8 @@ def install(queue: Queue) -> None:
 
 def reset() -> None:
     """Discard the publisher after a fork, which loses its thread, or when a test changes the queue."""
-    global _publisher, _making
-    _publisher, _making = None, threading.Lock()
+    global _publisher, _creation_lock
+    _publisher, _creation_lock = None, threading.Lock()
 
 
 def wake(task: str = FAN_OUT) -> None:
@@ -284,7 +290,7 @@ def wake_on_commit(alias: str, task: str = FAN_OUT) -> None:
 
 def _flush_at_exit() -> None:
     if _publisher is not None:
-        _publisher.flush(EXIT_PATIENCE)
+        _publisher.flush(EXIT_TIMEOUT_SECONDS)
 
 
 atexit.register(_flush_at_exit)

@@ -1,8 +1,9 @@
-"""Storage quotas: buckets of the bytes that each tenant and partner may still have written for it.
+"""Storage quotas, as token buckets of the bytes that each tenant and partner can still store.
 
-API keys pay for events, and for the first attempt of each delivery, when they ask for them. What the path
-writes beyond that is charged here, to a second bucket of the same size: whose webhook it is pays. Nothing is
-refused, for a receiver that fails is no reason to take no events; once it is used up less is kept.
+API requests are charged for their events and for the first attempt of each delivery. This module charges
+whatever else the pipeline stores to a second bucket of the same size, which belongs to the endpoint's owner.
+When that bucket is empty, fewer details are stored. Nothing is rejected, because a failing receiver must not
+block new events.
 """
 
 from collections import Counter
@@ -16,12 +17,12 @@ from ..db.transactions import Tx
 from .limits import lock_buckets, save_buckets
 
 PREFIX: Final = "storage:"
-# What a row costs besides a payload: its columns, its indexes, and what follows from it.
+# The estimated size of a row without its payload, including indexes and dependent rows.
 ROW: Final = 1_024
 
 
 def storage_rate() -> Rate | None:
-    """Return what an owner may write: so many bytes, which come back over the retention; None: no limit."""
+    """Return the quota as a rate that refills over the retention period, or None if there is no quota."""
     settings = current()
     limit, span = settings.TENANT_STORAGE_BYTES, timedelta(days=settings.RETENTION_DAYS)
     return None if limit is None else Rate(limit / span.total_seconds(), limit)
@@ -32,19 +33,20 @@ def key_of(scope: str, scope_id: str) -> str:
     return f"{PREFIX}{scope}:{scope_id}"
 
 
-def owner_key(tenant_id: str | None, partner_id: str | None) -> str | None:
-    """Return the key of the bucket that pays for an endpoint; the platform's have none."""
+def get_owner_key(tenant_id: str | None, partner_id: str | None) -> str | None:
+    """Return the key of the bucket that is charged for an endpoint, or None for a platform endpoint."""
     if tenant_id is not None:
         return key_of("webhooks:tenant", tenant_id)
     return None if partner_id is None else key_of("webhooks:partner", partner_id)
 
 
 def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
-    """Take bytes from these buckets, as far as there are any; return those in which there were too few.
+    """Take the available bytes from the buckets, and return the keys of those that had too few.
 
-    Call it after every other lock.
+    Call this after acquiring all other locks.
     """
-    # With `skip` somebody keeps a row locked, and it may be one of these: others are not to wait for it.
+    # `tx.skip` means that another transaction holds a lock for long. It could be one of these rows, so don't
+    # wait.
     if not costs or tx.skip or (rate := storage_rate()) is None:
         return ()
     buckets = lock_buckets(tx, dict.fromkeys(costs, rate), now)
@@ -55,18 +57,18 @@ def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
 
 
 def charge_deliveries(tx: Tx, counts: Mapping[int, int], now: datetime) -> None:
-    """Charge the owners of endpoints for so many new deliveries of each."""
+    """Charge the endpoints' owners for new deliveries. `counts` has the number per endpoint."""
     condition, ids = tx.dialect.among("id", sorted(counts))
     tx.execute(f"SELECT id, tenant_id, partner_id FROM webhooks_app_endpoint WHERE {condition}", ids)
     costs: Counter[str] = Counter()
     for endpoint_id, *owner in tx.rows():
-        if key := owner_key(*owner):
+        if key := get_owner_key(*owner):
             costs[key] += ROW * counts[endpoint_id]
     charge(tx, costs, now)
 
 
 def read_left(tx: Tx, keys: Collection[str], now: datetime) -> dict[str, float]:
-    """Return what is left in those of these buckets that anything was taken from lately; locks nothing."""
+    """Return the remaining bytes by key, without locking. Buckets that were not used recently are omitted."""
     rate = storage_rate()
     if rate is None or not keys:
         return {}

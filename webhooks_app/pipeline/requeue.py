@@ -1,6 +1,6 @@
-"""Deliveries made due from outside of the path: ended ones begin anew, open ones are hastened, new ones made.
+"""Queue deliveries for replays and retries: reopen finished ones, reschedule pending ones or create new ones.
 
-Whoever calls this has the state row of the endpoint locked.
+The caller holds the lock on the endpoint's state row.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -15,8 +15,8 @@ from ..db.locks import next_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
 from ..models.delivery import KEEP_FAILURE_TIME
-from .ordering import promote
-from .scheduling import ring
+from .ordering import promote_heads
+from .scheduling import mark_endpoints_due
 
 RETRY: Final = int(Delivery.Priority.RETRY)
 BULK: Final = int(Delivery.Priority.BULK)
@@ -25,7 +25,7 @@ ORDERED: Final = int(Delivery.Priority.ORDERED)
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """An event that an endpoint shall have, its lane there, and its ended delivery; None: it has none yet."""
+    """An event to queue at an endpoint, with its ordering group and its finished delivery, if it has one."""
 
     event_id: int
     delivery_id: int | None
@@ -35,7 +35,7 @@ class Place:
 
     @classmethod
     def of(cls, event: Event, ordering: str, delivery_id: int | None) -> "Place":
-        """Return the place of an event at an endpoint of this ordering."""
+        """Build the item for an event at an endpoint with this ordering mode."""
         kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
         lane = lane_of(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
         return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at)
@@ -43,7 +43,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """An open delivery that is to begin its schedule anew."""
+    """A pending delivery whose retry schedule is to be restarted."""
 
     delivery_id: int
     lane: str | None
@@ -52,52 +52,52 @@ class Waiting:
 def queue(
     tx: Tx,
     endpoint_id: int,
-    places: Sequence[Place],
+    items: Sequence[Place],
     *,
     priority: int,
     now: datetime,
     delivered_too: bool = False,
 ) -> int:
-    """Make the events due at the endpoint, in the order of `places`; return how many are.
+    """Make the events due at the endpoint, in the order of `items`, and return how many were queued.
 
-    Ended deliveries begin anew unless somebody sends them just now, delivered ones only with
-    `delivered_too`; an event whose delivery was made meanwhile is left alone. Rows of lanes have a priority
-    of their own.
+    Finished deliveries are reopened unless they are in flight. Successful ones are reopened only with
+    `delivered_too`. An event is skipped if another transaction has created its delivery meanwhile. Ordered
+    deliveries get the ORDERED priority instead of `priority`.
     """
-    if not places:
+    if not items:
         return 0
-    ring(tx, [endpoint_id], now)
-    # Only lanes have an order.
-    lanes = {place.event_id: place.lane for place in places if place.lane is not None}
-    numbers = {event_id: BEHIND_ALL + place for place, event_id in enumerate(lanes)}
-    queued = _reopen(tx, places, numbers, priority=priority, now=now, delivered_too=delivered_too)
-    queued += _create(tx, endpoint_id, places, numbers, priority=priority, now=now)
-    promote(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
+    mark_endpoints_due(tx, [endpoint_id], now)
+    # Only deliveries in an ordering group need a position.
+    lanes = {item.event_id: item.lane for item in items if item.lane is not None}
+    positions = {event_id: TEMPORARY_POSITION + index for index, event_id in enumerate(lanes)}
+    queued = _reopen(tx, items, positions, priority=priority, now=now, delivered_too=delivered_too)
+    queued += _create(tx, endpoint_id, items, positions, priority=priority, now=now)
+    promote_heads(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
     if lanes:
-        _number(tx, endpoint_id, list(lanes))
+        _assign_positions(tx, endpoint_id, list(lanes))
     return queued
 
 
-# A position behind all that are given out.
-BEHIND_ALL: Final = 1 << 62
+# A temporary position that is higher than any allocated one.
+TEMPORARY_POSITION: Final = 1 << 62
 
 
-def _number(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
-    """Give rows that stand behind all others their positions, in the same order.
+def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> None:
+    """Replace the temporary positions with allocated ones, in the same order.
 
-    The counter stays locked until the commit, and every fan-out may need it: so it comes last.
+    Call this last, because the counter stays locked until the commit and any fan-out may need it.
     """
     condition, ids = tx.dialect.among("event_id", sorted(event_ids))
     first = next_positions(tx.cursor, len(event_ids))
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET position = position - %s
         WHERE endpoint_id = %s AND {condition} AND position >= %s""",
-        [BEHIND_ALL - first, endpoint_id, *ids, BEHIND_ALL],
+        [TEMPORARY_POSITION - first, endpoint_id, *ids, TEMPORARY_POSITION],
     )
 
 
 _REOPENED: Final = {"job": "bigint", "place": "bigint", "new_lane": "text", "new_priority": "int"}
-# The ids are named twice: with the join alone, young statistics make PostgreSQL read the whole table.
+# The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
 _REOPEN: Final = f"""UPDATE webhooks_app_delivery SET {KEEP_FAILURE_TIME},
 state = 'pending', lane = v.new_lane,
 position = v.place, priority = v.new_priority, due_at = %s, started_at = %s, batch = NULL,
@@ -108,26 +108,28 @@ AND (lease_until IS NULL OR lease_until < %s)"""
 
 def _reopen(
     tx: Tx,
-    places: Sequence[Place],
+    items: Sequence[Place],
     positions: Mapping[int, int],
     *,
     priority: int,
     now: datetime,
     delivered_too: bool,
 ) -> int:
-    # Rows are locked in the order of their keys.
+    # Lock the rows in primary key order.
     values = sorted(
-        (place.delivery_id, positions.get(place.event_id, 0), place.lane, _priority(place.lane, priority))
-        for place in places
-        if place.delivery_id is not None
+        (item.delivery_id, positions.get(item.event_id, 0), item.lane, _get_priority(item.lane, priority))
+        for item in items
+        if item.delivery_id is not None
     )
     if not values:
         return 0
-    item, params = tx.dialect.values(_REOPENED, values)
-    condition, ids = tx.dialect.among("id", [row[0] for row in values])
-    moment = tx.dialect.time(now)
-    which = "TRUE" if delivered_too else "state <> 'delivered'"
-    tx.execute(_REOPEN.format(item, condition, which), [moment, moment, *params, *ids, moment])
+    source, params = tx.dialect.values(_REOPENED, values)
+    condition, ids = tx.dialect.among("id", [delivery_id for delivery_id, *_ in values])
+    timestamp = tx.dialect.time(now)
+    state_condition = "TRUE" if delivered_too else "state <> 'delivered'"
+    tx.execute(
+        _REOPEN.format(source, condition, state_condition), [timestamp, timestamp, *params, *ids, timestamp]
+    )
     return int(tx.cursor.rowcount)
 
 
@@ -144,78 +146,77 @@ SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at,
 def _create(
     tx: Tx,
     endpoint_id: int,
-    places: Sequence[Place],
+    items: Sequence[Place],
     positions: Mapping[int, int],
     *,
     priority: int,
     now: datetime,
 ) -> int:
     time = tx.dialect.time
-    # The order in which a fan-out inserts.
+    # Insert in the same order as fan-out, to avoid deadlocks.
     rows = [
         (
             endpoint_id,
-            place.event_id,
-            positions.get(place.event_id, 0),
-            place.lane,
-            _priority(place.lane, priority),
-            time(place.occurred_at),
-            time(place.expires_at),
+            item.event_id,
+            positions.get(item.event_id, 0),
+            item.lane,
+            _get_priority(item.lane, priority),
+            time(item.occurred_at),
+            time(item.expires_at),
         )
-        for place in sorted(places, key=lambda place: place.event_id)
-        if place.delivery_id is None
+        for item in sorted(items, key=lambda item: item.event_id)
+        if item.delivery_id is None
     ]
     if not rows:
         return 0
-    item, params = tx.dialect.values(_CREATED, rows)
-    moment = time(now)
-    tx.execute(_CREATE.format(now="%s", values=item), [moment, moment, moment, *params])
+    source, params = tx.dialect.values(_CREATED, rows)
+    timestamp = time(now)
+    tx.execute(_CREATE.format(now="%s", values=source), [timestamp, timestamp, timestamp, *params])
     return int(tx.cursor.rowcount)
 
 
-def _priority(lane: str | None, otherwise: int) -> int:
-    return otherwise if lane is None else ORDERED
+def _get_priority(lane: str | None, default: int) -> int:
+    return default if lane is None else ORDERED
 
 
 def restart(
     tx: Tx, endpoint_id: int, waiting: Collection[Waiting], now: datetime, *, priority: int | None = None
 ) -> int:
-    """Let open deliveries begin their schedule anew, now; return how many.
+    """Restart the retry schedule of pending deliveries, and return how many were restarted.
 
-    Those that somebody is sending are left alone; what is parked behind the head of its lane stays there.
-    With a `priority` those outside of lanes get it.
+    Deliveries in flight are skipped, and parked deliveries stay parked. `priority` applies only to unordered
+    deliveries.
     """
     if not waiting:
         return 0
-    ring(tx, [endpoint_id], now)
+    mark_endpoints_due(tx, [endpoint_id], now)
     condition, ids = tx.dialect.among("id", sorted(each.delivery_id for each in waiting))
-    moment = tx.dialect.time(now)
+    timestamp = tx.dialect.time(now)
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET step = 0, deferrals = 0, started_at = %s,
         priority = CASE WHEN lane IS NULL THEN COALESCE(%s, priority) ELSE priority END,
         due_at = CASE WHEN due_at > %s THEN %s ELSE due_at END
         WHERE {condition} AND state = 'pending' AND (lease_until IS NULL OR lease_until < %s)""",
-        [moment, priority, moment, moment, *ids, moment],
+        [timestamp, priority, timestamp, timestamp, *ids, timestamp],
     )
     restarted = int(tx.cursor.rowcount)
-    promote(tx, {(endpoint_id, each.lane) for each in waiting if each.lane is not None}, now)
+    promote_heads(tx, {(endpoint_id, each.lane) for each in waiting if each.lane is not None}, now)
     return restarted
 
 
 def hasten(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: datetime) -> int:
-    """Make those of these deliveries due that wait for a later time; return how many.
+    """Make deliveries that are scheduled for later due now, and return how many were changed.
 
-    The state row of their endpoint is locked. What somebody is sending is left alone, and what is parked
-    behind the head of its lane stays there.
+    Deliveries in flight are skipped, and parked deliveries stay parked.
     """
     if not delivery_ids:
         return 0
-    ring(tx, [endpoint_id], now)
+    mark_endpoints_due(tx, [endpoint_id], now)
     condition, ids = tx.dialect.among("id", sorted(delivery_ids))
-    moment = tx.dialect.time(now)
+    timestamp = tx.dialect.time(now)
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition} AND state = 'pending'
         AND due_at > %s AND (lease_until IS NULL OR lease_until < %s)""",
-        [moment, *ids, moment, moment],
+        [timestamp, *ids, timestamp, timestamp],
     )
     return int(tx.cursor.rowcount)

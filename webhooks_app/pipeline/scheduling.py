@@ -1,8 +1,10 @@
-"""Alarms: `next_at` of a state row is the next moment at which a lease at its endpoint is worth while.
+"""Maintain each endpoint's next poll time, the `next_at` column of its state row.
 
-An alarm may be early, which costs a look in vain. It must never be late: workers look only where one has
-rung, and a missing alarm has to wait for the tick. The row says all that it follows from. `due_at`: no
-delivery that is free is due before that. `claims`: what is in flight, and until when, should its worker die.
+A poll time may be early, which only wastes a query. It must never be late, because workers poll only
+endpoints that are due, and a missed endpoint waits for the periodic sweep.
+
+The time is computed from the state row. `due_at` is a lower bound for the due times of unclaimed deliveries.
+`claims` has the requests in flight and the times at which their leases expire.
 """
 
 from collections.abc import Collection
@@ -11,77 +13,81 @@ from uuid import UUID
 
 from ..db.transactions import Tx
 from ..models import EndpointState
-from .admission import Gate
+from .admission import EndpointSnapshot
 
-# Lifting a suspension sets no alarm, so suspended endpoints are looked at this often.
-SUSPENDED = timedelta(seconds=5)
-# Until the next look where deliveries are due but none could be claimed.
-REST = timedelta(seconds=0.1)
+# Lifting a suspension does not mark endpoints as due, so suspended endpoints are polled at this interval.
+SUSPENDED_POLL_INTERVAL = timedelta(seconds=5)
+# The delay until the next poll if deliveries are due but none could be claimed.
+BLOCKED_POLL_INTERVAL = timedelta(seconds=0.1)
 
-# By a claim's token: until when it holds, in seconds since 1970, and how many requests are in flight.
+# By lease token: the expiry as a Unix timestamp, and the number of requests in flight.
 Claims = dict[str, tuple[float, int]]
 
 
 def live_claims(state: EndpointState, now: datetime) -> Claims:
-    """Return the claims that have not lapsed; the others stay until a lease has looked for what they held."""
+    """Return the unexpired claims.
+
+    Expired ones stay in the row until a lease has searched for their deliveries.
+    """
     seconds = now.timestamp()
-    return {token: claim for token, claim in (state.claims or {}).items() if claim[0] >= seconds}
+    return {
+        token: (until, count) for token, (until, count) in (state.claims or {}).items() if until >= seconds
+    }
 
 
-def end_claim(state: EndpointState, token: UUID, count: int) -> None:
-    """Note that so many requests of a claim have ended."""
+def release_claim(state: EndpointState, token: UUID, count: int) -> None:
+    """Record that `count` requests of a claim have finished."""
     claims = dict(state.claims or {})
-    until, open_ = claims.pop(token.hex, (0.0, 0))
-    state.claims = {**claims, token.hex: (until, open_ - count)} if open_ > count else claims
+    until, in_flight = claims.pop(token.hex, (0.0, 0))
+    state.claims = {**claims, token.hex: (until, in_flight - count)} if in_flight > count else claims
 
 
-def next_look(gate: Gate, now: datetime) -> datetime | None:
-    """Return when a lease is worth while, by what the locked row says; None: not before a change."""
-    state = gate.state
+def get_next_poll_time(endpoint: EndpointSnapshot, now: datetime) -> datetime | None:
+    """Return when to poll the endpoint next, or None if there is nothing to do until its state changes."""
+    state = endpoint.state
     claims = (state.claims or {}).values()
-    lapse = min((datetime.fromtimestamp(until, UTC) for until, _ in claims), default=None)
+    first_expiry = min((datetime.fromtimestamp(until, UTC) for until, _ in claims), default=None)
     due_at = None if state.due_at is None else max(state.due_at, now)
-    first = min((each for each in (due_at, lapse) if each is not None), default=None)
-    if not gate.enabled:
+    first = min((each for each in (due_at, first_expiry) if each is not None), default=None)
+    if not endpoint.enabled:
         return first
     if state.paused_at is not None:
         return None
-    if gate.suspended:
-        return first and now + SUSPENDED
-    opens = gate.opens_at(now)
-    if state.breaker != EndpointState.Breaker.CLOSED and gate.admission(now) != "all":
-        return opens  # though nothing may be due: then it is pinged
-    if due_at is None or sum(count for _, count in claims) >= gate.places:
-        return lapse  # a record that frees a place comes before that, and sets the alarm anew
+    if endpoint.suspended:
+        return first and now + SUSPENDED_POLL_INTERVAL
+    opens = endpoint.opens_at(now)
+    if state.breaker != EndpointState.Breaker.CLOSED and endpoint.admission(now) != "all":
+        return opens  # If no delivery is due then, the endpoint is pinged.
+    if due_at is None or sum(count for _, count in claims) >= endpoint.concurrency_limit:
+        return first_expiry  # Recording a result normally frees a slot earlier, and sets a new poll time.
     at = max(due_at, opens)
-    return at if lapse is None else min(at, lapse)
+    return at if first_expiry is None else min(at, first_expiry)
 
 
-_RING = """WITH held AS MATERIALIZED (SELECT endpoint_id, due_at IS NULL OR due_at > %s AS idle
+_MARK_DUE_SQL = """WITH held AS MATERIALIZED (SELECT endpoint_id, due_at IS NULL OR due_at > %s AS idle
 FROM webhooks_app_endpointstate WHERE {ids} ORDER BY endpoint_id {lock}),
 rung AS (UPDATE webhooks_app_endpointstate s SET due_at = %s, next_at = %s FROM held
 WHERE held.idle AND s.endpoint_id = held.endpoint_id) SELECT endpoint_id FROM held"""
 
 
-def ring(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> set[int]:
-    """Set the alarms of these endpoints to `now`; call it before writing the deliveries that become due.
+def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> set[int]:
+    """Set `due_at` and `next_at` to `now` on endpoints that have no delivery due yet.
 
-    An endpoint that had something due already keeps its alarm. The rows stay locked until the commit, so that
-    a lease at the same time cannot write "nothing is due" afterwards. With `tx.skip` locked rows are left.
+    Call this in the transaction that makes deliveries due. The state rows stay locked until it commits, so a
+    concurrent lease cannot mark the endpoints as idle.
 
-    Returns:
-        The endpoints whose row somebody else has locked: try them again.
+    Return the IDs skipped because `tx.skip` is set and their rows are locked. The caller should retry them.
     """
     if not endpoint_ids:
         return set()
-    moment = tx.dialect.time(now)
+    timestamp = tx.dialect.time(now)
     condition, ids = tx.dialect.among("endpoint_id", sorted(endpoint_ids))
     if tx.dialect.at_once:
-        tx.execute(_RING.format(ids=condition, lock=tx.lock), [moment, *ids, moment, moment])
-        return set(endpoint_ids) - {row[0] for row in tx.rows()} if tx.skip else set()
+        tx.execute(_MARK_DUE_SQL.format(ids=condition, lock=tx.lock), [timestamp, *ids, timestamp, timestamp])
+        return set(endpoint_ids) - {key for (key,) in tx.rows()} if tx.skip else set()
     tx.execute(
         f"""UPDATE webhooks_app_endpointstate SET due_at = %s, next_at = %s
         WHERE {condition} AND (due_at IS NULL OR due_at > %s)""",
-        [moment, moment, *ids, moment],
+        [timestamp, timestamp, *ids, timestamp],
     )
     return set()

@@ -1,10 +1,11 @@
-"""Step 3 of the path: one request per claimed delivery. No transaction is open here."""
+"""Pipeline step 3: load payloads and send the claimed deliveries, outside any transaction."""
 
 import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from json import loads
+from typing import Any, NamedTuple
 
 from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
@@ -14,8 +15,7 @@ from ..core.envelope import replayed
 from ..core.formats import MCP, marked
 from ..core.ids import format_id, message_id
 from ..core.states import AttemptResult
-from ..db.dialect import Row
-from ..db.transactions import is_passing, reading
+from ..db.transactions import close_if_broken, reading
 from ..destinations import batches, https
 from ..destinations.base import Message, Sent, Steps
 from ..destinations.config import EndpointConfig
@@ -24,18 +24,18 @@ from ..net.request import Request
 from ..tenancy import days_of
 from . import tracing
 from .backoff import Backoff
-from .work import ClaimedDelivery, Done, Lease, Payload, leaves_until
+from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
-# A request may start only when this much of the claim is left beyond its own time limit.
+# A request starts only if the lease outlasts its timeout by this margin.
 SPARE_SECONDS = 2.0
-KEPT_SECONDS = 60.0
+CONFIG_TTL_SECONDS = 60.0
 
 
 def post(request: Request) -> AttemptResult:
-    """Send a request and wait for its answer, for those who have a thread for that."""
+    """Send a request and block until the response arrives."""
     if not current().TRACING:
         return https.transport().post(request)
-    with tracing.unwatched():
+    with tracing.suppress_instrumentation():
         return https.transport().post(request)
 
 
@@ -46,26 +46,26 @@ def send_delivery(
     payload: Payload | None,
     *,
     stopping: bool = False,
-) -> Steps[Done]:
-    """Send one claimed delivery; never raises.
+) -> Steps[SendResult]:
+    """Send one claimed delivery. A failed request is returned as a result.
 
-    It is given back unattempted when the claim could lapse before the request ends, when its body cannot be
-    read just now (`payload` None) or was put off, or when the process is stopping.
+    The delivery is released without an attempt if the lease could expire during the request, if its body is
+    unavailable (`payload` is None) or deferred, or if the process is stopping.
     """
     started = time.monotonic()
-    if stopping or not _may_leave(lease, delivery, payload, started):
-        return Done(delivery, payload, None, lease.now(started))
-    found = _message(lease, delivery, config, payload, started=started)
-    if isinstance(found, Sent):
-        return Done(delivery, payload, found, lease.now(started))
+    if stopping or not _can_send(lease, delivery, payload, started):
+        return SendResult(delivery, payload, None, lease.now(started))
+    prepared = _prepare_message(lease, delivery, config, payload, started=started)
+    if isinstance(prepared, Sent):
+        return SendResult(delivery, payload, prepared, lease.now(started))
     if current().TRACING:
-        sent = yield from tracing.exchange(found.config, found.message, found.traceparent)
+        sent = yield from tracing.exchange(prepared.config, prepared.message, prepared.traceparent)
     else:
-        sent = yield from https.exchange(found.config, found.message)
-    return Done(delivery, payload, sent, lease.now(time.monotonic()))
+        sent = yield from https.exchange(prepared.config, prepared.message)
+    return SendResult(delivery, payload, sent, lease.now(time.monotonic()))
 
 
-def send_together(
+def send_batch(
     lease: Lease,
     deliveries: Sequence[ClaimedDelivery],
     config: EndpointConfig,
@@ -73,81 +73,88 @@ def send_together(
     *,
     stopping: bool = False,
     in_order: bool = False,
-) -> Steps[list[Done]]:
-    """Send claimed deliveries of one endpoint to its broker, all at once; otherwise as `send_delivery`.
+) -> Steps[list[SendResult]]:
+    """Send one endpoint's deliveries to its broker as a batch, under the rules of `send_delivery()`.
 
-    With `in_order` nothing is sent behind a failure. Raises OutOfResources when no thread is free in time.
+    With `in_order`, nothing is sent after a failure.
+
+    Raises:
+        OutOfResources: no thread became available in time.
     """
-    started, done, ready = time.monotonic(), list[Done](), list[tuple[ClaimedDelivery, _Ready]]()
-    held_up: set[str] = set()
+    started, results, ready = (
+        time.monotonic(),
+        list[SendResult](),
+        list[tuple[ClaimedDelivery, _PreparedMessage]](),
+    )
+    blocked_lanes: set[str] = set()
     for delivery in deliveries:
         payload = payloads.get(delivery.event_id)
-        if stopping or delivery.lane in held_up or not _may_leave(lease, delivery, payload, started):
+        if stopping or delivery.lane in blocked_lanes or not _can_send(lease, delivery, payload, started):
             if delivery.lane is not None:
-                held_up.add(delivery.lane)
-            done.append(Done(delivery, payload, None, lease.now(started)))
+                blocked_lanes.add(delivery.lane)
+            results.append(SendResult(delivery, payload, None, lease.now(started)))
             continue
-        found = _message(lease, delivery, config, payload, started=started)
-        if isinstance(found, Sent):
-            done.append(Done(delivery, payload, found, lease.now(started)))
+        prepared = _prepare_message(lease, delivery, config, payload, started=started)
+        if isinstance(prepared, Sent):
+            results.append(SendResult(delivery, payload, prepared, lease.now(started)))
         else:
-            ready.append((delivery, found))
+            ready.append((delivery, prepared))
     if ready:
         messages = [each.message for _, each in ready]
-        needed = lease.gates[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
+        needed = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
         begins_by = started + lease.seconds_left(started) - needed
         if current().TRACING:
             parents = [each.traceparent for _, each in ready]
-            answers = yield from tracing.exchange_together(
+            responses = yield from tracing.exchange_batch(
                 config, messages, parents, begins_by=begins_by, in_order=in_order
             )
         else:
-            answers = yield from batches.exchange(config, messages, begins_by=begins_by, in_order=in_order)
+            responses = yield from batches.exchange(config, messages, begins_by=begins_by, in_order=in_order)
         now = lease.now(time.monotonic())
-        for (delivery, _), sent in zip(ready, answers, strict=True):
-            done.append(Done(delivery, payloads.get(delivery.event_id), sent, now))
-    return done
+        for (delivery, _), sent in zip(ready, responses, strict=True):
+            results.append(SendResult(delivery, payloads.get(delivery.event_id), sent, now))
+    return results
 
 
-def _may_leave(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
-    """Whether its body is there and the claim holds until the request ends, whatever its receiver does."""
-    needed = lease.gates[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
-    return payload is not None and not payload.is_put_off and lease.seconds_left(started) > needed
+def _can_send(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None, started: float) -> bool:
+    """Return whether the body is loaded and the lease outlasts the request's timeout."""
+    needed = lease.endpoints[delivery.endpoint_id].policy.total_timeout + SPARE_SECONDS
+    return payload is not None and not payload.is_deferred and lease.seconds_left(started) > needed
 
 
 @dataclass(slots=True)
-class _Ready:
-    """A message that may leave."""
+class _PreparedMessage:
+    """A message that is ready to send."""
 
     config: EndpointConfig
     message: Message
     traceparent: str | None
 
 
-def _message(
+def _prepare_message(
     lease: Lease,
     delivery: ClaimedDelivery,
     config: EndpointConfig | None,
     payload: Payload | None,
     *,
     started: float,
-) -> _Ready | Sent:
-    """Return what to send, or the outcome of a delivery that must not leave."""
-    now, gate = lease.seconds(started), lease.gates[delivery.endpoint_id]
-    if gate.partner_changed:
+) -> _PreparedMessage | Sent:
+    """Return the message to send, or the result for a delivery that must not be sent."""
+    now, endpoint = lease.seconds(started), lease.endpoints[delivery.endpoint_id]
+    if endpoint.partner_changed:
         return Sent(AttemptResult(error="endpoint_disabled"))
     if payload is None or payload.body is None:
         return Sent(AttemptResult(error="event_unavailable"))
-    # The event is from before the tenant belonged to the partner that chose this URL, who must not see it.
-    is_foreign = not delivery.is_ping and gate.chosen_by_partner not in (None, payload.partner_id)
-    if is_foreign or now >= leaves_until(delivery, gate, payload):
+    # The partner that chose this URL must not see events from before the tenant belonged to it.
+    is_foreign = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
+    if is_foreign or now >= get_retention_deadline(delivery, endpoint, payload):
         return Sent(AttemptResult(error="event_unavailable"))
     if config is None:
         return Sent(AttemptResult(error="endpoint_deleted"))
     try:
         shape = config.shape_at(now if delivery.is_ping else delivery.created)
         content = payload.content(shape)
-    except ValueError:  # nobody but a hand in the table makes such a body
+    except ValueError:  # Only a manual edit of the row can produce an invalid body.
         return Sent(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:
         content = marked(content, loads(delivery.dead_letter))
@@ -159,61 +166,65 @@ def _message(
         attempt_id=format_id("att", lease.attempt_id(delivery)),
         number=delivery.number,
         timestamp=int(now),
-        key=_key(delivery, config, payload),
+        key=_get_ordering_key(delivery, config, payload),
     )
-    if delivery.trigger == "manual":  # a broker must not take it for the same event come again
+    if delivery.trigger == "manual":  # The broker must not discard a manual attempt as a duplicate.
         message.unique = f"{message.event_id}/{message.attempt_id}"
-    elif delivery.started > delivery.created:  # a replay is new to the broker, its retries are not
+    # A replay gets a new deduplication ID, which its retries share.
+    elif delivery.started > delivery.created:
         message.unique = f"{message.event_id}/{delivery.started:.3f}"
-    return _Ready(config, message, payload.traceparent)
+    return _PreparedMessage(config, message, payload.traceparent)
 
 
-def _key(delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload) -> str:
-    """Return what the order of events goes by: all of an endpoint, those of a lane, or of a subject."""
+def _get_ordering_key(delivery: ClaimedDelivery, config: EndpointConfig, payload: Payload) -> str:
+    """Return the broker's ordering key: the subject, the ordering group, or the endpoint ID for FIFO."""
     if delivery.lane is None:
         return payload.subject or ""
     return delivery.lane or config.public_id
 
 
-def lost(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> Done:
-    """Return the outcome of a delivery whose worker died again and again."""
-    return Done(delivery, payload, Sent(AttemptResult(error="worker_lost")), lease.claimed_at)
+def build_lost_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> SendResult:
+    """Return a `worker_lost` result, for a delivery that crashed workers or caused an internal error."""
+    return SendResult(delivery, payload, Sent(AttemptResult(error="worker_lost")), lease.claimed_at)
 
 
-class Configs:
-    """Endpoint configurations by key and revision, for a minute: they hold secrets that are open."""
+class ConfigCache:
+    """A cache of endpoint configurations.
+
+    Entries expire after a minute, because they hold decrypted secrets.
+    """
 
     def __init__(self, size: int = 4096) -> None:
         self._size = size
         self._known: dict[int, EndpointConfig] = {}
-        # When each was read; the oldest come first, as above.
+        # Both dictionaries are ordered by load time, oldest first.
         self._read_at: dict[int, float] = {}
 
     def missing(self, revisions: Mapping[int, int]) -> list[int]:
-        """Return the endpoints whose configuration is unknown, of another revision or a minute old."""
-        self.forget_old()
+        """Return the IDs of endpoints whose configuration is not cached, expired or outdated."""
+        self.evict_expired()
         return [
             endpoint_id
             for endpoint_id, revision in revisions.items()
-            if (known := self._known.get(endpoint_id)) is None or known.revision != revision
+            if (cached := self._known.get(endpoint_id)) is None or cached.revision != revision
         ]
 
     def add(self, configs: Mapping[int, EndpointConfig]) -> None:
-        """Keep these; the oldest make room."""
+        """Cache the configurations, and evict the oldest ones if the cache is full."""
         now = time.monotonic()
         for endpoint_id, config in configs.items():
-            self._forget(endpoint_id)
+            self._evict(endpoint_id)
             self._known[endpoint_id], self._read_at[endpoint_id] = config, now
         while len(self._known) > self._size:
-            self._forget(next(iter(self._known)))
+            self._evict(next(iter(self._known)))
 
-    def forget_old(self) -> None:
-        """Forget those that were read a minute ago."""
-        oldest = time.monotonic() - KEPT_SECONDS
+    def evict_expired(self) -> None:
+        """Evict the expired configurations."""
+        oldest = time.monotonic() - CONFIG_TTL_SECONDS
         for endpoint_id in list(takewhile(lambda key: self._read_at[key] < oldest, self._known)):
-            self._forget(endpoint_id)
+            self._evict(endpoint_id)
 
-    def _forget(self, endpoint_id: int) -> None:
+    def _evict(self, endpoint_id: int) -> None:
         self._known.pop(endpoint_id, None)
         self._read_at.pop(endpoint_id, None)
 
@@ -223,11 +234,11 @@ class Configs:
 
 
 _retention_lookups = Backoff[str | None]("the loading of payloads")
-# The body (None: gone) and the `traceparent` of its emit, by the event's key.
+# An event's body, or None if it has been removed, and the `traceparent` of its `emit()` call.
 StoredBody = tuple[bytes | None, str | None]
 Bodies = dict[int, StoredBody]
 
-_JOINED = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
+_PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
 e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
 e.replay_of, e.replay, e.partner_id, o.traceparent,
 COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment
@@ -235,80 +246,108 @@ FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbo
 AND o.event_id = e.public_id WHERE {}"""
 
 
-def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
-    """Return what each event (by key) sends; one query, and one for each further outbox database.
+class _PayloadRow(NamedTuple):
+    id: int
+    public_id: str
+    type: str
+    body: bytes | memoryview | None
+    outbox_alias: str | None
+    outbox_id: Any  # NULL unless the body is in an outbox.
+    tenant_id: str | None
+    retention_days: int | None
+    replay_of: Any  # This and `replay` are NULL unless the event is a replay copy.
+    replay: Any
+    partner_id: str | None
+    traceparent: str | None
+    subject: str | None
+    environment: str
 
-    An event whose row or body is gone has `body` None; an outbox that was set back, so that the key is now
-    another event's, counts as gone. An outbox database that does not answer, or that the settings do not name
-    any more, leaves its events and their copies out, so that they are tried again. The same applies to the
-    events of a tenant whose retention period cannot be looked up.
+
+def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
+    """Return the payloads by event key, with one query plus one for each other outbox database.
+
+    `body` is None if the event or its body has been removed. That includes an outbox restored from a backup
+    in which the entry's key belongs to another event.
+
+    An event and its replay copies are omitted, and therefore retried later, if their outbox database is
+    unavailable or no longer configured, or if their tenant's retention period cannot be looked up.
     """
     with reading(alias) as tx:
         condition, values = tx.dialect.among("e.id", sorted(event_ids))
-        tx.execute(_JOINED.format(condition), [alias, *values])
-        rows = tx.rows()
+        tx.execute(_PAYLOADS_SQL.format(condition), [alias, *values])
+        rows = list(map(_PayloadRow._make, tx.rows()))
     payloads = {event_id: Payload("", "", None) for event_id in event_ids}
-    stored_days = {row[6]: row[7] for row in rows}
+    stored_days = {row.tenant_id: row.retention_days for row in rows}
     days = _retention_lookups.look_up(alias, stored_days, lambda tenant: days_of(tenant, stored_days[tenant]))
-    elsewhere: dict[str, list[Row]] = {}
+    by_outbox: dict[str, list[_PayloadRow]] = {}
     for row in rows:
-        if row[6] not in days:
-            del payloads[row[0]]
+        if row.tenant_id not in days:
+            del payloads[row.id]
             continue
-        payloads[row[0]] = _payload(row, (None if row[3] is None else bytes(row[3]), row[11]), days)
-        if row[3] is None and row[4] is not None and row[4] != alias:
-            elsewhere.setdefault(row[4], []).append(row)
-    for outbox_alias, waiting in elsewhere.items():
-        bodies = _copied(alias, waiting) if outbox_alias == ORIGINAL else _stored(outbox_alias, waiting)
-        for row in waiting:
-            if row[0] in bodies:
-                payloads[row[0]] = _payload(row, bodies[row[0]], days)
+        payloads[row.id] = _build_payload(
+            row, (None if row.body is None else bytes(row.body), row.traceparent), days
+        )
+        if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
+            by_outbox.setdefault(row.outbox_alias, []).append(row)
+    for outbox_alias, outbox_rows in by_outbox.items():
+        bodies = (
+            _build_replay_bodies(alias, outbox_rows)
+            if outbox_alias == ORIGINAL
+            else _read_outbox_bodies(outbox_alias, outbox_rows)
+        )
+        for row in outbox_rows:
+            if row.id in bodies:
+                payloads[row.id] = _build_payload(row, bodies[row.id], days)
             else:
-                del payloads[row[0]]
+                del payloads[row.id]
     return payloads
 
 
-def _copied(alias: str, copies: Sequence[Row]) -> Bodies:
-    """Put the bodies of copies together; those whose original cannot be read just now are left out."""
-    originals = read_payloads(alias, {row[8] for row in copies})
+def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
+    """Build the bodies of replay copies. A copy is omitted if its original is temporarily unavailable."""
+    originals = read_payloads(alias, {row.replay_of for row in copies})
     return {
-        row[0]: (
+        row.id: (
             original.body
-            and replayed(original.body, original_id=original.event_id, id=row[1], replay=row[9].encode()),
+            and replayed(
+                original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
+            ),
             original.traceparent,
         )
         for row in copies
-        if (original := originals.get(row[8]))
+        if (original := originals.get(row.replay_of))
     }
 
 
-_STORED = "SELECT id, event_id, body, traceparent FROM webhooks_app_outboxentry WHERE {}"
+_OUTBOX_BODIES_SQL = "SELECT id, event_id, body, traceparent FROM webhooks_app_outboxentry WHERE {}"
 
 
-def _stored(outbox_alias: str, rows: Sequence[Row]) -> Bodies:
-    """Read bodies from another database; none at all when it does not answer."""
+def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
+    """Read bodies from another outbox database. Return an empty result if it is unavailable."""
     try:
         with reading(outbox_alias) as tx:
-            condition, values = tx.dialect.among("id", sorted(row[5] for row in rows))
-            tx.execute(_STORED.format(condition), values)
-            found = {(row[0], row[1]): (bytes(row[2]), row[3]) for row in tx.rows()}
+            condition, values = tx.dialect.among("id", sorted(row.outbox_id for row in rows))
+            tx.execute(_OUTBOX_BODIES_SQL.format(condition), values)
+            stored = {
+                (key, event_id): (bytes(body), traceparent) for key, event_id, body, traceparent in tx.rows()
+            }
     except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
         if outbox_alias in connections:
-            is_passing(outbox_alias, error)  # a lost connection is dialled anew by the next look
+            close_if_broken(outbox_alias, error)  # The next query reconnects.
         return {}
-    return {row[0]: found.get((row[5], row[1]), (None, None)) for row in rows}
+    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None)) for row in rows}
 
 
-def _payload(row: Row, found: StoredBody, days: Mapping[str | None, int]) -> Payload:
-    body, traceparent = found
+def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
+    body, traceparent = stored
     return Payload(
-        row[1],
-        row[2],
+        row.public_id,
+        row.type,
         body,
-        retention_days=days[row[6]],
-        partner_id=row[10],
+        retention_days=days[row.tenant_id],
+        partner_id=row.partner_id,
         traceparent=traceparent,
-        subject=row[12],
-        environment=row[13],
-        replay=row[9],
+        subject=row.subject,
+        environment=row.environment,
+        replay=row.replay,
     )

@@ -1,7 +1,7 @@
-"""State rows of endpoints: locked together, changed in memory, written back in one statement.
+"""Lock endpoint state rows, change them in memory and save them in one statement.
 
-Whoever claims, records or changes open deliveries holds the rows of their endpoints. Buckets of
-rate limits and quotas are rows of their own, locked by key after these.
+Any code that claims, records or changes pending deliveries must hold the locks on their endpoints' state
+rows. Rate-limit and quota buckets are locked afterward, in key order.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,42 +18,42 @@ from ..models import EndpointState
 _NAMES = [field.attname for field in EndpointState._meta.concrete_fields]
 _TYPES = types_of(EndpointState, ", ".join(_NAMES))
 _QUOTED = dict(zip(_NAMES, _TYPES, strict=True))
-_JSON = [place for place, kind in enumerate(_TYPES.values()) if kind == "jsonb"]
-# The clock is asked outside of the locking select: PostgreSQL would fill in its columns before it waits.
+_JSON_INDEXES = [index for index, kind in enumerate(_TYPES.values()) if kind == "jsonb"]
+# The outer query reads the clock, because PostgreSQL evaluates the inner columns before it waits for a lock.
 _LOCK = f"""SELECT s.*, {{now}} FROM (SELECT {", ".join(_TYPES)} FROM webhooks_app_endpointstate
 WHERE {{which}}) AS s"""
-# Earlier than anything is due.
+# Earlier than any due time.
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(slots=True)
 class States:
-    """The rows that a transaction has locked, by endpoint, and the present time, read once it had them.
+    """The locked state rows by endpoint ID, and the database time after the locks were acquired.
 
-    Their JSON is replaced, never changed in place: what differs from what was read is written back.
+    Replace JSON values instead of mutating them. `save()` detects changes by comparing with a shallow copy.
     """
 
     tx: Tx
     now: datetime
     rows: Mapping[int, EndpointState]
-    _read: Mapping[int, Mapping[str, Any]]
+    _original: Mapping[int, Mapping[str, Any]]
 
     def save(self) -> None:
         """Write the columns that have changed in any of the rows."""
-        changed = {key: names for key, row in self.rows.items() if (names := self._changes(row))}
+        changed = {key: names for key, row in self.rows.items() if (names := self._get_changed_fields(row))}
         if self.tx.dialect.at_once and changed:
             self._write(sorted(changed), sorted(set().union(*changed.values())))
             return
         for key, names in changed.items():
             self.rows[key].save(using=self.tx.alias, update_fields=names)
 
-    def _changes(self, row: EndpointState) -> list[str]:
-        before, after = self._read[row.endpoint_id], row.__dict__
+    def _get_changed_fields(self, row: EndpointState) -> list[str]:
+        before, after = self._original[row.endpoint_id], row.__dict__
         return [name for name in _NAMES if after[name] != before[name]]
 
     def _write(self, keys: Iterable[int], names: Iterable[str]) -> None:
         columns = ["endpoint_id", *names]
-        rows = [tuple(_value(self.rows[key].__dict__[name]) for name in columns) for key in keys]
+        rows = [tuple(_encode_json(self.rows[key].__dict__[name]) for name in columns) for key in keys]
         item, values = self.tx.dialect.values(
             {_QUOTED[name]: _TYPES[_QUOTED[name]] for name in columns}, rows
         )
@@ -66,33 +66,34 @@ class States:
 
 
 def lock_states(tx: Tx, endpoint_ids: Iterable[int]) -> States:
-    """Lock the rows of these endpoints, in the order of their keys."""
+    """Lock the state rows of these endpoints in primary key order."""
     condition, values = tx.dialect.among("endpoint_id", sorted(endpoint_ids))
     return _lock(tx, f"{condition} ORDER BY endpoint_id {tx.lock}", values)
 
 
-def lock_ringing(tx: Tx, since: datetime, until: datetime, most: int) -> States:
-    """Lock rows whose alarm rang between two moments, the first ones first; nobody is waited for.
+def lock_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> States:
+    """Lock the rows with a poll time between `since` and `until`, earliest first, and skip locked rows.
 
-    Whoever holds a row looks there again, or leaves the alarm as it was.
+    Skipping is safe, because the transaction that holds a row either polls the endpoint or leaves it due.
     """
     lock = f"{tx.dialect.lock_row} {tx.dialect.skip_locked}"
     return _lock(
         tx,
         f"next_at >= %s AND next_at <= %s ORDER BY next_at LIMIT %s {lock}",
-        [tx.dialect.time(since), tx.dialect.time(until), most],
+        [tx.dialect.time(since), tx.dialect.time(until), limit],
     )
 
 
-def _lock(tx: Tx, which: str, values: Sequence[Any]) -> States:
-    tx.execute(_LOCK.format(now=tx.dialect.now_sql, which=which), values)
-    found = tx.rows()
-    # The last row's clock: it was read after the last wait for a lock.
-    now = transactions.read(found[-1][-1] if found else None)
+def _lock(tx: Tx, clause: str, values: Sequence[Any]) -> States:
+    tx.execute(_LOCK.format(now=tx.dialect.now_sql, which=clause), values)
+    raw_rows = tx.rows()
+    # Use the last row's time, which was read after the last wait for a lock.
+    *_, locked_at = raw_rows[-1] if raw_rows else (None,)
+    now = transactions.read(locked_at)
     if tx.dialect.at_once:
-        rows = [EndpointState.from_db(tx.alias, _NAMES, _parsed(row[:-1])) for row in found]
+        rows = [EndpointState.from_db(tx.alias, _NAMES, _decode_json(columns)) for *columns, _now in raw_rows]
     else:
-        keys = [row[0] for row in found]
+        keys = [endpoint_id for endpoint_id, *_ in raw_rows]
         rows = list(EndpointState.objects.using(tx.alias).filter(pk__in=keys))
         rows.sort(key=lambda row: keys.index(row.endpoint_id))
     return States(
@@ -100,13 +101,13 @@ def _lock(tx: Tx, which: str, values: Sequence[Any]) -> States:
     )
 
 
-def _parsed(row: Sequence[Any]) -> Sequence[Any]:
+def _decode_json(row: Sequence[Any]) -> Sequence[Any]:
     values = list(row)
-    for place in _JSON:
-        if values[place] is not None:
-            values[place] = loads(values[place])
+    for index in _JSON_INDEXES:
+        if values[index] is not None:
+            values[index] = loads(values[index])
     return values
 
 
-def _value(value: Any) -> Any:
+def _encode_json(value: Any) -> Any:
     return dumps(value) if isinstance(value, dict | list) else value

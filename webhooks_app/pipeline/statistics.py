@@ -12,7 +12,7 @@ from ..core.histogram import step_of
 from ..db.dialect import types_of
 from ..db.transactions import Tx, db_now
 from ..models import Attempt, Statistic
-from .admission import Owner
+from .admission import EndpointOwner
 from .work import Ended
 
 # The maximum number of distinct groups per hour and process. The limit per owner exists because an owner can
@@ -59,9 +59,9 @@ class GroupLimiter:
     def __init__(self) -> None:
         self._hour: datetime | None = None
         self._seen: dict[int, set[Group]] = {}
-        self._per_owner: Counter[Owner] = Counter()
+        self._per_owner: Counter[EndpointOwner] = Counter()
 
-    def limit(self, group: Group, owner: Owner, now: datetime) -> Group:
+    def limit(self, group: Group, owner: EndpointOwner, now: datetime) -> Group:
         """Return the group, without its details if its endpoint or owner has reached the limit."""
         hour = now.replace(minute=0, second=0, microsecond=0)
         if hour != self._hour:

@@ -1,7 +1,7 @@
-"""Totals: what has been counted since the beginning. They never fall, though the rows behind them go one day.
+"""Maintain cumulative counters, which never decrease when the underlying rows are pruned.
 
-Once a minute is over, the tick adds what it counted to the totals, and sums it up over all endpoints; whoever
-reads them adds what came since.
+The periodic sweep adds each completed minute to the totals, and stores its sum over all endpoints. Readers
+add the statistics recorded since then.
 """
 
 from collections import Counter
@@ -21,16 +21,16 @@ from ..models.statistic import statistic_sums
 
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
 FINAL_STATES = "final_states"
-# The row that says up to when everything is added, in seconds since 1970: read with the others, at once.
+# This row holds the Unix timestamp up to which the totals are complete. One query reads it with the totals.
 _UNTIL = ("until", "")
-# No transaction that counts something lasts so long after the minute it counts for.
-SETTLED = timedelta(minutes=1)
-# So much is added in one transaction, should nobody have done so for long.
-_STEP = timedelta(hours=1)
+# All transactions that count toward a minute have committed this long after it ends.
+SETTLE_DELAY = timedelta(minutes=1)
+# The longest period that one transaction adds when it catches up.
+_MAX_PERIOD = timedelta(hours=1)
 
 _TYPES = types_of(Total, "name, label, count")
 _COUNTERS = ("count", *Statistic.STATE_COLUMNS)
-_TOGETHER = f"""INSERT INTO webhooks_app_statistic
+_AGGREGATE_SQL = f"""INSERT INTO webhooks_app_statistic
 (endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
 SELECT {Statistic.TOGETHER}, at, '', outcome, '', 0, latency, {", ".join(map("sum({})".format, _COUNTERS))}
 FROM webhooks_app_statistic
@@ -46,71 +46,71 @@ def totals(alias: str) -> Totals:
     ATTEMPTS is labelled by error ("" for a success), DURATIONS by step of `core.histogram`, DISABLES by
     reason and FINAL_STATES by unsuccessful state. DEAD counts deliveries that failed permanently.
     """
-    found = _added(alias)
-    since = found.pop(_UNTIL, 0)
-    found.update(_counted(alias, since=_moment(since)))
-    return found
+    counts = _read_stored(alias)
+    since = counts.pop(_UNTIL, 0)
+    counts.update(_count_period(alias, since=_to_datetime(since)))
+    return counts
 
 
 def add_up(alias: str) -> bool:
-    """Add the minutes that are over, an hour's at most; return whether there were any."""
-    until = (db_now(alias) - SETTLED).replace(second=0, microsecond=0)
-    if _added(alias)[_UNTIL] >= until.timestamp():
+    """Add at most an hour of completed minutes to the totals, and return whether there were any."""
+    until = (db_now(alias) - SETTLE_DELAY).replace(second=0, microsecond=0)
+    if _read_stored(alias)[_UNTIL] >= until.timestamp():
         return False
-    run_transaction(alias, partial(_add, until=until), durable=False)
+    run_transaction(alias, partial(_add_period, until=until), durable=False)
     return True
 
 
-def _add(tx: Tx, until: datetime) -> None:
+def _add_period(tx: Tx, until: datetime) -> None:
     if try_lock(tx, "totals") is None:
-        return  # another process is at it
-    seconds = _added(tx.alias)[_UNTIL]
-    since = _moment(seconds)
+        return  # Another process is updating the totals.
+    seconds = _read_stored(tx.alias)[_UNTIL]
+    since = _to_datetime(seconds)
     first = Statistic.objects.using(tx.alias).filter(at__gte=since).aggregate(at=Min("at"))["at"]
-    until = until if first is None else min(until, first + _STEP)
-    # Another process may have been first.
+    until = until if first is None else min(until, first + _MAX_PERIOD)
+    # Another process may have added this period already.
     if since < until:
-        found = _counted(tx.alias, since=since, until=until)
-        found[_UNTIL] = int(until.timestamp()) - seconds
-        tx.insert("webhooks_app_total", _TYPES, [(*key, found[key]) for key in sorted(found)], tail=_ADD)
-        tx.execute(_TOGETHER, [tx.dialect.time(since), tx.dialect.time(until)])
+        counts = _count_period(tx.alias, since=since, until=until)
+        counts[_UNTIL] = int(until.timestamp()) - seconds
+        tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], tail=_ADD)
+        tx.execute(_AGGREGATE_SQL, [tx.dialect.time(since), tx.dialect.time(until)])
 
 
 def together(alias: str, since: datetime) -> QuerySet[Statistic]:
-    """Return counts since a moment that sum up to those of all endpoints, and are as few as can be."""
+    """Return the statistics of all endpoints from `since`, using the aggregated rows where they exist."""
     added = Q(endpoint_id=Statistic.TOGETHER, at__gte=since)
-    until = max(since, _moment(_added(alias)[_UNTIL]))
+    until = max(since, _to_datetime(_read_stored(alias)[_UNTIL]))
     later = Q(at__gte=until) & ~Q(endpoint_id=Statistic.TOGETHER)
     return Statistic.objects.using(alias).filter(added | later)
 
 
-def _added(alias: str) -> Totals:
+def _read_stored(alias: str) -> Totals:
     rows = Total.objects.using(alias).values_list("name", "label", "count")
     return Counter({(name, label): count for name, label, count in rows})
 
 
-def _counted(alias: str, *, since: datetime, until: datetime | None = None) -> Totals:
-    found: Totals = Counter()
+def _count_period(alias: str, *, since: datetime, until: datetime | None = None) -> Totals:
+    counts: Totals = Counter()
     attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.TOGETHER).order_by()
     attempts = attempts.filter(**_between("at", since, until))
     groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(**statistic_sums())
     for group in groups:
-        found[ATTEMPTS, group["error"]] += group["total_attempts"]
-        found[DURATIONS, str(group["latency"])] += group["total_attempts"]
+        counts[ATTEMPTS, group["error"]] += group["total_attempts"]
+        counts[DURATIONS, str(group["latency"])] += group["total_attempts"]
         if group["outcome"] == Statistic.Outcome.FAILED:
-            found[DEAD, ""] += group["total"]
-            found.update(
+            counts[DEAD, ""] += group["total"]
+            counts.update(
                 {(FINAL_STATES, state): group[f"total_{state}"] for state in Statistic.STATE_COLUMNS}
             )
     entries = AuditEntry.objects.using(alias).filter(DISABLED, **_between("created_at", since, until))
     for reason in entries.values_list("details__reason", flat=True):
-        found[DISABLES, str(reason)] += 1
-    return +found  # Unary plus drops the zero counts.
+        counts[DISABLES, str(reason)] += 1
+    return +counts  # Unary plus drops the zero counts.
 
 
 def _between(column: str, since: datetime, until: datetime | None) -> dict[str, Any]:
     return {f"{column}__gte": since, **({} if until is None else {f"{column}__lt": until})}
 
 
-def _moment(seconds: int) -> datetime:
+def _to_datetime(seconds: int) -> datetime:
     return datetime.fromtimestamp(seconds, UTC)

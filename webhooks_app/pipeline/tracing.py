@@ -1,8 +1,8 @@
-"""Spans of an event's way, for the host's OpenTelemetry; no other module knows it.
+"""Create OpenTelemetry spans for events. No other module imports OpenTelemetry.
 
-Callers ask for the setting TRACING first: while it is off nothing here runs, and OpenTelemetry is not
-imported. An event's outbox entry keeps the `traceparent` of its emit, so that what becomes of it later, in
-other processes, belongs to the same trace. What tracers and exporters raise is logged, and harms nothing.
+Callers check the TRACING setting first, so OpenTelemetry is not imported while it is off. The outbox entry
+stores the `traceparent` of its `emit()` call, so spans in other processes join the same trace. Errors from
+tracers and exporters are logged and do not affect deliveries.
 """
 
 import logging
@@ -41,7 +41,7 @@ Attributes = Mapping[str, str | int]
 
 @contextmanager
 def emitting(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
-    """Give the drafts of one emit with the `traceparent` of its span."""
+    """Open a span for an `emit()` call, and yield the drafts with its `traceparent`."""
     attributes: dict[str, str | int] = {"webhook.events": len(drafts)}
     if len({each.type for each in drafts}) == 1:
         attributes["webhook.event_type"] = drafts[0].type
@@ -54,8 +54,8 @@ def emitting(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
     span.end()
 
 
-def fanned_out(entry: "Entry", *, deliveries: int = 0, began: int | None = None, error: str = "") -> None:
-    """Tell what a fan-out made of an event; `began` is in nanoseconds since 1970."""
+def trace_fan_out(entry: "Entry", *, deliveries: int = 0, began: int | None = None, error: str = "") -> None:
+    """Record a span for an event's fan-out. `began` is a Unix timestamp in nanoseconds."""
     attributes: Attributes = {
         "webhook.event_id": entry.event_id,
         "webhook.event_type": entry.type,
@@ -65,9 +65,11 @@ def fanned_out(entry: "Entry", *, deliveries: int = 0, began: int | None = None,
 
 
 def exchange(config: EndpointConfig, message: Message, parent: str | None) -> Steps[Sent]:
-    """Exchange a message as `https` does, in a span whose `traceparent` goes with it."""
-    span = _attempt(config, message, parent, kind="CLIENT", more={"http.request.method": config.method})
-    if span.traceparent is None:  # there is no tracer, or a broken one
+    """Send an HTTP message within a span, and include the span's `traceparent` in the request."""
+    span = _start_attempt_span(
+        config, message, parent, kind="CLIENT", extra={"http.request.method": config.method}
+    )
+    if span.traceparent is None:  # No working tracer is configured.
         return (yield from https.exchange(config, message))
     try:
         sent = yield from https.exchange(config, replace(message, traceparent=span.traceparent))
@@ -79,35 +81,40 @@ def exchange(config: EndpointConfig, message: Message, parent: str | None) -> St
     return sent
 
 
-def exchange_together(
+def exchange_batch(
     config: EndpointConfig, messages: Sequence[Message], parents: Sequence[str | None], **limits: Any
 ) -> Steps[list[Sent | None]]:
-    """Hand messages to a broker as `batches` does, each in a span of its own."""
+    """Send a batch to a broker, with one span for each message."""
     spans = [
-        _attempt(config, message, parent, kind="PRODUCER")
+        _start_attempt_span(config, message, parent, kind="PRODUCER")
         for message, parent in zip(messages, parents, strict=True)
     ]
     traced = [
         replace(message, traceparent=span.traceparent) for message, span in zip(messages, spans, strict=True)
     ]
     try:
-        found = yield from batches.exchange(config, traced, **limits)
+        results = yield from batches.exchange(config, traced, **limits)
     except Exception as error:
         for span in spans:
             span.end(type(error).__name__)
         raise
-    for span, sent in zip(spans, found, strict=True):
+    for span, sent in zip(spans, results, strict=True):
         span.end(sent.result.error if sent else "not_sent")
-    return found
+    return results
 
 
-def _attempt(
-    config: EndpointConfig, message: Message, parent: str | None, *, kind: str, more: Attributes | None = None
+def _start_attempt_span(
+    config: EndpointConfig,
+    message: Message,
+    parent: str | None,
+    *,
+    kind: str,
+    extra: Attributes | None = None,
 ) -> "_Span":
-    """Begin the span of one attempt."""
+    """Start the span of one attempt."""
     attributes: Attributes = {
-        **_server(config.url),
-        **(more or {}),
+        **_get_server_attributes(config.url),
+        **(extra or {}),
         "url.full": config.shown_url,
         "webhook.id": config.public_id,
         "webhook.event_id": message.event_id,
@@ -117,18 +124,18 @@ def _attempt(
     return _Span("webhook.attempt", kind, attributes, parent=parent)
 
 
-def given_up(
+def trace_failures(
     deliveries: Collection["Ended"], endpoints: Mapping[int, str], events: Mapping[int, str]
 ) -> None:
-    """Make a span for each delivery that ended without having arrived, unless by hand.
+    """Record a span for each unsuccessful delivery, except canceled ones.
 
-    `endpoints` and `events` are public ids by key.
+    `endpoints` and `events` map primary keys to public IDs.
     """
-    lost = [each for each in deliveries if each.state != CANCELLED]
+    failed = [each for each in deliveries if each.state != CANCELLED]
     origins: dict[int, tuple[str, str | None]] = {}
-    with _harmless:  # without them the spans are made all the same
-        origins = _origins({each.event_id for each in lost})
-    for each in lost:
+    with _suppress_errors:  # If this fails, the spans are recorded without a parent.
+        origins = _read_origins({each.event_id for each in failed})
+    for each in failed:
         event_type, parent = origins.get(each.event_id, ("", None))
         attributes: Attributes = {
             "webhook.id": endpoints.get(each.endpoint_id, ""),
@@ -140,52 +147,52 @@ def given_up(
         _Span("webhook.given_up", "INTERNAL", attributes, parent=parent).end(each.error or each.state)
 
 
-def _origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | None]]:
-    """Return the type of each event, and the `traceparent` of its emit; a copy has its original's."""
+def _read_origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | None]]:
+    """Return each event's type and `traceparent`. A replay copy uses the `traceparent` of its original."""
     original = Event.objects.filter(pk=OuterRef("replay_of")).values("public_id")
     events = Event.objects.using(current().DATABASE).filter(pk__in=event_keys)
     rows = list(events.values_list("pk", "type", Coalesce(Subquery(original), "public_id")))
-    emits: dict[str, str | None] = {}
+    traceparents: dict[str, str | None] = {}
     for alias in current().OUTBOX_DATABASES:
-        entries = OutboxEntry.objects.using(alias).filter(event_id__in={row[2] for row in rows})
-        emits.update(entries.values_list("event_id", "traceparent"))
-    return {key: (event_type, emits.get(event_id)) for key, event_type, event_id in rows}
+        entries = OutboxEntry.objects.using(alias).filter(event_id__in={event_id for _, _, event_id in rows})
+        traceparents.update(entries.values_list("event_id", "traceparent"))
+    return {key: (event_type, traceparents.get(event_id)) for key, event_type, event_id in rows}
 
 
 @lru_cache(maxsize=4096)
-def _server(url: str) -> Attributes:
+def _get_server_attributes(url: str) -> Attributes:
     """Return the host and port of a URL."""
     try:
         parts = urlsplit(url)
         port = parts.port or (80 if parts.scheme == "http" else 443)
-    except ValueError:  # then nothing is sent either
+    except ValueError:  # No request is sent to an invalid URL.
         return {}
     return {"server.address": parts.hostname or "", "server.port": port}
 
 
-class _Harmless:
-    """Keeps the faults of tracing from the webhooks; one a minute is logged."""
+class _ErrorSuppressor:
+    """A context manager that suppresses tracing errors and logs at most one per minute."""
 
-    next_word_at = 0.0
+    next_log_at = 0.0
 
     def __enter__(self) -> None: ...
 
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> bool:
-        if isinstance(error, Exception) and time.monotonic() >= self.next_word_at:
-            self.next_word_at = time.monotonic() + 60.0
+        if isinstance(error, Exception) and time.monotonic() >= self.next_log_at:
+            self.next_log_at = time.monotonic() + 60.0
             logger.warning(
-                "tracing met a fault: %s",
+                "Tracing failed: %s",
                 type(error).__name__,
                 exc_info=error,
             )
         return isinstance(error, Exception)
 
 
-_harmless = _Harmless()
+_suppress_errors = _ErrorSuppressor()
 
 
 class _Span:
-    """A span that never raises. `traceparent` names it; None without a tracer."""
+    """A span that never raises. `traceparent` is None if no tracer is configured."""
 
     def __init__(
         self,
@@ -198,19 +205,19 @@ class _Span:
     ) -> None:
         self.traceparent: str | None = None
         self._span: Span | None = None
-        with _harmless:
+        with _suppress_errors:
             from opentelemetry.trace import SpanKind
 
-            # Without a parent it belongs to what the caller is doing: a request, for an emit.
-            context = None if parent is None else _remote(parent)
+            # Without a parent, the span joins the caller's current trace, such as that of a web request.
+            context = None if parent is None else _extract_context(parent)
             self._span = _tracer().start_span(name, context, SpanKind[kind], attributes, start_time=began)
-            own = self._span.get_span_context()
-            if own.is_valid:
-                self.traceparent = f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"
+            ids = self._span.get_span_context()
+            if ids.is_valid:
+                self.traceparent = f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"
 
     def end(self, error: str = "", attributes: Attributes | None = None) -> None:
-        """End it, as failed if there is an error code."""
-        with _harmless:
+        """End the span, and mark it as failed if there is an error code."""
+        with _suppress_errors:
             if self._span is None:
                 return
             if attributes:
@@ -231,18 +238,18 @@ def _tracer() -> "Tracer":
 
 
 @lru_cache(maxsize=1024)
-def _remote(traceparent: str) -> "Context":
-    """Return the context of a span of another process; a broken name gives an empty one."""
+def _extract_context(traceparent: str) -> "Context":
+    """Return the context of a span in another process. An invalid `traceparent` gives an empty context."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     return TraceContextTextMapPropagator().extract({TRACEPARENT: traceparent})
 
 
 @contextmanager
-def unwatched() -> Iterator[None]:
-    """Keep instrumented HTTP libraries out of a request: they would repeat its span, with the whole URL."""
+def suppress_instrumentation() -> Iterator[None]:
+    """Suppress the instrumentation of HTTP libraries, which would add a duplicate span with the full URL."""
     token: Any = None
-    with _harmless:
+    with _suppress_errors:
         from opentelemetry import context
 
         token = context.attach(context.set_value("suppress_instrumentation", True))

@@ -1,4 +1,4 @@
-"""Values that travel between the steps of the path."""
+"""Data classes that the steps of the delivery pipeline pass to each other."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,20 +17,29 @@ from ..core.states import PENDING
 from ..destinations.base import Sent
 from ..destinations.payload import content_of, is_sent_as_stored
 from ..models import Delivery
-from .admission import Gate
+from .admission import EndpointSnapshot
+from .scheduler_state import SchedulerState, inline_state
 
 LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)
 
 
 @dataclass(slots=True)
 class ClaimedDelivery:
-    """A claimed delivery; not frozen because thousands are made every second. Times are seconds since 1970.
+    """A claimed delivery, with times as Unix timestamps.
 
-    `started` is when its schedule began, `held` for how long its endpoint has been paused or suspended since,
-    `due` the moment it was waiting for. `generation` is its endpoint's at the claim; results of an older one
-    are ignored. `dead_letter` says where and why its event was given up before, `batch` with which others it
-    became an object. A ping, which probes an endpoint that has nothing due, is no delivery: its keys are
-    negative.
+    The class is not frozen, because that would slow down creating thousands per second. A ping has no
+    Delivery row and uses negative IDs.
+
+    Attributes:
+        lapses: how many consecutive leases expired without a result.
+        started: when the retry schedule started.
+        generation: the endpoint's generation at the time of the claim. Results of an older generation do not
+            affect the endpoint's health.
+        lane: the ordering group, or None if the delivery is unordered.
+        held: the seconds that the endpoint has been paused or suspended since `started`.
+        due: when the delivery became due.
+        dead_letter: for a dead letter, where and why the event failed, as JSON.
+        batch: the atomic batch that the delivery belongs to.
     """
 
     id: int
@@ -56,7 +65,7 @@ class ClaimedDelivery:
 
     @property
     def is_ping(self) -> bool:
-        """Whether no delivery stands behind it."""
+        """Whether this is a ping, which probes an endpoint that has no due delivery."""
         return self.id < 0
 
     @property
@@ -67,7 +76,7 @@ class ClaimedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """A delivery that ended without having arrived."""
+    """A delivery that finished without being delivered."""
 
     delivery_id: int
     endpoint_id: int
@@ -79,23 +88,25 @@ class Ended:
     created: float
 
     @classmethod
-    def of(cls, delivery: ClaimedDelivery, state: str, error: str, attempts: int | None = None) -> "Ended":
-        """Return the end of a claimed delivery, or of one that was about to be claimed."""
-        made = delivery.attempts if attempts is None else attempts
+    def from_claimed(
+        cls, delivery: ClaimedDelivery, state: str, error: str, attempts: int | None = None
+    ) -> "Ended":
+        """Build an instance from a claimed delivery or a candidate."""
+        attempt_count = delivery.attempts if attempts is None else attempts
         keys = delivery.id, delivery.endpoint_id, delivery.event_id
-        return cls(*keys, state, error, made, delivery.occurred, delivery.created)
+        return cls(*keys, state, error, attempt_count, delivery.occurred, delivery.created)
 
     @property
     def public_id(self) -> str:
-        """The `dlv_` id."""
+        """The public ID, which starts with `dlv_`."""
         return delivery_id(self.delivery_id, datetime.fromtimestamp(self.created, UTC))
 
 
 @dataclass(frozen=True, slots=True)
 class HealthChange:
-    """A change of an endpoint's health that people are told of; `kind` is the audit's action.
+    """A change of an endpoint's health. `kind` is the action in the audit log.
 
-    `cause` names what brought it about, and `at` is when that was: the id of its event follows from them.
+    The ID of the operational event is derived from `cause` and from its time, `at`.
     """
 
     kind: str
@@ -106,76 +117,89 @@ class HealthChange:
     at: datetime | None = None
 
 
-# What one sender works through: a lane, a series to an endpoint that is quick, or a batch for a broker.
-Unit: TypeAlias = tuple[ClaimedDelivery, ...]
-# Seconds for which a unit goes on. What is left is claimed anew: so it follows a change of its endpoint.
-LONGEST_UNIT: Final = 1.0
-# Bytes of the bodies that go to a broker or into an object together, and so are in memory together.
-BATCH_BYTES: Final = 16_777_216
+# The deliveries that one request slot sends: part of an ordering group, a sequence for a fast endpoint, or a
+# batch for a broker.
+SendGroup: TypeAlias = tuple[ClaimedDelivery, ...]
+# After this time, the rest of a send group is released and claimed again, so that endpoint changes take
+# effect.
+MAX_GROUP_SECONDS: Final = 1.0
+# The maximum total size of the bodies in one batch, which are all in memory at the same time.
+MAX_BATCH_BYTES: Final = 16_777_216
 
 
 @dataclass(slots=True, kw_only=True)
 class Lease:
-    """Deliveries claimed together. `claimed_at` is database time, `mark` the monotonic clock at that moment.
+    """The deliveries that were claimed in one transaction.
 
-    `lost` killed their workers, `ended` needed no request. `more`: somewhere there is more due already.
-    `changes` are those that the lease itself made. `reported` are the probes that are recorded. `limits` are
-    the keys of the shared buckets that gave tokens for it.
+    Attributes:
+        claimed_at: the database time of the claim.
+        mark: the value of `time.monotonic()` at `claimed_at`.
+        lost: deliveries that are not sent, because their workers died repeatedly.
+        ended: deliveries that were finished without a request.
+        more: more deliveries are already due.
+        changes: the health changes that the claim itself made.
+        reported: the delivery IDs of the probes that have been recorded.
+        limits: the keys of the shared buckets that tokens were taken from.
+        scheduler: the in-memory state of the worker that holds the lease.
     """
 
     token: UUID
     claimed_at: datetime
     until: datetime
     mark: float
-    units: tuple[Unit, ...] = ()
+    groups: tuple[SendGroup, ...] = ()
     lost: tuple[ClaimedDelivery, ...] = ()
     ended: tuple[Ended, ...] = ()
-    gates: Mapping[int, Gate] = field(default_factory=dict)
+    endpoints: Mapping[int, EndpointSnapshot] = field(default_factory=dict)
     more: bool = False
     changes: tuple[HealthChange, ...] = ()
     reported: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()
+    scheduler: SchedulerState = field(default=inline_state, repr=False)
 
     @property
     def deliveries(self) -> tuple[ClaimedDelivery, ...]:
-        """Every delivery of the units."""
-        return tuple(chain.from_iterable(self.units))
+        """The deliveries of all send groups."""
+        return tuple(chain.from_iterable(self.groups))
 
     @property
     def is_live(self) -> bool:
-        """Whether new events are among them, or those of lanes, which may be new; a ping is none."""
-        return any(unit[0].priority in LIVE and not unit[0].is_ping for unit in self.units)
+        """Whether the lease has new or ordered deliveries. Pings do not count."""
+        return any(group[0].priority in LIVE and not group[0].is_ping for group in self.groups)
 
     @property
-    def followed(self) -> set[int]:
-        """The keys of deliveries behind which another goes: their end frees no place."""
-        return {delivery.id for unit in self.units for delivery in unit[:-1]}
+    def non_final_ids(self) -> set[int]:
+        """The IDs of deliveries that are not last in their send group, and so do not free a slot."""
+        return {delivery.id for group in self.groups for delivery in group[:-1]}
 
     def now(self, monotonic: float) -> datetime:
-        """Return database time at a later moment of the monotonic clock (seconds)."""
+        """Convert a value of `time.monotonic()` to database time."""
         return self.claimed_at + timedelta(seconds=monotonic - self.mark)
 
     def seconds_left(self, monotonic: float) -> float:
-        """Return how long the claim still holds, in seconds."""
+        """Return the seconds until the lease expires."""
         return (self.until - self.claimed_at).total_seconds() - (monotonic - self.mark)
 
     def seconds(self, monotonic: float) -> float:
-        """Return the same in seconds since 1970, which costs less."""
+        """Return `now()` as a Unix timestamp, which is faster to compute."""
         return self.claimed_at.timestamp() + monotonic - self.mark
 
     def attempt_id(self, delivery: ClaimedDelivery) -> int:
-        """Return the id of the attempt that this lease makes for a delivery, as a number."""
+        """Return the numeric ID of the attempt that this lease makes for a delivery."""
         return attempt_id(self.token, delivery.id)
 
 
 @dataclass(slots=True)
 class Payload:
-    """What a delivery sends: the event's public id, type and exact bytes (None: erased or gone).
+    """The event that a delivery sends.
 
-    `retention_days` are those of the event's tenant; None where they are of no account. `partner_id` is whose
-    that tenant was. `is_put_off`: the body is too large to be kept until its turn in the lane comes.
-    `traceparent` names the span that emitted it, or its original. `replay` is set for a copy
-    (`core.formats`).
+    Attributes:
+        body: the stored bytes, or None if they were erased or pruned.
+        retention_days: the retention period of the event's tenant, or None if it does not apply.
+        partner_id: the tenant's partner when the event was fanned out.
+        is_deferred: the body was dropped because its send group exceeds the memory limit.
+        traceparent: the span that emitted the event or its original.
+        replay: set for a replay copy. See `core.formats`.
     """
 
     event_id: str
@@ -183,7 +207,7 @@ class Payload:
     body: bytes | None
     retention_days: int | None = None
     partner_id: str | None = None
-    is_put_off: bool = False
+    is_deferred: bool = False
     traceparent: str | None = None
     subject: str | None = None
     environment: str = ""
@@ -192,12 +216,15 @@ class Payload:
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 
     def content(self, shape: Shape) -> Content:
-        """Return the event in a form, made once for all endpoints of a claim that want it.
+        """Return the event in the requested format.
 
-        Raises ValueError when the body is gone, or no envelope of ours.
+        The result is cached for the other endpoints of the lease.
+
+        Raises:
+            ValueError: the body has been removed or is not a valid envelope.
         """
         if self.body is None:
-            raise ValueError("the body is gone")
+            raise ValueError("The event's body has been removed.")
         if shape is ENVELOPE and is_sent_as_stored(self.type):
             return Content(self.body)
         if shape not in self._contents:
@@ -207,10 +234,11 @@ class Payload:
 
 
 @dataclass(slots=True)
-class Done:
-    """What became of a claimed delivery. `sent` is None when it was released without a request.
+class SendResult:
+    """The result of a claimed delivery. `sent` is None if it was released without a request.
 
-    `url` is where it was sent, as its attempt shows it: the endpoint may change while the request is open.
+    `url` is the URL to show in the attempt. It is kept here because the endpoint can change during the
+    request.
     """
 
     delivery: ClaimedDelivery
@@ -220,16 +248,18 @@ class Done:
     url: str = ""
 
     @property
-    def is_own(self) -> bool:
-        """Whether it is about an event of the sender's own."""
+    def is_operational(self) -> bool:
+        """Whether the event is an operational event."""
         return self.payload is not None and self.payload.type.startswith(OWN)
 
 
-def leaves_until(delivery: ClaimedDelivery, gate: Gate, payload: Payload | None) -> float:
-    """Return until when a claimed delivery may leave, in seconds since 1970; infinity for a ping."""
+def get_retention_deadline(
+    delivery: ClaimedDelivery, endpoint: EndpointSnapshot, payload: Payload | None
+) -> float:
+    """Return the Unix timestamp until which retention allows sending the delivery, or infinity for a ping."""
     if delivery.is_ping:
         return inf
-    days = gate.retention_days
+    days = endpoint.retention_days
     if payload is not None and payload.retention_days is not None:
         days = min(days, payload.retention_days)
     return delivery.occurred + timedelta(days=days).total_seconds()

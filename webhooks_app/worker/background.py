@@ -1,4 +1,4 @@
-"""Threads of a process that look for work of their own, so that nothing they do holds up sending."""
+"""Background threads that poll for their own work, so that it cannot delay deliveries."""
 
 import logging
 import os
@@ -13,82 +13,85 @@ from ..db.drivers import bypass_pools
 logger = logging.getLogger("webhooks_app.pipeline")
 
 
-class Background:
-    """A thread that looks for work every so many seconds, and when it is woken. Subclasses say what work."""
+class BackgroundThread:
+    """A thread that polls at an interval and when it is woken. Subclasses implement `_poll()`."""
 
     name: ClassVar[str]
 
     def __init__(self, *, every: float) -> None:
-        self._every = every
-        self._called = threading.Event()
+        self._interval = every
+        self._wakeup = threading.Event()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"webhooks-{self.name}", daemon=True)
         self._thread.start()
 
     def wake(self) -> None:
-        """Say that there is work."""
-        self._called.set()
+        """Make the thread poll immediately."""
+        self._wakeup.set()
 
     def stop(self) -> None:
-        """Begin nothing more."""
+        """Stop starting new work."""
         self._stopping.set()
-        self._called.set()
+        self._wakeup.set()
 
     def join(self, seconds: float) -> bool:
-        """Wait so long for what is under way; return whether all has ended."""
+        """Wait up to `seconds` for work in progress, and return whether the thread has exited."""
         self._thread.join(seconds)
         return not self.is_alive
 
     @property
     def is_alive(self) -> bool:
-        """Whether it works."""
+        """Whether the thread is running."""
         return self._thread.is_alive()
 
     def _run(self) -> None:
         bypass_pools()
         while not self._stopping.is_set() or self._is_busy():
-            self._called.wait(self._every)
-            self._called.clear()
+            self._wakeup.wait(self._interval)
+            self._wakeup.clear()
             try:
-                self._look()
-            except Exception:  # whatever it is, the next look tries again
-                logger.exception("looking for %s failed", self.name)
+                self._poll()
+            except Exception:  # The next poll retries.
+                logger.exception("The %s thread failed while polling for work.", self.name)
                 connections.close_all()
         connections.close_all()
 
-    def _look(self) -> None:
-        """Find work, and do it or have it done."""
+    def _poll(self) -> None:
+        """Find pending work and run or dispatch it."""
         raise NotImplementedError
 
     def _is_busy(self) -> bool:
-        """Whether something is under way that needs this thread."""
+        """Return whether work in progress still needs this thread."""
         return False
 
 
-class _Living(Protocol):
+class _Runnable(Protocol):
     @property
     def is_alive(self) -> bool: ...
 
 
-T = TypeVar("T", bound=_Living)
+T = TypeVar("T", bound=_Runnable)
 
 
 class OfProcess(Generic[T]):
-    """Something that a process has once: made when it is first needed, and anew after a fork."""
+    """Holds one instance per process.
 
-    def __init__(self, make: Callable[..., T]) -> None:
-        self._make = make
-        self._forget()
-        os.register_at_fork(after_in_child=self._forget)
+    It is created on first use, and again after a fork or if its thread dies.
+    """
 
-    def _forget(self) -> None:
+    def __init__(self, factory: Callable[..., T]) -> None:
+        self._factory = factory
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
         self.present: T | None = None
-        self._making = threading.Lock()
+        self._lock = threading.Lock()
 
     def get(self, **options: Any) -> T:
-        """Return it; the options are for its making."""
+        """Return the instance. `options` are passed to the factory if it has to be created."""
         if self.present is None or not self.present.is_alive:
-            with self._making:
+            with self._lock:
                 if self.present is None or not self.present.is_alive:
-                    self.present = self._make(**options)
+                    self.present = self._factory(**options)
         return self.present

@@ -8,12 +8,12 @@ from ..db.transactions import db_now
 from ..destinations.base import carry_out
 from ..inbound.processing import process_due
 from ..pipeline import announce, backoff, listeners, publisher
-from ..pipeline.admission import Room
+from ..pipeline.admission import Capacity
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
-from ..pipeline.in_flight import begin
+from ..pipeline.in_flight import prepare_sending
 from ..pipeline.lease.claim import claim_deliveries
 from ..pipeline.operational_events import resolve_partners
-from ..pipeline.send import Configs, post
+from ..pipeline.send import ConfigCache, post
 from ..pipeline.work import Lease
 from . import jobs
 
@@ -67,25 +67,25 @@ def fan_out() -> int:
             events += result.events
             if not result.more:
                 break
-    listeners.run_waiting()
+    listeners.run_queued_calls()
     return events
 
 
 def deliver(endpoint_ids: Collection[int] | None = None) -> int:
     """Send all due deliveries, optionally only to `endpoint_ids`. Return the number of recorded attempts."""
-    alias, configs, attempts = current().DATABASE, Configs(), 0
+    alias, configs, attempts = current().DATABASE, ConfigCache(), 0
     while True:
-        lease = claim_deliveries(alias, Room(REQUEST_SLOTS, REQUEST_SLOTS), db_now(alias), endpoint_ids)
-        announce.leased(lease)
-        if lease.units or lease.lost:
+        lease = claim_deliveries(alias, Capacity(REQUEST_SLOTS, REQUEST_SLOTS), db_now(alias), endpoint_ids)
+        announce.report_lease(lease)
+        if lease.groups or lease.lost:
             attempts += _send(alias, lease, configs)
         elif not lease.more:
             return attempts
 
 
-def _send(alias: str, lease: Lease, configs: Configs) -> int:
-    sending = begin(alias, lease, configs)
-    for steps in sending.works(configs, lambda: False):
+def _send(alias: str, lease: Lease, configs: ConfigCache) -> int:
+    sending = prepare_sending(alias, lease, configs)
+    for steps in sending.iter_send_steps(configs, lambda: False):
         carry_out(steps, post)
     return len(sending.record(alias).attempts)
 

@@ -1,4 +1,4 @@
-"""Jobs in the background: a batch of one owner after the other, each in a short transaction of its own."""
+"""Run background jobs in batches, round-robin by owner. Each batch has its own short transaction."""
 
 import logging
 import time
@@ -19,17 +19,17 @@ from ..conf import current
 from ..core.retry import backoff
 from ..db import transactions
 from ..db.reconnect import close_broken_connections
-from ..db.transactions import Tx, is_passing, run_transaction
+from ..db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
 from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
 from ..tenancy import is_host_error
-from .background import Background, OfProcess
+from .background import BackgroundThread, OfProcess
 from .throttle import pace
 
 logger = logging.getLogger("webhooks_app.jobs")
 
-# Seconds, longer than the longest batch; so long a job waits for a worker that died.
-CLAIM = 60.0
+# This must exceed the longest batch. If a worker dies, its job waits this long.
+CLAIM_SECONDS = 60.0
 AT_ONCE = 1_000
 # How long after its creation a job is retried after temporary errors.
 RETRY_PERIOD = timedelta(days=3)
@@ -45,47 +45,47 @@ STEPS: Mapping[str, Steps] = {
 def run_jobs(
     *, stopping: Callable[[], bool] = lambda: False, rest: Callable[[float], object] = lambda seconds: None
 ) -> bool:
-    """Work on the open jobs until nobody is needed for any; return whether there was one.
+    """Run pending jobs until none can be claimed, and return whether any ran.
 
-    Several workers may do so at once, each job has one of them at a time. A worker that dies loses at most
-    its uncommitted batch: the next one goes on behind the last committed.
+    Workers can call this concurrently, because each batch is claimed. If a worker dies, the next one resumes
+    after the last committed batch.
 
     Args:
-        stopping: asked between batches whether to return.
-        rest: called after each batch with the seconds for which it should rest, to give way to live work.
+        stopping: called between batches. If it returns True, the function returns.
+        rest: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
     alias, worked = current().DATABASE, False
-    while turns := _turns(alias):
-        for job_id in turns:
+    while job_ids := _turns(alias):
+        for job_id in job_ids:
             if stopping():
                 return worked
             began = time.monotonic()
             worked = take_turn(alias, job_id) or worked
-            rest(pace.rest(time.monotonic() - began))
+            rest(pace.get_delay(time.monotonic() - began))
     return worked
 
 
 def _turns(alias: str) -> list[int]:
-    """Return the oldest free job of each owner, first whose last turn is longest ago."""
-    first = _free(alias).order_by().values("tenant_id", "partner_id").annotate(first=Min("pk"))
+    """Return the oldest unclaimed job of each owner, least recently run first."""
+    first = _get_unclaimed_jobs(alias).order_by().values("tenant_id", "partner_id").annotate(first=Min("pk"))
     keys = list(first.values_list("first", flat=True)[:AT_ONCE])
-    # A free job was claimed until it got as far as it is.
+    # For an unclaimed job, `claimed_until` is when its last batch ended.
     rows = Job.objects.using(alias).filter(pk__in=keys).values_list("claimed_until", "pk")
     return [pk for _, pk in sorted((until.timestamp() if until else 0.0, pk) for until, pk in rows)]
 
 
-def _free(alias: str) -> QuerySet[Job]:
+def _get_unclaimed_jobs(alias: str) -> QuerySet[Job]:
     return Job.objects.using(alias).filter(unclaimed(transactions.db_now(alias)), state__in=OPEN)
 
 
 def take_turn(alias: str, job_id: int) -> bool:
-    """Claim a job and do one batch of it; return whether it was free and open."""
-    job = _claimed(alias, job_id)
+    """Claim a job and run one batch. Return False if the job is finished or already claimed."""
+    job = _claim_job(alias, job_id)
     if job is None:
         return False
     try:
         steps = STEPS[job.kind]
-        # A cancelled job need not look for more.
+        # A canceled job needs no further batch.
         cancelled = job.cancel_requested_at is not None
         portion = Portion((), job.cursor, is_last=False) if cancelled else steps.look(alias, job)
         written = run_transaction(alias, lambda tx: _write(tx, steps, job, portion), durable=False)
@@ -93,24 +93,31 @@ def take_turn(alias: str, job_id: int) -> bool:
         if written.at is not None:
             announce.ended(written.ended, written.at)
     except ClaimLostError:
-        logger.info("job %s was taken over or ended", job.public_id)
-    except Exception as error:  # whatever it is must not stop the other jobs
-        if isinstance(error, OperationalError | InterfaceError | InternalError) and is_passing(alias, error):
-            logger.warning("job %s waits: %s", job.public_id, type(error).__name__)
+        logger.info("Job %s was finished or claimed by another worker.", job.public_id)
+    except Exception as error:  # An error in one job must not stop the others.
+        if isinstance(error, OperationalError | InterfaceError | InternalError) and is_transient_error(
+            alias, error
+        ):
+            close_if_broken(alias, error)
+            logger.warning(
+                "Job %s will be retried after a temporary database error: %s",
+                job.public_id,
+                type(error).__name__,
+            )
         elif not _postpone(alias, job, error):
-            logger.exception("job %s failed", job.public_id)
+            logger.exception("Job %s failed.", job.public_id)
             _fail(alias, job, type(error).__name__)
     return True
 
 
-def _claimed(alias: str, job_id: int) -> Job | None:
+def _claim_job(alias: str, job_id: int) -> Job | None:
     now = transactions.db_now(alias)
     rows = Job.objects.using(alias).filter(unclaimed(now), pk=job_id, state__in=OPEN)
     job = rows.first()
     if job is None:
         return None
-    until = now + timedelta(seconds=CLAIM)
-    # Whoever has done a batch meanwhile has left another moment.
+    until = now + timedelta(seconds=CLAIM_SECONDS)
+    # If another worker has run a batch meanwhile, `claimed_until` has changed.
     claimed = rows.filter(claimed_until=job.claimed_until).update(
         state=Job.State.RUNNING, claimed_until=until, started_at=Coalesce(F("started_at"), now)
     )
@@ -146,7 +153,7 @@ def _postpone(alias: str, job: Job, error: Exception) -> bool:
     now = transactions.db_now(alias)
     if now - job.created_at > RETRY_PERIOD:
         return False
-    delay = backoff((now - job.created_at).total_seconds(), minimum=EVERY, maximum=CLAIM)
+    delay = backoff((now - job.created_at).total_seconds(), minimum=POLL_SECONDS, maximum=CLAIM_SECONDS)
     logger.error(
         "A batch of job %s failed. The worker retries in %.0f s.", job.public_id, delay, exc_info=error
     )
@@ -156,47 +163,52 @@ def _postpone(alias: str, job: Job, error: Exception) -> bool:
 
 
 def _fail(alias: str, job: Job, error: str) -> None:
-    mine = Job.objects.using(alias).filter(pk=job.pk, claimed_until=job.claimed_until, state__in=OPEN)
-    forget_labels(mine)
-    mine.update(
+    owned = Job.objects.using(alias).filter(pk=job.pk, claimed_until=job.claimed_until, state__in=OPEN)
+    forget_labels(owned)
+    owned.update(
         state=Job.State.FAILED, error=error, finished_at=transactions.db_now(alias), claimed_until=None
     )
 
 
 LOCK = "jobs"
-# Seconds. Between two looks for jobs that other processes begin; and how long one that died keeps others
-# away.
-EVERY, PATIENCE = 5.0, 15.0
+# The interval between polls for jobs from other processes, and the time after which a dead worker's lock
+# expires.
+POLL_SECONDS, LOCK_SECONDS = 5.0, 15.0
 
 
-class JobThread(Background):
-    """A process's thread for jobs. One of them works at a time, lest bulk work takes every process."""
+class JobThread(BackgroundThread):
+    """A process's job thread.
+
+    A lock lets only one run at a time, so that jobs cannot occupy every process.
+    """
 
     name = "jobs"
 
-    def __init__(self, *, every: float = EVERY) -> None:
-        self._until = 0
+    def __init__(self, *, every: float = POLL_SECONDS) -> None:
+        self._locked_until = 0
         super().__init__(every=every)
 
-    def _look(self) -> None:
-        if _free(current().DATABASE).exists():
-            run_jobs(stopping=lambda: not self._is_mine(), rest=self._stopping.wait)
-            if self._take(0):
-                self._called.set()  # whoever began a job meanwhile has found the place taken
+    def _poll(self) -> None:
+        if _get_unclaimed_jobs(current().DATABASE).exists():
+            run_jobs(stopping=lambda: not self._renew_lock(), rest=self._stopping.wait)
+            if self._lock_for(0):
+                self._wakeup.set()  # A job may have been created while this thread held the lock.
 
-    def _is_mine(self) -> bool:
-        """Keep the place of the one that works, or take it when nobody has it."""
-        return not self._stopping.is_set() and self._take(PATIENCE)
+    def _renew_lock(self) -> bool:
+        """Acquire or renew the lock, and return whether this thread may continue."""
+        return not self._stopping.is_set() and self._lock_for(LOCK_SECONDS)
 
-    def _take(self, seconds: float) -> bool:
+    def _lock_for(self, seconds: float) -> bool:
         alias = current().DATABASE
         now = int(transactions.db_now(alias).timestamp() * 1000)
         locks = PipelineLock.objects.using(alias)
         locks.bulk_create([PipelineLock(name=LOCK)], ignore_conflicts=True)
         until = now + int(seconds * 1000)
-        mine = locks.filter(name=LOCK).filter(Q(value=self._until) | Q(value__lt=now)).update(value=until)
-        self._until = until if mine else -1
-        return bool(mine)
+        owned = (
+            locks.filter(name=LOCK).filter(Q(value=self._locked_until) | Q(value__lt=now)).update(value=until)
+        )
+        self._locked_until = until if owned else -1
+        return bool(owned)
 
 
 thread = OfProcess(JobThread)

@@ -1,8 +1,8 @@
-"""The worker: one loop per process that records, fans out, leases, and lends requests to sender threads.
+"""The delivery worker: one loop per process that fans out, claims, sends and records deliveries.
 
-The tables say what there is to do. A wake only says that there is something: who misses it finds the work
-when it looks by itself. Its database connection is its own, so what Celery does to connections around tasks
-does not touch it.
+All work is stored in the database. A wake-up message only triggers an earlier poll, so losing one is
+harmless. The loop's thread has its own database connection, which Celery's connection handling around tasks
+does not affect.
 """
 
 import logging
@@ -20,65 +20,69 @@ from django.db import (
 )
 
 from ..conf import current
-from ..db.transactions import Tx, is_passing, run_transaction
+from ..db.transactions import Tx, close_if_broken, run_transaction
 from ..destinations.network import net_options
 from ..net.transport import build_loop
 from ..pipeline import announce, listeners
-from ..pipeline.admission import BATCH, BATCH_IN_ALL, Room
+from ..pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
-from ..pipeline.in_flight import InFlight, OutcomesKeptError, begin
+from ..pipeline.in_flight import InFlight, OutcomesKeptError, prepare_sending
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
-from ..pipeline.scheduling import ring
-from ..pipeline.send import Configs
+from ..pipeline.scheduler_state import SchedulerState
+from ..pipeline.scheduling import mark_endpoints_due
+from ..pipeline.send import ConfigCache
 from ..pipeline.states import EPOCH, States
 from ..pipeline.work import Lease
 from .background import OfProcess
-from .polling import IDLE, Watch
-from .process import allow_many_files, dedicate_all, forget_plans
+from .polling import IDLE_POLL_SECONDS, Poller
+from .process import dedicate_connections, discard_plans, raise_file_limit
 from .senders import CurlSenders, SenderPool, Senders
 from .throttle import pace
 from .tick import tick
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# Seconds. The longest that outcomes wait to be recorded together.
-GATHER = 0.01
+# While requests are in flight, the loop checks for results to record at this interval.
+RESULT_CHECK_SECONDS = 0.01
 TICK_SECONDS = 5.0
-# Until the next try: after a fault, of endpoints whose state rows were locked, and of events that cannot be
-# fanned out.
-AGAIN, UNRUNG_AGAIN, EVENTS_AGAIN = 0.5, 1.0, 5.0
-# The next lease waits at most this long for the previous batch. Without the wait two processes would split
-# the free places of a busy endpoint into ever smaller batches.
-HAND_OVER = 0.1
-# A lease that took so many is full: new events come after what is there already.
-FULL = 50
-# One sender of so many is kept for owners that have none.
-KEPT_OF = 16
+# Retry delays: after an error, for endpoints whose state rows were locked, and after a failed fan-out.
+RETRY_SECONDS, UNSCHEDULED_RETRY_SECONDS, FAN_OUT_RETRY_SECONDS = 0.5, 1.0, 5.0
+# The next lease waits at most this long for the previous one. Otherwise two processes would split a busy
+# endpoint's free slots into ever smaller leases.
+LEASE_WAIT_SECONDS = 0.1
+# A lease of this size indicates a backlog, so the worker claims again before it fans out new events.
+FULL_LEASE_SIZE = 50
+# One in this many request slots is reserved for tenants that use none.
+RESERVED_SLOT_DIVISOR = 16
 
 
 class Worker:
-    """The loop of a process. Other threads call only `wake`, `drain` and `is_stopping`."""
+    """The delivery loop of a process. Other threads may call only `wake()`, `drain()` and `is_stopping()`."""
 
-    def __init__(self, *, idle: float = IDLE, place: int | None = None) -> None:
+    def __init__(self, *, idle: float = IDLE_POLL_SECONDS, pool_index: int | None = None) -> None:
         settings = current()
         self.alias = settings.DATABASE
-        # It is told None for a wake; a batch of requests means that it has outcomes to record.
+        # Its notifications are None for a wake-up, or an InFlight that has results to record.
         self.senders = make_senders()
-        self.configs = Configs()
-        self._watch = Watch(self.alias, idle=idle, place=place)
+        self.configs = ConfigCache()
+        self._scheduler = SchedulerState()
+        self._poller = Poller(self.alias, idle=idle, pool_index=pool_index)
         self._in_flight: list[InFlight] = []
-        most = self.senders.most
-        # What is lent is counted as it comes and goes: thousands of requests may be open. A process with a
-        # single sender must lend it to unknown endpoints, or it could never know one.
-        self._room, self._bulk = Room(most, max(1, most // 2), kept=most // KEPT_OF), 0
-        # What there is to do: outbox databases with events (None: the sender's own), ringing alarms.
+        max_requests = self.senders.max_requests
+        # Slots are counted incrementally, because thousands of requests can be open. New endpoints need at
+        # least one slot, or they could never prove to be fast.
+        self._capacity, self._bulk_in_flight = (
+            Capacity(max_requests, max(1, max_requests // 2), reserved=max_requests // RESERVED_SLOT_DIVISOR),
+            0,
+        )
+        # The outbox databases with pending events, as an ordered set. None stands for operational events.
         self._outboxes: dict[str | None, None] = {}
-        self._rings = False
-        # Whether the last lease took as much as it may, and at how many endpoints the next one looks.
-        self._is_full, self._endpoints = False, BATCH_IN_ALL
-        self._unrung: set[int] = set()
-        self._failing: dict[str | None, float] = {}
+        self._has_due_endpoints = False
+        # Whether the last lease was full, and how many endpoints the next lease covers.
+        self._last_lease_full, self._max_endpoints = False, MAX_LEASE_SIZE
+        self._unscheduled: set[int] = set()
+        self._fan_out_retry_at: dict[str | None, float] = {}
         self._tick_at = time.monotonic() + TICK_SECONDS
         self._stopping = threading.Event()
         self._listeners = listeners.ListenerThread()
@@ -86,11 +90,11 @@ class Worker:
         self._thread.start()
 
     def wake(self) -> None:
-        """Say that there is work."""
+        """Make the worker poll immediately."""
         self.senders.put(None)
 
     def is_stopping(self) -> bool:
-        """Whether nothing new may be sent."""
+        """Return whether the worker is shutting down and must not start requests."""
         return self._stopping.is_set()
 
     def drain(self, seconds: float) -> bool:
@@ -106,195 +110,219 @@ class Worker:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it works."""
+        """Whether the worker's thread is running."""
         return self._thread.is_alive()
 
     def _run(self) -> None:
         try:
-            allow_many_files()
-            dedicate_all((self.alias, *current().OUTBOX_DATABASES))
+            raise_file_limit()
+            dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and not self._in_flight):
-                self._turn()
+                self._run_once()
         finally:
             self._listeners.stop()
             self.senders.close()
             connections.close_all()
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         try:
-            self._take_in(self._patience())
-            self._record_ripe()
+            self._wait(self._get_wait_seconds())
+            self._record_ready_results()
             if not self.is_stopping():
-                self._begin()
+                self._start_work()
             self.senders.grow()
-            reset_queries()  # with DEBUG Django keeps thousands of statements, replies and all
-        except Exception as error:  # the loop must go on, or nothing of this process would
+            reset_queries()  # With DEBUG, Django keeps thousands of statements, including response bodies.
+        except Exception as error:  # If the loop ended, this process would stop delivering.
             if isinstance(error, DatabaseError | InterfaceError):
-                is_passing(self.alias, error)
-            logger.exception("the worker met a fault")
-            self._outboxes, self._rings = {}, False
-            self._watch.at = time.monotonic() + AGAIN
+                close_if_broken(self.alias, error)
+            logger.exception("Unexpected error in the delivery worker. The worker continues.")
+            self._outboxes, self._has_due_endpoints = {}, False
+            self._poller.next_poll_at = time.monotonic() + RETRY_SECONDS
 
-    def _patience(self) -> float:
-        """How long to wait for changes, in seconds."""
+    def _get_wait_seconds(self) -> float:
+        """Return how many seconds to wait for a notification."""
         if self.is_stopping():
-            return GATHER  # A draining worker does not poll, so its poll deadlines are in the past.
+            return RESULT_CHECK_SECONDS  # A draining worker does not poll, so its deadlines have passed.
         if self._has_work():
             return 0.0
-        wait = max(0.0, min(self._watch.at, self._tick_at) - time.monotonic())
-        return min(GATHER, wait) if self._in_flight else wait
+        wait = max(0.0, min(self._poller.next_poll_at, self._tick_at) - time.monotonic())
+        return min(RESULT_CHECK_SECONDS, wait) if self._in_flight else wait
 
     def _has_work(self) -> bool:
-        return bool(self._outboxes) or (self._rings and self._has_room())
+        return bool(self._outboxes) or (self._has_due_endpoints and self._has_capacity())
 
-    def _has_room(self) -> bool:
-        recent = time.monotonic() - HAND_OVER
-        return self._room.senders > 0 and all(
-            sending.is_for_brokers or sending.sent_at < recent for sending in self._in_flight
+    def _has_capacity(self) -> bool:
+        recent = time.monotonic() - LEASE_WAIT_SECONDS
+        return self._capacity.slots > 0 and all(
+            in_flight.is_for_brokers or in_flight.sent_at < recent for in_flight in self._in_flight
         )
 
-    def _take_in(self, seconds: float) -> None:
-        """Wait for a wake or an outcome, while requests go on."""
+    def _wait(self, seconds: float) -> None:
+        """Wait for a wake-up or a result. Requests continue meanwhile."""
         if None in self.senders.take(seconds):
-            self._watch.call()
-            self._failing = {}
+            self._poller.wake()
+            self._fan_out_retry_at = {}
 
-    def _begin(self) -> None:
-        """Look at the tables when it is time, and begin what there is: one batch of each kind."""
+    def _start_work(self) -> None:
+        """Poll if it is time, then fan out one batch and claim due deliveries."""
         now = time.monotonic()
         if now >= self._tick_at:
             self._tick_at = now + TICK_SECONDS
-            self._watch.since = EPOCH  # what a slow transaction commits late is found by the next look
-            forget_plans(self.alias)
-            self.configs.forget_old()
+            # The next poll then finds poll times that a slow transaction committed late.
+            self._poller.since = EPOCH
+            discard_plans(self.alias)
+            self.configs.evict_expired()
             tick(self.alias)
-        if self._is_full and self._rings and self._has_room():
-            self._lease()  # first, for senders are idle
-        if now >= self._watch.at:
-            self._look(now)
+        if self._last_lease_full and self._has_due_endpoints and self._has_capacity():
+            self._claim_and_send()  # Claim first, because request slots are idle.
+        if now >= self._poller.next_poll_at:
+            self._poll(now)
         if self._outboxes:
             self._fan_out()
-        if self._rings and self._has_room():
-            self._lease()
+        if self._has_due_endpoints and self._has_capacity():
+            self._claim_and_send()
 
-    def _look(self, now: float) -> None:
-        work = self._watch.look(is_full=self._is_full and self._rings)
-        self._rings = self._rings or work.rings
+    def _poll(self, now: float) -> None:
+        work = self._poller.poll(is_full=self._last_lease_full and self._has_due_endpoints)
+        self._has_due_endpoints = self._has_due_endpoints or work.has_due_endpoints
         for source in work.outboxes:
-            if self._failing.get(source, 0.0) <= now:
+            if self._fan_out_retry_at.get(source, 0.0) <= now:
                 self._outboxes[source] = None
-        if self._unrung:
-            self._watch.at = min(self._watch.at, now + UNRUNG_AGAIN)
-            self._unrung = run_transaction(self.alias, self._ring, durable=False)
+        if self._unscheduled:
+            self._poller.next_poll_at = min(self._poller.next_poll_at, now + UNSCHEDULED_RETRY_SECONDS)
+            self._unscheduled = run_transaction(self.alias, self._mark_unscheduled_due, durable=False)
 
-    def _look_soon(self) -> None:
-        self._watch.soon(is_full=self._is_full and self._rings)
+    def _poll_soon(self) -> None:
+        self._poller.poll_soon(is_full=self._last_lease_full and self._has_due_endpoints)
 
-    def _ring(self, tx: Tx) -> set[int]:
-        return ring(replace(tx, skip=True), self._unrung, self._watch.present())
+    def _mark_unscheduled_due(self, tx: Tx) -> set[int]:
+        return mark_endpoints_due(replace(tx, skip=True), self._unscheduled, self._poller.get_database_time())
 
     def _fan_out(self) -> None:
-        """Fan out one batch; the databases take turns, so that a busy one holds up no other."""
+        """Fan out one batch.
+
+        The databases are served round-robin, so that a busy one cannot block the others.
+        """
         source = next(iter(self._outboxes))
         del self._outboxes[source]
-        self._failing[source] = time.monotonic() + EVENTS_AGAIN  # removed below if all went well
-        if source is None:  # events that this app itself has made
-            done = fan_out_own(self.alias)
+        self._fan_out_retry_at[source] = (
+            time.monotonic() + FAN_OUT_RETRY_SECONDS
+        )  # This is removed below on success.
+        if source is None:
+            result = fan_out_own(self.alias)
         else:
-            done = fan_out_batch(self.alias, source, self._claim if self._has_room() else None)
-        del self._failing[source]
-        self._unrung |= done.unrung
-        if done.endpoint_ids:
-            pace.saw_live()
-        if done.lease is not None:
-            self._send(done.lease)
+            result = fan_out_batch(
+                self.alias, source, self._claim if self._has_capacity() else None, self._scheduler
+            )
+        del self._fan_out_retry_at[source]
+        self._unscheduled |= result.unscheduled
+        if result.endpoint_ids:
+            pace.record_live_traffic()
+        if result.lease is not None:
+            self._send(result.lease)
         else:
-            self._rings = self._rings or bool(done.endpoint_ids)
-        if done.locked and done.more:
+            self._has_due_endpoints = self._has_due_endpoints or bool(result.endpoint_ids)
+        if result.locked and result.more:
             self._outboxes[source] = None
-        if not done.locked and not self._is_full:
-            self._watch.leave_events()
+        if not result.locked and not self._last_lease_full:
+            self._poller.skip_events()
 
     def _claim(self, states: States) -> Lease:
-        return claim_due(states, self.room())
+        return claim_due(states, self.get_capacity(), scheduler=self._scheduler)
 
-    def room(self) -> Room:
-        """Return how many more requests this process may open, for whom, and how many for bulk work."""
-        return replace(self._room, bulk=max(0, pace.most - self._bulk))
+    def get_capacity(self) -> Capacity:
+        """Return the process's free capacity, with the current limit for bulk deliveries."""
+        return replace(self._capacity, bulk=max(0, pace.bulk_limit - self._bulk_in_flight))
 
-    def _lease(self) -> None:
-        """Lease where alarms ring: at as many endpoints as filled the last batch."""
-        watch = self._watch
-        claim = claim_deliveries(
-            self.alias, self.room(), watch.present(), since=watch.since, most=self._endpoints
+    def _claim_and_send(self) -> None:
+        """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
+        poller = self._poller
+        lease = claim_deliveries(
+            self.alias,
+            self.get_capacity(),
+            poller.get_database_time(),
+            since=poller.since,
+            max_endpoints=self._max_endpoints,
+            scheduler=self._scheduler,
         )
-        if len(claim.deliveries) >= BATCH_IN_ALL // 2:
-            self._endpoints = max(BATCH_IN_ALL // BATCH, len({unit[0].endpoint_id for unit in claim.units}))
+        if len(lease.deliveries) >= MAX_LEASE_SIZE // 2:
+            self._max_endpoints = max(
+                MAX_LEASE_SIZE // MAX_REQUESTS_PER_ENDPOINT,
+                len({group[0].endpoint_id for group in lease.groups}),
+            )
         else:
-            self._endpoints = min(BATCH_IN_ALL, 2 * self._endpoints)
-        self._rings = claim.more or len(claim.gates) == self._endpoints
-        # If an alarm rang but its row was locked, another worker has it: look again soon.
-        self._look_soon()
-        self._send(claim)
+            self._max_endpoints = min(MAX_LEASE_SIZE, 2 * self._max_endpoints)
+        self._has_due_endpoints = lease.more or len(lease.endpoints) == self._max_endpoints
+        # A due endpoint is skipped if another worker has locked its row, so poll again soon.
+        self._poll_soon()
+        self._send(lease)
 
-    def _send(self, claim: Lease) -> None:
-        self._is_full = len(claim.deliveries) >= FULL
-        self._rings = self._rings or claim.more
-        if claim.units or claim.lost:
-            self._watch.found_work()
-            if claim.is_live:
-                pace.saw_live()
-            sending = begin(self.alias, claim, self.configs, self.senders.put)
-            self._in_flight.append(sending)
-            for unit in claim.units:
-                self._room.lend(claim.gates[unit[0].endpoint_id])
-                self._bulk += unit[0].priority == BULK
-            for steps in sending.works(self.configs, self.is_stopping):
+    def _send(self, lease: Lease) -> None:
+        self._last_lease_full = len(lease.deliveries) >= FULL_LEASE_SIZE
+        self._has_due_endpoints = self._has_due_endpoints or lease.more
+        if lease.groups or lease.lost:
+            self._poller.record_activity()
+            if lease.is_live:
+                pace.record_live_traffic()
+            in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.put)
+            self._in_flight.append(in_flight)
+            for group in lease.groups:
+                self._capacity.acquire(lease.endpoints[group[0].endpoint_id])
+                self._bulk_in_flight += group[0].priority == BULK
+            for steps in in_flight.iter_send_steps(self.configs, self.is_stopping):
                 self.senders.submit(steps)
             self.senders.grow()
-        # Only now: whatever goes wrong with telling, the claim is on its way.
-        announce.leased(claim)
+        # This comes last, so that an error in logging or signals cannot prevent sending.
+        announce.report_lease(lease)
 
-    def _record_ripe(self) -> None:
+    def _record_ready_results(self) -> None:
         now = time.monotonic()
-        for sending in self._in_flight:
-            if sending.is_ripe(now):
-                self._record(sending)
-            while sending.ended:
-                unit = sending.ended.popleft()
-                self._room.take_back(sending.lease.gates[unit[0].endpoint_id])
-                self._bulk -= unit[0].priority == BULK
-        self._in_flight = [sending for sending in self._in_flight if not sending.settled]
+        for in_flight in self._in_flight:
+            if in_flight.is_ready_to_record(now):
+                self._record(in_flight)
+            while in_flight.finished_groups:
+                group = in_flight.finished_groups.popleft()
+                self._capacity.release(in_flight.lease.endpoints[group[0].endpoint_id])
+                self._bulk_in_flight -= group[0].priority == BULK
+        self._in_flight = [in_flight for in_flight in self._in_flight if not in_flight.is_fully_recorded]
 
-    def _record(self, sending: InFlight) -> None:
+    def _record(self, in_flight: InFlight) -> None:
         try:
-            self._write(sending)
-        except Exception as error:  # the outcomes are kept and tried again while the claim holds
+            self._write(in_flight)
+        except Exception as error:  # The results are kept, and recording is retried until the lease expires.
             now = time.monotonic()
-            sending.retry_at = now + AGAIN
-            logger.warning("a record failed (%s) and is repeated", type(error).__name__)
-            if sending.lease.seconds_left(now) <= 0:
-                logger.error("%d outcomes were not recorded in time; they are sent again", sending.give_up())
+            in_flight.retry_at = now + RETRY_SECONDS
+            logger.warning(
+                "Could not record delivery results (%s). The worker retries.", type(error).__name__
+            )
+            if in_flight.lease.seconds_left(now) <= 0:
+                logger.error(
+                    "%d results were not recorded in time. Their deliveries will be sent again.",
+                    in_flight.discard_results(),
+                )
 
-    def _write(self, sending: InFlight) -> None:
+    def _write(self, in_flight: InFlight) -> None:
         try:
-            recorded = sending.record(self.alias)
-            self._rings = self._rings or recorded.more
-            # A retry, or an event of ours, may be next.
-            self._look_soon()
+            recorded = in_flight.record(self.alias)
+            self._has_due_endpoints = self._has_due_endpoints or recorded.more
+            # A retry or an operational event may be due next.
+            self._poll_soon()
         except OutcomesKeptError:
             raise
-        except (OperationalError, InterfaceError, InternalError) as error:  # away, or read-only for a while
-            is_passing(self.alias, error)
+        # The database is unavailable or temporarily read-only.
+        except (OperationalError, InterfaceError, InternalError) as error:
+            close_if_broken(self.alias, error)
             raise
-        except Exception as error:  # one outcome that cannot be written must not take the others with it
-            # The type alone: the database's own words may hold what a receiver answered.
-            logger.error("a record was refused (%s); its outcomes are written singly", type(error).__name__)
-            sending.record_singly(self.alias)
+        except Exception as error:  # One invalid result must not block the others.
+            # Log only the type, because the database's message can contain the receiver's response.
+            logger.error(
+                "Could not record a batch of results (%s). Recording them individually.", type(error).__name__
+            )
+            in_flight.record_individually(self.alias)
 
 
 def make_senders() -> Senders[InFlight | None]:
-    """Return what sends the requests of a process."""
+    """Return the libcurl-based sender if it is available, and otherwise a thread pool."""
     settings, loop = current(), build_loop(net_options())
     if loop is not None:
         return CurlSenders(loop, settings.MAX_OPEN_REQUESTS)
@@ -304,11 +332,14 @@ def make_senders() -> Senders[InFlight | None]:
 running = OfProcess(Worker)
 
 
-def worker(place: int | None = None) -> Worker:
-    """Return the process's worker. `place`: in the pool."""
-    return running.get(place=place)
+def worker(pool_index: int | None = None) -> Worker:
+    """Return the process's worker, and start it if necessary.
+
+    `pool_index` is its index in the Celery pool.
+    """
+    return running.get(pool_index=pool_index)
 
 
 def shut_down(seconds: float) -> bool:
-    """Drain the process's worker, if there is one; returns whether everything was recorded."""
+    """Drain the process's worker, if there is one, and return whether all its work finished."""
     return running.present is None or running.present.drain(seconds)

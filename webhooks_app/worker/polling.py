@@ -1,4 +1,4 @@
-"""What the tables say there is to do (new events, endpoints whose alarm rings), and when to look at them."""
+"""Poll the database for new events and due endpoints, and decide when to poll next."""
 
 import logging
 import time
@@ -10,151 +10,178 @@ from django.db import DatabaseError, InterfaceError, connections
 from ..conf import current
 from ..db import transactions
 from ..db.transactions import reading
-from ..pipeline.fan_out.entries import FIRST_WAITING, HAS_WAITING, has_waiting
+from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.faults import postponed_tenants
-from ..pipeline.fan_out.write import UNFANNED
+from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
 from ..pipeline.states import EPOCH
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# Seconds between two looks: while there was work a moment ago, while leases are full, and else.
-LOOK_ON, LOOK_BUSY, IDLE = 0.0125, 0.03, 0.25
-# A look that takes long, beside an old snapshot, is worth fewer of them: a fiftieth of the time goes there.
-REST_PER_LOOK = 50.0
-# How long a worker goes on looking that often after the last work; longer than `publisher.GAP`.
-AWAKE = 0.1
-# Whoever was woken within so many seconds is the one of its pool to whom the messages go.
-CALLED = 1.0
-# Alarms are set to the present of a transaction that may have begun a moment ago.
-MOMENT = timedelta(seconds=1)
-# Deliveries that have been due for so long wait for more than their turn.
-LATE = timedelta(seconds=0.2)
+# The poll intervals: shortly after there was work, while leases are full, and when idle.
+ACTIVE_POLL_SECONDS, BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.0125, 0.03, 0.25
+# An old snapshot can make polls slow. The interval then grows, so that polling takes about 2% of the time.
+INTERVAL_PER_QUERY_SECOND = 50.0
+# How long frequent polling continues after the last work. It exceeds the interval between wake-up messages.
+ACTIVE_PERIOD_SECONDS = 0.1
+# A process that was woken this recently is assumed to be the one in its pool that receives the messages.
+RECENT_WAKEUP_SECONDS = 1.0
+# A poll time is the time of a transaction that may have started a little before it committed.
+COMMIT_MARGIN = timedelta(seconds=1)
+# Work that has been due for this long indicates that the active processes are falling behind.
+OVERDUE_AFTER = timedelta(seconds=0.2)
 
 
 @dataclass(slots=True)
-class Work:
-    """The outbox databases with events to fan out (None: the sender's own), and the first alarm there is.
+class PollResult:
+    """The result of a poll.
 
-    `took` are the seconds that the database needed. `rings`: an alarm does, and this process is to hear it.
-    `since`: no alarm is older; while somebody holds an old snapshot the index has those that rang before.
+    Attributes:
+        query_seconds: how long the database needed for the query.
+        has_due_endpoints: an endpoint is due, and this process should claim its deliveries.
+        outboxes: the outbox databases with pending events. None stands for operational events.
+        next_at: the earliest poll time of any endpoint.
     """
 
     now: datetime
-    took: float = 0.0
-    rings: bool = False
+    query_seconds: float = 0.0
+    has_due_endpoints: bool = False
     outboxes: list[str | None] = field(default_factory=list)
     next_at: datetime | None = None
 
     @property
     def since(self) -> datetime:
-        """A moment before which no alarm is set, but for what a slow transaction commits late."""
-        return min(self.next_at or self.now, self.now) - MOMENT
+        """A lower bound for all poll times, except those that a slow transaction commits late.
+
+        It lets queries skip the dead index entries that remain while another session holds an old snapshot.
+        """
+        return min(self.next_at or self.now, self.now) - COMMIT_MARGIN
 
 
-def look(alias: str, since: datetime = EPOCH) -> Work:
-    """Look at all outbox databases and at the alarms; those before `since` are left out."""
+def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
+    """Query the outbox databases for pending events, and find the earliest poll time at or after `since`."""
     outboxes = current().OUTBOX_DATABASES
-    mine = HAS_WAITING if alias in outboxes else "FALSE"
+    pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
     with reading(alias) as tx:
-        # From a table of its own: compared with a plain value PostgreSQL would plan every look anew.
+        # Pass the value as a table. With a plain parameter, PostgreSQL would plan the query again on every
+        # poll.
         item, value = tx.dialect.values({"since": "timestamptz"}, [(tx.dialect.time(since),)])
         tx.execute(
-            f"""SELECT {mine}, EXISTS (SELECT 1 FROM webhooks_app_event WHERE {UNFANNED}),
+            f"""SELECT {pending_sql},
+            EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}),
             (SELECT min(next_at) FROM webhooks_app_endpointstate
             WHERE next_at >= (SELECT v.since FROM {item})),
             {tx.dialect.now_sql}, {tx.dialect.took_sql}""",
             value,
         )
-        waits, own, next_at, present, took = tx.row()
-        found = Work(transactions.read(present), float(took), next_at=tx.dialect.moment(next_at))
-    if waits and (postponed := postponed_tenants()):
-        waits = has_waiting(alias, postponed)
-    found.outboxes += [alias] if waits else []
-    found.outboxes += [outbox for outbox in outboxes if outbox != alias and _waits(outbox)]
-    found.outboxes += [None] if own else []
-    return found
+        has_pending, has_operational, next_at, database_time, query_seconds = tx.row()
+        result = PollResult(
+            transactions.read(database_time), float(query_seconds), next_at=tx.dialect.moment(next_at)
+        )
+    if has_pending and (postponed := postponed_tenants()):
+        has_pending = has_pending_entries(alias, postponed)
+    result.outboxes += [alias] if has_pending else []
+    result.outboxes += [outbox for outbox in outboxes if outbox != alias and _poll_outbox(outbox)]
+    result.outboxes += [None] if has_operational else []
+    return result
 
 
-def is_late(alias: str, found: Work) -> bool:
-    """Whether an alarm rings unheard, or something waits that the processes at work do not get to."""
+def has_overdue_work(alias: str, result: PollResult) -> bool:
+    """Return whether any due endpoint or pending event has waited too long for the active processes."""
     with reading(alias) as tx:
-        since, now, late = (tx.dialect.time(each) for each in (found.since, found.now, found.now - LATE))
+        since, now, late = (
+            tx.dialect.time(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
+        )
         tx.execute(
             f"""SELECT EXISTS (SELECT 1 FROM webhooks_app_endpointstate
             WHERE next_at >= %s AND next_at <= %s AND (next_at < %s OR due_at < %s))
-            OR EXISTS (SELECT 1 FROM ({FIRST_WAITING}) AS w WHERE recorded_at < %s)
-            OR EXISTS (SELECT 1 FROM webhooks_app_event WHERE {UNFANNED} AND recorded_at < %s)""",
+            OR EXISTS (SELECT 1 FROM ({PENDING_SAMPLE_SQL}) AS w WHERE recorded_at < %s)
+            OR EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}
+            AND recorded_at < %s)""",
             [since, now, late, late, late, late],
         )
-        return bool(tx.row()[0])
+        (is_overdue,) = tx.row()
+        return bool(is_overdue)
 
 
-class Watch:
-    """When a process looks: at once when it is called, often while there is work, else a few times a second.
+class Poller:
+    """Schedules polls: immediately after a wake-up, frequently while busy, and otherwise a few times per
+    second.
 
-    `at` is the next time, on the local clock. `since`: no alarm is older.
+    Attributes:
+        next_poll_at: the time of the next poll, on the monotonic clock.
+        since: a lower bound for the endpoints' poll times.
     """
 
-    def __init__(self, alias: str, *, idle: float, place: int | None) -> None:
-        self.at, self.since = 0.0, EPOCH
-        self._alias, self._idle, self._place = alias, idle, place
-        self._busy_at = self._called_at = self._alarm_at = self._cost = 0.0
-        # Database time, told on by the local clock from the last look.
-        self._looked_at: tuple[datetime, float] = EPOCH, 0.0
+    def __init__(self, alias: str, *, idle: float, pool_index: int | None) -> None:
+        self.next_poll_at, self.since = 0.0, EPOCH
+        self._alias, self._idle, self._pool_index = alias, idle, pool_index
+        self._busy_at = self._woken_at = self._next_due_at = self._min_interval = 0.0
+        # The database time and the monotonic time of the last poll.
+        self._polled_at: tuple[datetime, float] = EPOCH, 0.0
 
-    def call(self) -> None:
-        """Look at once: somebody says that there is work."""
-        self.at, self._called_at = 0.0, time.monotonic()
+    def wake(self) -> None:
+        """Schedule an immediate poll after a wake-up message."""
+        self.next_poll_at, self._woken_at = 0.0, time.monotonic()
 
-    def found_work(self) -> None:
-        """Look often for a while: there was something to do."""
+    def record_activity(self) -> None:
+        """Record activity, so that polling stays frequent for a while."""
         self._busy_at = time.monotonic()
 
-    def present(self) -> datetime:
-        """Return the database's time."""
-        at, mark = self._looked_at
+    def get_database_time(self) -> datetime:
+        """Estimate the current database time from the last poll."""
+        at, mark = self._polled_at
         return at + timedelta(seconds=time.monotonic() - mark)
 
-    def look(self, *, is_full: bool) -> Work:
-        """Look now, and plan the next look; `is_full`: leases are full, which leaves less time for it."""
-        now = time.monotonic()
-        work = look(self._alias, self.since)
-        self._looked_at, self.since = (work.now, now), work.since
-        wait = self._idle if work.next_at is None else (work.next_at - work.now).total_seconds()
-        if (wait <= 0 or work.outboxes) and self._is_spare(now) and not is_late(self._alias, work):
-            wait, work.outboxes = self._idle, []
-        work.rings = wait <= 0
-        if work.rings or work.outboxes:
-            self._busy_at = now
-        self._alarm_at, self._cost = now + wait, REST_PER_LOOK * work.took
-        pause = self._pause(is_full=is_full)
-        longest = pause if now - self._busy_at < AWAKE else self._idle
-        self.at = now + (pause if is_full else min(longest, max(pause, wait)))
-        return work
+    def poll(self, *, is_full: bool) -> PollResult:
+        """Poll now and schedule the next poll.
 
-    def soon(self, *, is_full: bool) -> None:
-        """Look again soon: something was changed."""
-        self.at = min(self.at, time.monotonic() + self._pause(is_full=is_full))
-
-    def leave_events(self) -> None:
-        """Look for alarms only: another process sees to new events; two would cost more and be no faster."""
-        self.at = min(self._alarm_at, time.monotonic() + self._idle)
-
-    def _pause(self, *, is_full: bool) -> float:
-        return max(LOOK_BUSY if is_full else LOOK_ON, min(self._idle, self._cost))
-
-    def _is_spare(self, now: float) -> bool:
-        """Whether another process of the pool is called for what there is.
-
-        This one helps when something is late: two that share what one can do get into each other's way.
+        `is_full` means that leases are full, so polls are less frequent.
         """
-        return self._place is not None and now - self._called_at > CALLED
+        now = time.monotonic()
+        result = poll_database(self._alias, self.since)
+        self._polled_at, self.since = (result.now, now), result.since
+        wait = self._idle if result.next_at is None else (result.next_at - result.now).total_seconds()
+        if (
+            (wait <= 0 or result.outboxes)
+            and self._is_standby(now)
+            and not has_overdue_work(self._alias, result)
+        ):
+            wait, result.outboxes = self._idle, []
+        result.has_due_endpoints = wait <= 0
+        if result.has_due_endpoints or result.outboxes:
+            self._busy_at = now
+        self._next_due_at, self._min_interval = now + wait, INTERVAL_PER_QUERY_SECOND * result.query_seconds
+        interval = self._get_interval(is_full=is_full)
+        longest = interval if now - self._busy_at < ACTIVE_PERIOD_SECONDS else self._idle
+        self.next_poll_at = now + (interval if is_full else min(longest, max(interval, wait)))
+        return result
+
+    def poll_soon(self, *, is_full: bool) -> None:
+        """Schedule an early poll after a change."""
+        self.next_poll_at = min(self.next_poll_at, time.monotonic() + self._get_interval(is_full=is_full))
+
+    def skip_events(self) -> None:
+        """Stop polling frequently for events, because another process is fanning them out.
+
+        A second process would add load without being faster.
+        """
+        self.next_poll_at = min(self._next_due_at, time.monotonic() + self._idle)
+
+    def _get_interval(self, *, is_full: bool) -> float:
+        return max(BUSY_POLL_SECONDS if is_full else ACTIVE_POLL_SECONDS, min(self._idle, self._min_interval))
+
+    def _is_standby(self, now: float) -> bool:
+        """Return whether another process of the pool receives the wake-up messages.
+
+        This process then helps only with overdue work, because sharing a light load causes lock contention.
+        """
+        return self._pool_index is not None and now - self._woken_at > RECENT_WAKEUP_SECONDS
 
 
-def _waits(outbox_alias: str) -> bool:
+def _poll_outbox(outbox_alias: str) -> bool:
     try:
-        return has_waiting(outbox_alias, postponed_tenants())
+        return has_pending_entries(outbox_alias, postponed_tenants())
     except (DatabaseError, InterfaceError) as error:
-        logger.warning("outbox database %s does not answer: %s", outbox_alias, type(error).__name__)
+        logger.warning("Outbox database %s is unavailable: %s", outbox_alias, type(error).__name__)
         connections[outbox_alias].close()
         return False

@@ -16,15 +16,15 @@ from ..db.drivers import bypass_pools, execute_directly, is_psycopg3
 
 try:
     import resource
-except ImportError:  # not on Windows
+except ImportError:  # The module is not available on Windows.
     resource = None  # type: ignore[assignment]
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-PREPARE_AFTER = 3
+PREPARE_THRESHOLD = 3
 # More than a process ever needs: 100 hosts with 256 connections each.
-MOST_FILES = 65_536
-# A server that swallows packets must not hold the worker for minutes; what the host has set wins.
+MAX_OPEN_FILES = 65_536
+# An unresponsive server must not block the worker for minutes. The project's own options take precedence.
 _TIMEOUTS = {
     "connect_timeout": 3,
     "keepalives_idle": 10,
@@ -34,17 +34,20 @@ _TIMEOUTS = {
 }
 
 
-def dedicate_all(aliases: Iterable[str]) -> None:
-    """Call `dedicate` for each database; one that does not answer is logged, and asked again on use."""
+def dedicate_connections(aliases: Iterable[str]) -> None:
+    """Call `dedicate_connection()` for each database.
+
+    If one is unavailable, log it. Django reconnects on the next use.
+    """
     bypass_pools()
     for alias in dict.fromkeys(aliases):
         try:
-            dedicate(alias)
-        except Exception as error:  # the ordinary connection does as well; it only costs more
-            logger.warning("database %s does not answer at start: %s", alias, type(error).__name__)
+            dedicate_connection(alias)
+        except Exception as error:  # An ordinary connection also works, but is slower.
+            logger.warning("Database %s is unavailable at startup: %s", alias, type(error).__name__)
 
 
-def dedicate(alias: str) -> None:
+def dedicate_connection(alias: str) -> None:
     """Give the calling thread a PostgreSQL connection with short timeouts and prepared statements.
 
     Raises:
@@ -57,32 +60,36 @@ def dedicate(alias: str) -> None:
     options = {**_TIMEOUTS, **shared.settings_dict["OPTIONS"]}
     if is_psycopg3(shared):
         options |= {"server_side_binding": True, "prepare_threshold": None}
-    own = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
-    own.ensure_connection()
-    if is_psycopg3(own) and _is_direct(own):
-        own.settings_dict["OPTIONS"] = {**options, "prepare_threshold": PREPARE_AFTER}
-        own.connection.prepare_threshold = PREPARE_AFTER
+    dedicated = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
+    dedicated.ensure_connection()
+    if is_psycopg3(dedicated) and _is_direct(dedicated):
+        dedicated.settings_dict["OPTIONS"] = {**options, "prepare_threshold": PREPARE_THRESHOLD}
+        dedicated.connection.prepare_threshold = PREPARE_THRESHOLD
 
 
-def forget_plans(alias: str) -> None:
-    """Let the server plan prepared statements anew: plans made while a table was small outlive its growth."""
+def discard_plans(alias: str) -> None:
+    """Discard the cached query plans, because a plan made for a small table is kept after the table grows."""
     raw: Any = connections[alias].connection
     if getattr(raw, "prepare_threshold", None) is not None:
         execute_directly(connections[alias], "DISCARD PLANS")
 
 
 def _is_direct(connection: Any) -> bool:
-    """Whether no pooler stands between: one tells its clients another process id than the server's."""
+    """Return whether the connection bypasses poolers.
+
+    A pooler reports a different process ID than the server.
+    """
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_backend_pid()")
-        return bool(cursor.fetchone()[0] == connection.connection.info.backend_pid)
+        (server_pid,) = cursor.fetchone()
+        return bool(server_pid == connection.connection.info.backend_pid)
 
 
-def allow_many_files() -> None:
-    """Raise the limit of open files as far as it may be: connections to many receivers stay open."""
+def raise_file_limit() -> None:
+    """Raise the limit of open files, because the worker keeps connections to many receivers open."""
     if resource is not None:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        wanted = MOST_FILES if hard == resource.RLIM_INFINITY else min(hard, MOST_FILES)
+        wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
         if soft != resource.RLIM_INFINITY and soft < wanted:
-            with suppress(OSError, ValueError):  # some systems have a lower limit that they do not tell
+            with suppress(OSError, ValueError):  # Some systems enforce a lower limit than they report.
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

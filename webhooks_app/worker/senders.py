@@ -1,6 +1,6 @@
-"""Who waits for receivers: the worker's own loop where libcurl sends, else a pool of threads.
+"""Run requests concurrently, with libcurl in the worker's own thread or with a thread pool.
 
-Either way the worker waits in `take` for wakes and outcomes, which others `put` there.
+In both cases, the worker waits in `take()` for the wake-ups and results that are passed to `put()`.
 """
 
 import logging
@@ -21,92 +21,95 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-STUCK_AFTER = 0.01
-# For batches to brokers beside libcurl's loop.
-MOST_THREADS = 64
-IDLE_EXIT = 10.0
+SLOW_REQUEST_SECONDS = 0.01
+# The maximum number of threads for broker batches, which libcurl's event loop cannot send.
+MAX_BROKER_THREADS = 64
+IDLE_EXIT_SECONDS = 10.0
 
 T = TypeVar("T")
 
 
 class Senders(Protocol[T]):
-    """What lends requests to the worker, up to `most` at a time, and hands it what others say."""
+    """Runs up to `max_requests` concurrent requests, and passes notifications to the worker."""
 
-    most: int
+    max_requests: int
 
     def submit(self, steps: Steps[None]) -> None:
-        """Carry out work that sends requests; it does not raise."""
+        """Start running a generator of send steps. This does not raise."""
 
     def put(self, item: T) -> None:
-        """Say something to the worker. For any thread."""
+        """Queue a notification for the worker. Any thread can call this."""
 
     def take(self, seconds: float) -> list[T]:
-        """Wait for that, at most so long, and return all of it."""
+        """Wait up to `seconds` for a notification, and return all queued notifications."""
 
     def grow(self) -> None:
-        """See to work that waits; called after submitting, and often while any is open."""
+        """Add threads for queued work if needed.
+
+        The worker calls this after submitting and on each iteration.
+        """
 
     def close(self) -> None:
-        """End, after what is under way."""
+        """Shut down after the work in progress."""
 
 
 class CurlSenders(Generic[T]):
-    """Has all requests open in the thread that calls `take`."""
+    """Runs all HTTP requests in the thread that calls `take()`."""
 
-    def __init__(self, loop: "Loop", most: int) -> None:
-        self.most = most
+    def __init__(self, loop: "Loop", max_requests: int) -> None:
+        self.max_requests = max_requests
         self._loop = loop
-        self._said: deque[T] = deque()
+        self._notifications: deque[T] = deque()
         self._thread = 0
-        self._threads = FairThreads(MOST_THREADS)
+        self._threads = FairThreads(MAX_BROKER_THREADS)
 
     def submit(self, steps: Steps[None]) -> None:
-        """Begin with the first request."""
-        self._go_on(steps, None)
+        """Start the generator's first request."""
+        self._resume(steps, None)
 
-    def _go_on(self, steps: Steps[None], answer: Any) -> None:
+    def _resume(self, steps: Steps[None], response: Any) -> None:
         try:
-            request = steps.throw(answer) if isinstance(answer, Exception) else steps.send(answer)
+            request = steps.throw(response) if isinstance(response, Exception) else steps.send(response)
         except StopIteration:
             return
-        except Exception:  # the requests of others go on
-            logger.exception("a request met a fault of ours")
+        except Exception:  # Other requests must continue.
+            logger.exception("Internal error while sending a request")
             return
         try:
             if isinstance(request, Waiting):
-                self._threads.submit(request.owner, partial(self._wait_for, request, steps))
+                self._threads.submit(request.owner, partial(self._run_blocking, request, steps))
             else:
-                self._loop.start(request, partial(self._go_on, steps))
-        except Exception as error:  # the work that asked for it is told
-            self._go_on(steps, error)
+                self._loop.start(request, partial(self._resume, steps))
+        except Exception as error:  # Raise the error inside the generator.
+            self._resume(steps, error)
 
-    def _wait_for(self, work: Waiting, steps: Steps[None]) -> None:
-        """Do in a thread what waits for a broker; how it goes on is the worker's again."""
-        answer: Any
+    def _run_blocking(self, work: Waiting, steps: Steps[None]) -> None:
+        """Run a blocking broker call in this thread, then resume its generator in the worker's thread."""
+        response: Any
         try:
-            answer = work()
+            response = work()
         except Exception as error:
-            answer = error
-        except BaseException as error:  # no steps may be left without an answer
-            answer = RuntimeError(type(error).__name__)
-        self._loop.call(partial(self._go_on, steps, answer))
+            response = error
+        except BaseException as error:  # The generator must always be resumed.
+            response = RuntimeError(type(error).__name__)
+        self._loop.call(partial(self._resume, steps, response))
 
     def put(self, item: T) -> None:
-        """Keep it for the worker, who is woken."""
-        self._said.append(item)
+        """Queue a notification and wake the worker."""
+        self._notifications.append(item)
         if threading.get_ident() != self._thread:
-            self._loop.call(_nothing)
+            self._loop.call(_noop)
 
     def take(self, seconds: float) -> list[T]:
-        """Send and receive until somebody says something, or the time is over."""
+        """Run the event loop until there is a notification or `seconds` have passed."""
         self._thread, until = threading.get_ident(), time.monotonic() + seconds
-        self._loop.run(0.0 if self._said else seconds)
-        while not self._said and (left := until - time.monotonic()) > 0:
-            self._loop.run(left)
-        return [self._said.popleft() for _ in range(len(self._said))]
+        self._loop.run(0.0 if self._notifications else seconds)
+        while not self._notifications and (remaining := until - time.monotonic()) > 0:
+            self._loop.run(remaining)
+        return [self._notifications.popleft() for _ in range(len(self._notifications))]
 
     def grow(self) -> None:
-        """Nothing waits here."""
+        """Do nothing, because requests start as soon as they are submitted."""
 
     def close(self) -> None:
         """Close the connections."""
@@ -114,58 +117,60 @@ class CurlSenders(Generic[T]):
         self._loop.close()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 
 class SenderPool(Generic[T]):
-    """A pool that keeps `base` threads free of waiting requests, up to `most` in all.
+    """A thread pool that grows from `base` to `max_requests` threads when receivers are slow.
 
-    With too many threads a quick receiver is slowed by the interpreter lock; with too few, waiting requests
-    hold up the rest. So the pool counts the threads whose request is open for longer than 10 ms and has
-    `base` threads beside those.
+    Too many threads slow down fast requests through the GIL, and too few let slow requests block the rest.
+    The pool therefore keeps `base` threads in addition to those whose request has been open for more than 10
+    ms.
     """
 
-    def __init__(self, base: int, most: int) -> None:
-        self.most = max(base, most)
+    def __init__(self, base: int, max_requests: int) -> None:
+        self.max_requests = max(base, max_requests)
         self._base = base
-        self._said: queue.SimpleQueue[T] = queue.SimpleQueue()
+        self._notifications: queue.SimpleQueue[T] = queue.SimpleQueue()
         self._tasks: queue.SimpleQueue[Steps[None] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
         self._busy_since: dict[int, float] = {}
         self._threads = 0
 
     def submit(self, steps: Steps[None]) -> None:
-        """Carry it out in a thread."""
+        """Queue the steps for a sender thread."""
         self._tasks.put(steps)
 
     def put(self, item: T) -> None:
-        """Keep it for the worker, who is woken."""
-        self._said.put(item)
+        """Queue a notification and wake the worker."""
+        self._notifications.put(item)
 
     def take(self, seconds: float) -> list[T]:
-        """Wait until somebody says something, or the time is over."""
-        said: list[T] = []
+        """Wait up to `seconds` for a notification, and return all queued notifications."""
+        notifications: list[T] = []
         with suppress(queue.Empty):
-            said.append(self._said.get(timeout=seconds) if seconds else self._said.get_nowait())
+            notifications.append(
+                self._notifications.get(timeout=seconds) if seconds else self._notifications.get_nowait()
+            )
             while True:
-                said.append(self._said.get_nowait())
-        return said
+                notifications.append(self._notifications.get_nowait())
+        return notifications
 
     def grow(self) -> None:
-        """Start threads if tasks wait; called after submitting, and often while any are open."""
+        """Start more threads if tasks are waiting."""
         waiting = self._tasks.qsize()
         if not waiting:
             return
-        stuck_before = time.monotonic() - STUCK_AFTER
+        stuck_before = time.monotonic() - SLOW_REQUEST_SECONDS
         busy = list(self._busy_since.values())
         stuck = sum(since < stuck_before for since in busy)
-        wanted = min(self.most, self._base + stuck, len(busy) + waiting)
+        wanted = min(self.max_requests, self._base + stuck, len(busy) + waiting)
         for _ in range(wanted - self._threads):
             self._start()
 
     def close(self) -> None:
-        """Let every thread end after what is queued before."""
+        """Let the threads exit after the queued tasks."""
         for _ in range(self._threads):
             self._tasks.put(None)
 
@@ -174,30 +179,30 @@ class SenderPool(Generic[T]):
             self._threads += 1
         try:
             threading.Thread(target=self._run, name="webhooks-sender", daemon=True).start()
-        except RuntimeError:  # the system has no more: tasks wait for those there are, and `grow` tries again
+        except RuntimeError:  # The thread limit is reached. The next call of `grow()` retries.
             with self._lock:
                 self._threads -= 1
 
     def _run(self) -> None:
-        me = threading.get_ident()
+        thread_id = threading.get_ident()
         try:
             while True:
-                task = self._next()
+                task = self._get_next_task()
                 if task is None:
                     return
-                self._busy_since[me] = time.monotonic()
+                self._busy_since[thread_id] = time.monotonic()
                 carry_out(task, post)
-                del self._busy_since[me]
+                del self._busy_since[thread_id]
         finally:
-            self._busy_since.pop(me, None)
+            self._busy_since.pop(thread_id, None)
             with self._lock:
                 self._threads -= 1
 
-    def _next(self) -> Steps[None] | None:
-        """Wait for a task; None when this thread is no longer needed."""
+    def _get_next_task(self) -> Steps[None] | None:
+        """Wait for a task. Return None if this thread is no longer needed."""
         while True:
             try:
-                return self._tasks.get(timeout=IDLE_EXIT)
+                return self._tasks.get(timeout=IDLE_EXIT_SECONDS)
             except queue.Empty:
                 if self._threads > self._base:
                     return None

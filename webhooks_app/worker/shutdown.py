@@ -5,8 +5,8 @@ import time
 from collections.abc import Sequence
 
 from .. import conf
-from ..pipeline.lease.claim import MARGIN
-from .background import Background
+from ..pipeline.lease.claim import LEASE_MARGIN
+from .background import BackgroundThread
 from .loop import Worker
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -19,10 +19,10 @@ def drain_seconds() -> float:
     """Return how long a shutdown may wait: the longest allowed request timeout, plus time to record it."""
     timeouts = [policy.total_timeout for policy in conf.policies().values()]
     longest = max(conf.current().POLICY_BOUNDS.max_total_timeout, *timeouts)
-    return max(MIN_DRAIN_SECONDS, longest + MARGIN.total_seconds())
+    return max(MIN_DRAIN_SECONDS, longest + LEASE_MARGIN.total_seconds())
 
 
-def drain(worker: Worker | None, background: Sequence[Background]) -> bool:
+def drain(worker: Worker | None, background: Sequence[BackgroundThread]) -> bool:
     """Stop the threads, wait for the work that they have started, and return whether all of it finished."""
     if worker is None and not background:
         return True

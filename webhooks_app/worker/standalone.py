@@ -1,4 +1,4 @@
-"""The path in one process, without Celery and without a broker: what `webhooks_run` runs."""
+"""Run the delivery pipeline in one process, without Celery or a broker. `webhooks_run` uses this module."""
 
 import gc
 import threading
@@ -6,42 +6,44 @@ from collections.abc import Sequence
 
 from ..conf import current
 from ..pipeline import publisher
-from .background import Background
+from .background import BackgroundThread
 from .inbound import InboundThreads
 from .jobs import JobThread
 from .loop import Worker
 from .shutdown import drain
 from .topics import TopicThreads
 
-LOOK_EVERY = 1.0
+POLL_SECONDS = 1.0
 
 
 class LocalQueue:
-    """Hands wakes to this process's own threads."""
+    """Passes wake-ups to the threads of this process."""
 
-    def __init__(self, worker: Worker, background: Sequence[Background]) -> None:
+    def __init__(self, worker: Worker, background: Sequence[BackgroundThread]) -> None:
         self._worker = worker
         self._background = background
 
     def publish(self, task: str) -> None:
-        """Call whom the wake is for."""
+        """Wake the threads that handle `task`."""
         if task == publisher.RUN_JOBS:
-            for each in self._background:
-                each.wake()
+            for thread in self._background:
+                thread.wake()
         else:
             self._worker.wake()
 
 
 def run(stop: threading.Event, *, interval: float) -> bool:
-    """Fan out, deliver and do jobs until `stop` is set; returns whether all of it has ended in time.
+    """Deliver events and run jobs until `stop` is set.
 
-    `interval`: seconds between two looks at the tables, for other processes tell nobody here.
+    Return whether all work finished during the shutdown.
+
+    `interval` is the number of seconds between polls. Other processes cannot wake this one.
     """
-    gc.freeze()  # else requests wait while each full collection walks through all loaded code
+    gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
     settings, worker = current(), Worker(idle=interval)
-    background: list[Background] = [JobThread(every=LOOK_EVERY)]
+    background: list[BackgroundThread] = [JobThread(every=POLL_SECONDS)]
     if settings.INBOUND_SECRETS:
-        background.append(InboundThreads(every=LOOK_EVERY))
+        background.append(InboundThreads(every=POLL_SECONDS))
     if settings.TOPIC_SOURCES:
         background.append(TopicThreads())
     publisher.install(LocalQueue(worker, background))

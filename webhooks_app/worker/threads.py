@@ -1,4 +1,4 @@
-"""Threads for work that waits for brokers, beside the loop that waits for HTTP servers."""
+"""A thread pool for blocking broker calls, used alongside the event loop for HTTP requests."""
 
 import logging
 import threading
@@ -9,17 +9,17 @@ from ..exceptions import OutOfResources
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-# Of the free threads, an owner may take this part: whoever's brokers hang leaves some to all others.
-PART = 4
-# Seconds after which a thread without work ends.
-IDLE = 10.0
+# An owner can use one thread for this many free ones, so that its hanging brokers cannot occupy the pool.
+OWNER_SHARE_DIVISOR = 4
+# An idle thread exits after this time.
+IDLE_EXIT_SECONDS = 10.0
 
 
 class FairThreads:
-    """At most so many threads; what waits for one goes in its order, but for owners who have many already."""
+    """A bounded thread pool that runs work in FIFO order, but skips owners that already use their share."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, max_threads: int) -> None:
+        self._max_threads = max_threads
         self._changed = threading.Condition()
         self._waiting: deque[tuple[str, Callable[[], None]]] = deque()
         self._running: Counter[str] = Counter()
@@ -27,9 +27,12 @@ class FairThreads:
         self._is_closed = False
 
     def submit(self, owner: str, work: Callable[[], None]) -> None:
-        """Do it once a thread is free. Raises OutOfResources where the system gives none."""
+        """Queue work for the next free thread.
+
+        Raise OutOfResources if there is no thread and none can be started.
+        """
         with self._changed:
-            if self._idle <= len(self._waiting) and self._threads < self._most:
+            if self._idle <= len(self._waiting) and self._threads < self._max_threads:
                 try:
                     threading.Thread(target=self._run, name="webhooks-broker", daemon=True).start()
                     self._threads += 1
@@ -40,43 +43,43 @@ class FairThreads:
             self._changed.notify()
 
     def close(self) -> None:
-        """Let every thread end once nothing waits."""
+        """Let the threads exit when the queue is empty."""
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
 
     def _run(self) -> None:
-        while found := self._take():
-            owner, work = found
+        while task := self._take():
+            owner, work = task
             try:
                 work()
-            except BaseException:  # the thread serves others, too
-                logger.exception("work for a broker met a fault of ours")
+            except BaseException:  # The thread must survive to run other work.
+                logger.exception("Internal error in a broker thread.")
             finally:
                 with self._changed:
                     self._running[owner] -= 1
                     if not self._running[owner]:
                         del self._running[owner]
-                    self._changed.notify()  # what waited behind this owner's own
+                    self._changed.notify()  # The owner's queued work may be able to start now.
 
     def _take(self) -> tuple[str, Callable[[], None]] | None:
-        """Wait for work that may begin; None when the thread is not needed any more."""
+        """Wait for work that can start. Return None if this thread is no longer needed."""
         with self._changed:
             self._idle += 1
             try:
                 while True:
-                    for place, (owner, work) in enumerate(self._waiting):
+                    for index, (owner, work) in enumerate(self._waiting):
                         if self._may_begin(owner):
-                            del self._waiting[place]
+                            del self._waiting[index]
                             self._running[owner] += 1
                             return owner, work
                     is_done = self._is_closed and not self._waiting
-                    if is_done or (not self._changed.wait(IDLE) and not self._waiting):
+                    if is_done or (not self._changed.wait(IDLE_EXIT_SECONDS) and not self._waiting):
                         self._threads -= 1
                         return None
             finally:
                 self._idle -= 1
 
     def _may_begin(self, owner: str) -> bool:
-        free = self._most - self._running.total()
-        return self._running[owner] < max(1, free // PART)
+        free = self._max_threads - self._running.total()
+        return self._running[owner] < max(1, free // OWNER_SHARE_DIVISOR)

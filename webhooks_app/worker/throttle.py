@@ -1,40 +1,40 @@
-"""The pace of bulk work: beside live work it goes in small steps with rests, alone as fast as it can."""
+"""Throttle bulk work while the process has live traffic. Otherwise bulk work runs at full speed."""
 
 import time
 
-from ..pipeline.admission import BATCH_IN_ALL
+from ..pipeline.admission import MAX_LEASE_SIZE
 
-# Seconds. Whoever saw a new event so lately expects another one.
-LIVE_FOR = 10.0
-# So many bulk deliveries a lease takes beside live work.
-AT_ONCE = 10
-# How many times as long as a batch of a job took the rest after it is, in seconds at most.
-TIMES, LONGEST_REST = 2.5, 0.2
+# Throttling continues for this long after the last new event.
+LIVE_PERIOD_SECONDS = 10.0
+# The maximum number of bulk requests in flight while throttled.
+THROTTLED_BULK_LIMIT = 10
+# After each batch, a throttled job sleeps for this multiple of the batch's duration, up to the maximum.
+DELAY_FACTOR, LONGEST_REST = 2.5, 0.2
 
 
-class Pace:
-    """What one process has seen of live work."""
+class BulkThrottle:
+    """Tracks live traffic in one process, and derives the limits for bulk work from it."""
 
     def __init__(self) -> None:
         self._live_until = 0.0
 
-    def saw_live(self) -> None:
-        """Note that there is live work."""
-        self._live_until = time.monotonic() + LIVE_FOR
+    def record_live_traffic(self) -> None:
+        """Record that a new event was handled."""
+        self._live_until = time.monotonic() + LIVE_PERIOD_SECONDS
 
     @property
-    def is_beside_live(self) -> bool:
-        """Whether live work is to be expected."""
+    def has_live_traffic(self) -> bool:
+        """Whether there was live traffic recently."""
         return time.monotonic() < self._live_until
 
     @property
-    def most(self) -> int:
-        """How many bulk deliveries a lease may take."""
-        return AT_ONCE if self.is_beside_live else BATCH_IN_ALL
+    def bulk_limit(self) -> int:
+        """The maximum number of bulk requests in flight."""
+        return THROTTLED_BULK_LIMIT if self.has_live_traffic else MAX_LEASE_SIZE
 
-    def rest(self, took: float) -> float:
-        """Return for how many seconds to rest after a batch of a job that took so many."""
-        return min(LONGEST_REST, TIMES * took) if self.is_beside_live else 0.0
+    def get_delay(self, batch_seconds: float) -> float:
+        """Return the seconds to sleep after a job batch that ran for `batch_seconds`."""
+        return min(LONGEST_REST, DELAY_FACTOR * batch_seconds) if self.has_live_traffic else 0.0
 
 
-pace = Pace()
+pace = BulkThrottle()

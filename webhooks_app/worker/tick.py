@@ -1,4 +1,4 @@
-"""What one worker does every few seconds: warnings that are due, alarms that are missing, and totals."""
+"""The periodic sweep, which one worker at a time runs every few seconds."""
 
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -9,25 +9,26 @@ from ..db.locks import TICK, touch, try_lock
 from ..db.transactions import Tx, run_transaction
 from ..models import Delivery, EndpointState
 from ..pipeline import announce
-from ..pipeline.lease.claim import read_gates
+from ..pipeline.lease.claim import read_endpoints
 from ..pipeline.operational_events import resolve_partners, write_changes
 from ..pipeline.states import EPOCH, lock_states
 from ..pipeline.totals import add_up
 from ..pipeline.work import HealthChange
 
 SWEEP = "sweep"
-WARNINGS = 100
-EXPIRED_AT_ONCE = 100
+MAX_WARNINGS_PER_SWEEP = 100
+MAX_EXPIRED_PER_SWEEP = 100
 EXPIRED = EndpointState.DisabledReason.EXPIRED.value
-# So many endpoints a tick looks at for what has no alarm.
-SWEPT = 2_000
-LONG = timedelta(minutes=1)
+# The number of endpoints that one sweep checks for missed deliveries.
+ENDPOINTS_PER_SWEEP = 2_000
+IDLE_THRESHOLD = timedelta(minutes=1)
 
 
 def tick(alias: str) -> None:
-    """Note for the doctor that a worker looks, give warnings that are due, set alarms that are missing.
+    """Run the periodic sweep.
 
-    Then add up what was counted.
+    It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
+    issues due health warnings and updates the totals.
     """
     announce.changed(run_transaction(alias, _tick, durable=False))
     resolve_partners(alias)
@@ -39,31 +40,32 @@ def _tick(tx: Tx) -> list[HealthChange]:
     if now is None:
         return []
     touch(tx.cursor, TICK, int(now.timestamp()))
-    _sweep(tx, now)
-    return [*_expire(tx, now), *_warn(tx, now)]
+    _repair_poll_times(tx, now)
+    return [*_disable_expired(tx, now), *_issue_warnings(tx, now)]
 
 
-def _expire(tx: Tx, now: datetime) -> list[HealthChange]:
-    """Disable endpoints whose time is over."""
+def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
+    """Disable the endpoints that have expired."""
     tx.execute(
         """SELECT e.id FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
         WHERE e.expires_at <= %s AND s.enabled AND e.deleted_at IS NULL ORDER BY e.expires_at LIMIT %s""",
-        [tx.dialect.time(now), EXPIRED_AT_ONCE],
+        [tx.dialect.time(now), MAX_EXPIRED_PER_SWEEP],
     )
-    found = [row[0] for row in tx.rows()]
-    if not found:
+    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.rows()]
+    if not endpoint_ids:
         return []
-    # Endpoints that somebody is busy with come later.
-    states, changes = lock_states(replace(tx, skip=True), found), list[HealthChange]()
-    # Who renews an endpoint locks its state row, too: only now nobody does.
-    condition, ids = tx.dialect.among("id", found)
+    # Locked endpoints are left for a later sweep.
+    states, changes = lock_states(replace(tx, skip=True), endpoint_ids), list[HealthChange]()
+    # Check again under the lock, because an endpoint may have been renewed. Renewing also locks the state
+    # row.
+    condition, ids = tx.dialect.among("id", endpoint_ids)
     tx.execute(
         f"SELECT id FROM webhooks_app_endpoint WHERE {condition} AND expires_at <= %s",
         [*ids, tx.dialect.time(now)],
     )
-    over = {row[0] for row in tx.rows()}
+    expired_ids = {endpoint_id for (endpoint_id,) in tx.rows()}
     for key, state in states.rows.items():
-        if state.enabled and key in over:
+        if state.enabled and key in expired_ids:
             state.enabled, state.disabled_reason, state.disabled_at = False, EXPIRED, now
             state.generation += 1
             changes.append(HealthChange("webhook.disabled", key, EXPIRED, cause="expired", at=now))
@@ -72,9 +74,9 @@ def _expire(tx: Tx, now: datetime) -> list[HealthChange]:
     return changes
 
 
-# Free deliveries that are due before the row says, or by now where it says that there is nothing to do for a
-# while: written by hand, by an older version, or while somebody kept the row locked. Each priority is asked
-# for its first, in the order of its index: for a simple EXISTS PostgreSQL may read the whole table.
+# Find unclaimed deliveries that are due earlier than their state row says, or due now although the row is
+# idle. They were written manually, by an older version, or while the row was locked. Each priority is queried
+# in index order, because PostgreSQL may scan the whole table for a plain EXISTS.
 _FIRST = """(SELECT 1 FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state = 'pending' AND d.priority = {} AND d.due_at < s.until
  AND (d.lease_until IS NULL OR d.lease_until < s.now) ORDER BY d.due_at, d.id LIMIT 1)"""
@@ -86,42 +88,61 @@ FROM (SELECT endpoint_id, CASE WHEN due_at IS NULL OR due_at > %s
  FROM webhooks_app_endpointstate WHERE endpoint_id > %s ORDER BY endpoint_id LIMIT %s) AS s"""
 
 
-def _sweep(tx: Tx, now: datetime) -> None:
-    """Set the alarms of endpoints that have something due and none: the next thousands, and round again."""
+def _repair_poll_times(tx: Tx, now: datetime) -> None:
+    """Mark endpoints with missed deliveries as due.
+
+    Each call checks the next range of IDs, and wraps around.
+    """
     if try_lock(tx, SWEEP) is None:
         return
     tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [SWEEP])
-    moment = tx.dialect.time(now)
-    tx.execute(_MISSED, [moment, tx.dialect.time(now + LONG), moment, moment, moment, tx.row()[0], SWEPT])
+    (last_id,) = tx.row()
+    timestamp = tx.dialect.time(now)
+    tx.execute(
+        _MISSED,
+        [
+            timestamp,
+            tx.dialect.time(now + IDLE_THRESHOLD),
+            timestamp,
+            timestamp,
+            timestamp,
+            last_id,
+            ENDPOINTS_PER_SWEEP,
+        ],
+    )
     rows = tx.rows()
-    touch(tx.cursor, SWEEP, max((row[0] for row in rows), default=0) if len(rows) == SWEPT else 0)
-    if missed := [row[0] for row in rows if row[1]]:
+    touch(
+        tx.cursor,
+        SWEEP,
+        max((endpoint_id for endpoint_id, _ in rows), default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0,
+    )
+    if missed := [endpoint_id for endpoint_id, has_missed in rows if has_missed]:
         states = lock_states(replace(tx, skip=True), missed)
         for state in states.rows.values():
             state.due_at, state.next_at = EPOCH, now
         states.save()
 
 
-def _warn(tx: Tx, now: datetime) -> list[HealthChange]:
-    """Warn of endpoints that fail for long, whether or not more failures come."""
+def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
+    """Issue warnings for endpoints that have been failing for a long time, even without new failures."""
     due = "SELECT endpoint_id FROM webhooks_app_endpointstate WHERE warn_at <= %s ORDER BY warn_at LIMIT %s"
-    tx.execute(due, [tx.dialect.time(now), WARNINGS])
-    found = [row[0] for row in tx.rows()]
-    if not found:
+    tx.execute(due, [tx.dialect.time(now), MAX_WARNINGS_PER_SWEEP])
+    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.rows()]
+    if not endpoint_ids:
         return []
-    # Endpoints that somebody is busy with come later.
-    states, changes = lock_states(replace(tx, skip=True), found), list[HealthChange]()
-    for gate in read_gates(states, hold_on_error=True):
-        if gate.enabled:
-            changes += _warnings(gate.state, gate.policy, now)
+    # Locked endpoints are left for a later sweep.
+    states, changes = lock_states(replace(tx, skip=True), endpoint_ids), list[HealthChange]()
+    for endpoint in read_endpoints(states, hold_on_error=True):
+        if endpoint.enabled:
+            changes += _update_warnings(endpoint.state, endpoint.policy, now)
         else:
-            gate.state.warn_at = None
+            endpoint.state.warn_at = None
     write_changes(tx, changes, now)
     states.save()
     return changes
 
 
-def _warnings(state: EndpointState, policy: Policy, now: datetime) -> list[HealthChange]:
+def _update_warnings(state: EndpointState, policy: Policy, now: datetime) -> list[HealthChange]:
     changes = []
     due, rule = warnings_due(policy, state.health, now), policy.auto_disable
     if due > state.warnings and rule is not None:

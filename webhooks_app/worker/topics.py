@@ -1,4 +1,4 @@
-"""A process's threads for topics: each reads one at a time, and none holds up sending."""
+"""Read topic subscriptions in separate threads, so that they cannot delay deliveries."""
 
 import logging
 import threading
@@ -11,27 +11,28 @@ from ..db.drivers import bypass_pools
 from ..models import TopicSubscription
 from ..topics.claims import claim, is_any_free
 from ..topics.reading import read_topic
-from .background import Background, OfProcess
+from .background import BackgroundThread, OfProcess
 
 logger = logging.getLogger("webhooks_app.topics")
 
-# Topics that a process reads at once.
+# The maximum number of topics that a process reads concurrently.
 PLACES = 8
-# Seconds that a topic keeps its place while others wait for one.
+# How long a topic keeps its thread while other topics are waiting.
 TURN = 10.0
-# Seconds between two looks for topics that nobody reads.
-EVERY = 1.0
+# The interval between polls for unclaimed topics.
+POLL_SECONDS = 1.0
 
 
-class TopicThreads(Background):
-    """One thread looks for topics that nobody reads; each of up to PLACES others reads one.
+class TopicThreads(BackgroundThread):
+    """Claims topic subscriptions and reads each in a separate thread.
 
-    If there are more topics, they take turns. Once it is stopped, each ends after the batch at hand.
+    If there are more topics than threads, they are read round-robin. After `stop()`, each thread exits when
+    it has finished its current batch.
     """
 
     name = "topics"
 
-    def __init__(self, *, every: float = EVERY) -> None:
+    def __init__(self, *, every: float = POLL_SECONDS) -> None:
         self._readers: set[threading.Thread] = set()
         self._others_wait = False
         super().__init__(every=every)
@@ -39,20 +40,20 @@ class TopicThreads(Background):
     def _is_busy(self) -> bool:
         return bool(self._readers)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         alias = current().DATABASE
-        while self._has_place() and (subscription := claim(alias)):
+        while self._has_capacity() and (subscription := claim(alias)):
             name = f"webhooks-topic-{subscription.pk}"
             reader = threading.Thread(target=self._read, args=[subscription], name=name, daemon=True)
             self._readers.add(reader)
             try:
                 reader.start()
-            except Exception:  # there are too many threads: the claim lapses
+            except Exception:  # The thread limit is reached. The claim will expire.
                 self._readers.discard(reader)
                 raise
         self._others_wait = len(self._readers) >= PLACES and is_any_free(alias)
 
-    def _has_place(self) -> bool:
+    def _has_capacity(self) -> bool:
         return len(self._readers) < PLACES and not self._stopping.is_set()
 
     def _read(self, subscription: TopicSubscription) -> None:
@@ -66,12 +67,12 @@ class TopicThreads(Background):
                 rest=self._stopping.wait,
                 is_over=lambda: self._others_wait and time.monotonic() > until,
             )
-        except Exception:  # the claim lapses, and the topic is read again
-            logger.exception("reading subscription %s failed", subscription)
+        except Exception:  # The claim will expire, and the topic will be read again.
+            logger.exception("Could not read subscription %s.", subscription)
         finally:
             connections.close_all()
             self._readers.discard(threading.current_thread())
-            self._called.set()
+            self._wakeup.set()
 
 
 threads = OfProcess(TopicThreads)

@@ -1,7 +1,7 @@
-"""Step 1 of the path: one transaction turns outbox entries into Event rows and Deliveries.
+"""Pipeline step 1: turn outbox entries into Event and Delivery rows, one batch per transaction.
 
-One at a time per outbox database. A batch ends at 500 events or 5,000 deliveries; an event that does not fit
-is cut by endpoint key and goes on with the next batch.
+Only one worker at a time fans out an outbox database. A batch has at most 500 events or 5,000 deliveries. An
+event that does not fit is split by endpoint ID and continues in the next batch.
 """
 
 import math
@@ -16,27 +16,43 @@ from itertools import chain
 from ...conf import current
 from ...db import transactions
 from ...db.locks import fan_out_lock, try_lock
-from ...db.transactions import Tx, is_passing, reading, run_transaction
+from ...db.transactions import Tx, close_if_broken, reading, run_transaction
 from .. import listeners, tracing
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
 from ..quotas import ROW, charge_deliveries, key_of, read_left
-from ..scheduling import ring
+from ..scheduler_state import SchedulerState, inline_state
+from ..scheduling import mark_endpoints_due
 from ..states import States, lock_states
 from ..work import Lease
-from .entries import MAX_EVENTS, Entry, Turn, mark_dispatched, read_entry, read_turn, remove, set_aside
-from .faults import blame, partner_lookups, passes, postponed_tenants, sift
-from .match import MAX_DELIVERIES, Item, Plan, Planned, Subscribers, in_turn, plan, read_subscribers
+from .entries import (
+    MAX_EVENTS,
+    Entry,
+    Selection,
+    delete_duplicates,
+    mark_dispatched,
+    quarantine_entry,
+    read_entry,
+    select_entries,
+)
+from .faults import collect_errors, partner_lookups, postponed_tenants, record_errors, run_control
+from .match import (
+    MAX_DELIVERIES,
+    Item,
+    Plan,
+    PlannedEvent,
+    Subscribers,
+    interleave_tenants,
+    plan_batch,
+    read_subscribers,
+)
 from .subjects import number_subjects
-from .write import Known, read_known, read_unfanned, write_deliveries, write_events
+from .write import ExistingEvent, read_existing_events, read_unfanned, write_deliveries, write_events
 
-OWN_EVENTS = "own events"
+OPERATIONAL_LOCK_NAME = "own events"
 # A batch with at most this many new deliveries claims them in the same transaction, which saves a commit.
-CLAIMED_AT_ONCE = 20
+MAX_IMMEDIATE_CLAIMS = 20
 
-
-# By outbox database, the tenant after which the next batch starts. Only a hint for fairness.
-_after: dict[str, str | None] = {}
 
 # Claims deliveries of endpoints whose state rows are locked.
 Claim = Callable[[States], Lease]
@@ -44,13 +60,19 @@ Claim = Callable[[States], Lease]
 
 @dataclass(slots=True)
 class FanOutResult:
-    """What one transaction of fan-out did. `locked` is False when somebody else is at it.
+    """The result of one fan-out transaction.
 
-    `postponed` are the tenants whose partner could not be looked up. `after` is where
-    the next batch of this outbox starts, see `Turn`. `repeated` are entries whose event had been there and
-    has lost its payload since. `lease`: what was claimed with it. `unrung`: endpoints
-    that got deliveries while somebody kept their state rows locked; their alarms are still to be set.
-    `planned`: the events, with their endpoints.
+    Attributes:
+        locked: False if another worker holds the fan-out lock.
+        postponed: tenants whose partner could not be looked up.
+        more: more entries are pending.
+        after: the tenant after which the next batch of this outbox starts.
+        repeated: entries that duplicate an event whose payload has been removed.
+        quarantined: entries whose event ID belongs to another event.
+        lease: the deliveries claimed in the same transaction.
+        unscheduled: endpoints that got deliveries but could not be marked as due, because their state rows
+            were locked.
+        planned: the events with their endpoints.
     """
 
     locked: bool = True
@@ -61,193 +83,217 @@ class FanOutResult:
     after: str | None = None
     dispatched: list[int] = field(default_factory=list)
     repeated: list[int] = field(default_factory=list)
-    aside: list[Entry] = field(default_factory=list)
+    quarantined: list[Entry] = field(default_factory=list)
     now: datetime | None = None
     lease: Lease | None = None
-    unrung: set[int] = field(default_factory=set)
-    planned: Sequence[Planned] = ()
+    unscheduled: set[int] = field(default_factory=set)
+    planned: Sequence[PlannedEvent] = ()
 
     def add(self, other: "FanOutResult") -> None:
-        """Count what another transaction did."""
+        """Add the result of another transaction to this one."""
         self.events += other.events
         self.endpoint_ids |= other.endpoint_ids
         self.postponed |= other.postponed
-        self.unrung |= other.unrung
+        self.unscheduled |= other.unscheduled
         self.locked = self.locked and other.locked
         self.now = other.now or self.now
 
 
-def fan_out_batch(alias: str, outbox_alias: str, claim: Claim | None = None) -> FanOutResult:
+def fan_out_batch(
+    alias: str, outbox_alias: str, claim: Claim | None = None, scheduler: SchedulerState = inline_state
+) -> FanOutResult:
     """Fan out the next batch of one outbox database into the delivery database `alias`.
 
-    An entry that raises is tried alone, counted, and set aside after three failures; the others go on. With
-    `claim` the deliveries of a small batch are claimed in the same transaction.
+    If the batch fails, its entries are retried individually. An entry is quarantined after three failures. If
+    `claim` is passed, the deliveries of a small batch are claimed in the same transaction.
     """
     try:
-        batch = _batch(alias, outbox_alias, claim=claim)
-    except Exception as error:  # whatever one entry raises must not stop the others
-        batch = _one_by_one(alias, outbox_alias, error)
+        batch = _run_batch(alias, outbox_alias, after=scheduler.outbox_cursors.get(outbox_alias), claim=claim)
+    except Exception as error:  # An error in one entry must not block the others.
+        batch = _fan_out_individually(alias, outbox_alias, error, scheduler)
     if batch.locked:
-        _after[outbox_alias] = batch.after
+        scheduler.outbox_cursors[outbox_alias] = batch.after
     return batch
 
 
 def fan_out_own(alias: str) -> FanOutResult:
-    """Fan out the next batch of events that the sender made itself; who gets them pays for the deliveries."""
+    """Fan out the next batch of operational events, and charge the storage to the receiving owners."""
     counts: Counter[int] = Counter()
-    batch = run_transaction(alias, lambda tx: _fan_out_own(tx, counts), durable=False, skip_locked=True)
+    batch = run_transaction(
+        alias, lambda tx: _fan_out_operational(tx, counts), durable=False, skip_locked=True
+    )
     if counts and batch.now:
-        # After the commit: whoever has a quota locked is not to hold up the state rows of others.
+        # This is a separate transaction, so that no state rows stay locked while it waits for a quota row.
         now = batch.now
         run_transaction(alias, lambda tx: charge_deliveries(tx, counts, now), durable=False, skip_locked=True)
     return batch
 
 
-def _fan_out_own(tx: Tx, counts: Counter[int]) -> FanOutResult:
+def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
     counts.clear()
-    now = try_lock(tx, fan_out_lock(OWN_EVENTS))
+    now = try_lock(tx, fan_out_lock(OPERATIONAL_LOCK_NAME))
     if now is None:
         return FanOutResult(locked=False)
-    # Nobody has paid for them. There may be one for each failed delivery, so these need room in the quotas of
-    # their receivers; the others are few, go first and cost nothing.
-    if few := read_unfanned(tx, MAX_EVENTS, given_up=False):
-        _, batch = _write(tx, "", few, now)
+    # No quota was charged for operational events. Each failed delivery can create one, so those need free
+    # quota at their receivers. The other types are rare, so they go first and are not charged.
+    if health_events := read_unfanned(tx, MAX_EVENTS, exhausted=False):
+        _, batch = _match_and_write(tx, "", health_events, now)
         batch.more = True
         return batch
-    items = read_unfanned(tx, MAX_EVENTS, given_up=True)
+    items = read_unfanned(tx, MAX_EVENTS, exhausted=True)
     if not items:
         return FanOutResult()
-    planned, batch = _write(tx, "", items, now, needs_room=True)
+    planned, batch = _match_and_write(tx, "", items, now, check_quota=True)
     counts.update(chain.from_iterable(each.endpoint_ids for each in planned.events))
     return batch
 
 
-def _one_by_one(alias: str, outbox_alias: str, error: Exception) -> FanOutResult:
-    is_passing(outbox_alias, error)  # dials anew if that connection is what was lost
+def _fan_out_individually(
+    alias: str, outbox_alias: str, error: Exception, scheduler: SchedulerState
+) -> FanOutResult:
+    close_if_broken(outbox_alias, error)  # The error may have come from the outbox connection.
     with reading(outbox_alias) as outbox:
-        turn = read_turn(outbox, MAX_EVENTS, _after.get(outbox_alias), skip=postponed_tenants())
-    if not turn.entries:
+        selection = select_entries(
+            outbox, MAX_EVENTS, scheduler.outbox_cursors.get(outbox_alias), skip=postponed_tenants()
+        )
+    if not selection.entries:
         raise error
-    # Whatever comes of it, the next batch starts elsewhere.
-    _after[outbox_alias] = turn.after
-    done = FanOutResult(more=turn.more, after=turn.after)
-    faults = sift(turn.entries, lambda entry: _alone(alias, outbox_alias, entry, done))
-    blame(outbox_alias, faults, lambda entry: _passes(alias, outbox_alias, entry))
-    return done
+    # The next batch starts with other tenants, even if this one fails.
+    scheduler.outbox_cursors[outbox_alias] = selection.after
+    result = FanOutResult(more=selection.more, after=selection.after)
+    errors = collect_errors(
+        selection.entries, lambda entry: _fan_out_entry(alias, outbox_alias, entry, result)
+    )
+    record_errors(outbox_alias, errors, lambda entry: _run_control(alias, outbox_alias, entry))
+    return result
 
 
-def _alone(alias: str, outbox_alias: str, entry: Entry, done: FanOutResult) -> bool:
-    """Fan out one entry to its end, before its owner's next; return whether nobody else is at it."""
-    if entry.tenant_id in done.postponed:  # It must not overtake the tenant's earlier entries.
+def _fan_out_entry(alias: str, outbox_alias: str, entry: Entry, result: FanOutResult) -> bool:
+    """Fan out one entry completely, to preserve the order. Return False if another worker holds the lock."""
+    if entry.tenant_id in result.postponed:  # It must not overtake the tenant's earlier entries.
         return True
     while True:
-        single = _batch(alias, outbox_alias, only=entry.id)
-        done.add(single)
+        single = _run_batch(alias, outbox_alias, only=entry.id)
+        result.add(single)
         if not single.more:
             return single.locked
 
 
-def _passes(alias: str, outbox_alias: str, entry: Entry) -> bool:
-    def attempt(tx: Tx, bare: Entry) -> None:
-        items, _, _ = _items(tx, outbox_alias, [bare], _partners(tx, outbox_alias, [bare]))
-        _write(tx, outbox_alias, items, transactions.db_now(alias))
+def _run_control(alias: str, outbox_alias: str, entry: Entry) -> bool:
+    def attempt(tx: Tx, control: Entry) -> None:
+        items, _, _ = _classify_entries(
+            tx, outbox_alias, [control], _look_up_partners(tx, outbox_alias, [control])
+        )
+        _match_and_write(tx, outbox_alias, items, transactions.db_now(alias))
 
-    return passes(alias, entry, attempt)
+    return run_control(alias, entry, attempt)
 
 
-def _batch(
-    alias: str, outbox_alias: str, *, only: int | None = None, claim: Claim | None = None
+def _run_batch(
+    alias: str,
+    outbox_alias: str,
+    *,
+    only: int | None = None,
+    claim: Claim | None = None,
+    after: str | None = None,
 ) -> FanOutResult:
-    same, began = alias == outbox_alias, time.time_ns()
-    # The commit may lag only where entries and deliveries share it: across databases it must be on disk
-    # before the other one says `dispatched`.
+    same_database, began = alias == outbox_alias, time.time_ns()
+    # An asynchronous commit is safe only within one database. Otherwise the deliveries must be on disk before
+    # the outbox marks their entries as dispatched.
     batch = run_transaction(
-        alias, lambda tx: _fan_out(tx, outbox_alias, only, claim), durable=not same, skip_locked=True
+        alias,
+        lambda tx: _fan_out(tx, outbox_alias, only, claim, after=after),
+        durable=not same_database,
+        skip_locked=True,
     )
-    if batch.dispatched and batch.now and not same:
+    if batch.dispatched and batch.now and not same_database:
         now, ids = batch.now, batch.dispatched
         run_transaction(outbox_alias, lambda tx: mark_dispatched(tx, ids, now))
     if batch.repeated:
-        run_transaction(outbox_alias, lambda tx: remove(tx, batch.repeated))
-    listeners.tell(outbox_alias, batch.planned)
+        run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.repeated))
+    listeners.queue_calls(outbox_alias, batch.planned)
     if current().TRACING:
         _trace(batch.planned, began)
-    # After the commit: whoever listens is not to hold up the fan-out, nor hear of what is undone.
-    for entry in batch.aside:
-        set_aside(outbox_alias, entry, transactions.db_now(outbox_alias))
+    # This runs after the commit, so that signal receivers cannot delay fan-out or see a rolled-back change.
+    for entry in batch.quarantined:
+        quarantine_entry(outbox_alias, entry, transactions.db_now(outbox_alias))
     return batch
 
 
-def _trace(events: Sequence[Planned], began: int) -> None:
+def _trace(events: Sequence[PlannedEvent], began: int) -> None:
     for each in events:
         if each.item.entry is not None:
-            tracing.fanned_out(each.item.entry, deliveries=len(each.endpoint_ids), began=began)
+            tracing.trace_fan_out(each.item.entry, deliveries=len(each.endpoint_ids), began=began)
 
 
-def _fan_out(tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None) -> FanOutResult:
+def _fan_out(
+    tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None, *, after: str | None
+) -> FanOutResult:
     now = try_lock(tx, fan_out_lock(outbox_alias))
     if now is None:
         return FanOutResult(locked=False)
-    turn = _read(tx, outbox_alias, only)
-    if not turn.entries:
+    selection = _read_outbox(tx, outbox_alias, only, after)
+    if not selection.entries:
         return FanOutResult()
-    partners = _partners(tx, outbox_alias, turn.entries)
-    items, finished, aside = _items(tx, outbox_alias, turn.entries, partners)
-    repeated = [entry.id for entry, known in aside if not known.has_payload]
+    partners = _look_up_partners(tx, outbox_alias, selection.entries)
+    items, finished, quarantined = _classify_entries(tx, outbox_alias, selection.entries, partners)
+    repeated = [entry.id for entry, known in quarantined if not known.has_payload]
     if tx.alias == outbox_alias:
         mark_dispatched(tx, finished, now)
     planned, batch = Plan(), FanOutResult()
     if items:
-        planned, batch = _write(tx, outbox_alias, in_turn(items, turn.tenants), now, claim=claim)
-    batch.more = planned.cut or turn.more
-    batch.after, batch.now, batch.repeated = _next(turn, items, planned), now, repeated
-    batch.aside = [entry for entry, known in aside if known.has_payload]
+        planned, batch = _match_and_write(
+            tx, outbox_alias, interleave_tenants(items, selection.tenants), now, claim=claim
+        )
+    batch.more = planned.truncated or selection.more
+    batch.after, batch.now, batch.repeated = _get_next_cursor(selection, items, planned), now, repeated
+    batch.quarantined = [entry for entry, known in quarantined if known.has_payload]
     batch.dispatched += finished
-    batch.postponed = set(turn.tenants) - partners.keys()
+    batch.postponed = set(selection.tenants) - partners.keys()
     return batch
 
 
-def _read(tx: Tx, outbox_alias: str, only: int | None) -> Turn:
+def _read_outbox(tx: Tx, outbox_alias: str, only: int | None, after: str | None) -> Selection:
     if tx.alias == outbox_alias:
-        return _entries(tx, only, partners=True)
+        return _select_entries(tx, only, partners=True, after=after)
     with reading(outbox_alias) as outbox:
-        return _entries(outbox, only)
+        return _select_entries(outbox, only, after=after)
 
 
-def _entries(outbox: Tx, only: int | None, *, partners: bool = False) -> Turn:
+def _select_entries(outbox: Tx, only: int | None, *, partners: bool = False, after: str | None) -> Selection:
     if only is None:
-        return read_turn(
-            outbox, MAX_EVENTS, _after.get(outbox.alias), partners=partners, skip=postponed_tenants()
-        )
+        return select_entries(outbox, MAX_EVENTS, after, partners=partners, skip=postponed_tenants())
     entries = read_entry(outbox, only, partners=partners)
-    return Turn(entries, [entry.tenant_id for entry in entries])
+    return Selection(entries, [entry.tenant_id for entry in entries])
 
 
-def _items(
+def _classify_entries(
     tx: Tx, outbox_alias: str, entries: Sequence[Entry], partners: Mapping[str | None, str | None]
-) -> tuple[list[Item], list[int], list[tuple[Entry, Known]]]:
-    """Return what is to be fanned out, the entries that had been before, and those whose id is taken."""
-    known = read_known(tx, [entry.event_id for entry in entries])
+) -> tuple[list[Item], list[int], list[tuple[Entry, ExistingEvent]]]:
+    """Return the items to fan out, the IDs of entries already fanned out, and entries with ID conflicts."""
+    known = read_existing_events(tx, [entry.event_id for entry in entries])
     holders = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
-    taken = [each.id for each in entries if holders.get(each.event_id) not in (None, (outbox_alias, each.id))]
-    if taken and (renamed := rename_collisions(tx, outbox_alias, taken)):
+    conflicting = [
+        each.id for each in entries if holders.get(each.event_id) not in (None, (outbox_alias, each.id))
+    ]
+    if conflicting and (renamed := rename_collisions(tx, outbox_alias, conflicting)):
         entries = [replace(each, event_id=renamed.get(each.id, each.event_id)) for each in entries]
-        return _items(tx, outbox_alias, entries, partners)
+        return _classify_entries(tx, outbox_alias, entries, partners)
     items, finished = [], []
-    aside: list[tuple[Entry, Known]] = []
+    quarantined: list[tuple[Entry, ExistingEvent]] = []
     for entry in entries:
         row = known.get(entry.event_id)
         if row is not None and (row.outbox_alias, row.outbox_id) != (outbox_alias, entry.id):
-            aside.append((entry, row))
+            quarantined.append((entry, row))
         elif row is not None and row.finished:
             finished.append(entry.id)
         elif entry.tenant_id in partners:
             partner = partners[entry.tenant_id]
             items.append(Item.of(entry, partner, row.key if row else None, row.after if row else 0))
-    return items, finished, aside
+    return items, finished, quarantined
 
 
-def _partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str | None, str | None]:
+def _look_up_partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str | None, str | None]:
     """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
     if tx.alias == outbox_alias and current().TENANCY is None:
         return {entry.tenant_id: entry.partner_id for entry in entries}
@@ -255,55 +301,59 @@ def _partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> dict[str |
     return dict([(None, None), *look_up_partners(tx, tenants, partner_lookups).items()])
 
 
-def _write(
+def _match_and_write(
     tx: Tx,
     outbox_alias: str,
     items: Sequence[Item],
     now: datetime,
     *,
     claim: Claim | None = None,
-    needs_room: bool = False,
+    check_quota: bool = False,
 ) -> tuple[Plan, FanOutResult]:
-    """Match these items, which come in their turn, and write what they make in the order of the outbox."""
-    subscribers = _subscribers(tx, outbox_alias, items, now, needs_room=needs_room)
-    planned = plan(items, subscribers)
+    """Match the items, which are in round-robin order, and write their rows in outbox order."""
+    subscribers = _load_subscribers(tx, outbox_alias, items, now, check_quota=check_quota)
+    planned = plan_batch(items, subscribers)
     events = sorted(planned.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
     events = number_subjects(tx, outbox_alias, events)
     keys = write_events(tx, outbox_alias, events, now)
-    done = FanOutResult(events=len(events), planned=events, now=now)
-    done.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]
+    result = FanOutResult(events=len(events), planned=events, now=now)
+    result.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]
     if tx.alias == outbox_alias:
-        mark_dispatched(tx, done.dispatched, now)
-    # Those whose tenant has left the partner that chose their place get nothing: the lease disables them.
-    left = subscribers.left(item.facts for item in items)
-    done.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *left}
+        mark_dispatched(tx, result.dispatched, now)
+    # These endpoints get no deliveries. They are marked as due so that the next lease disables them.
+    partner_changed = subscribers.find_partner_changed(item.facts for item in items)
+    result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
     write = partial(write_deliveries, tx, events, keys, subscribers, now=now)
-    if claim and not tx.skip and not left and 0 < planned.deliveries <= CLAIMED_AT_ONCE:
-        states = lock_states(tx, done.endpoint_ids)
+    if claim and not tx.skip and not partner_changed and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS:
+        states = lock_states(tx, result.endpoint_ids)
         write()
         for state in states.rows.values():
             state.due_at = now if state.due_at is None else min(state.due_at, now)
-        done.lease = claim(states)
+        result.lease = claim(states)
     else:
-        # The locks come last, for everybody who sends there wants them. Only the counter of positions, which
-        # ordered deliveries need, comes later: a replay has the lock of a state row when it asks for that.
-        is_ordered = not subscribers.orderings.keys().isdisjoint(done.endpoint_ids)
+        # Lock the state rows as late as possible, because every worker that sends to these endpoints needs
+        # them. Ordered deliveries also lock the position counter. That lock must come after the state rows,
+        # as it does in a replay.
+        is_ordered = not subscribers.orderings.keys().isdisjoint(result.endpoint_ids)
         if planned.deliveries and not is_ordered:
             write()
-        done.unrung = ring(tx, done.endpoint_ids, now)
+        result.unscheduled = mark_endpoints_due(tx, result.endpoint_ids, now)
         if planned.deliveries and is_ordered:
             write()
-    return planned, done
+    return planned, result
 
 
-def _subscribers(
-    tx: Tx, outbox_alias: str, items: Sequence[Item], now: datetime, *, needs_room: bool
+def _load_subscribers(
+    tx: Tx, outbox_alias: str, items: Sequence[Item], now: datetime, *, check_quota: bool
 ) -> Subscribers:
-    """Read the endpoints that may want any of these items; `needs_room`: in their owners' storage quotas."""
+    """Read the endpoints that may match the items. With `check_quota`, skip owners without free storage."""
     tenants = {item.facts.tenant_id for item in items if item.facts.tenant_id is not None}
     partners = {item.facts.partner_id for item in items if item.facts.partner_id is not None}
-    if needs_room:
-        tenants, partners = _with_room(tx, "tenant", tenants, now), _with_room(tx, "partner", partners, now)
+    if check_quota:
+        tenants, partners = (
+            _filter_by_quota(tx, "tenant", tenants, now),
+            _filter_by_quota(tx, "partner", partners, now),
+        )
     oldest = min(item.recorded_at for item in items)
     identities = {item.facts.identity_id for item in items if item.facts.identity_id is not None}
     return read_subscribers(
@@ -311,16 +361,16 @@ def _subscribers(
     )
 
 
-def _with_room(tx: Tx, scope: str, ids: Collection[str], now: datetime) -> set[str]:
-    """Return those tenants or partners whose storage quota has room for a whole batch."""
+def _filter_by_quota(tx: Tx, scope: str, ids: Collection[str], now: datetime) -> set[str]:
+    """Return the tenants or partners whose remaining storage quota covers a full batch."""
     keys = {each: key_of(f"webhooks:{scope}", each) for each in ids}
-    left = read_left(tx, keys.values(), now)
-    return {each for each, key in keys.items() if left.get(key, math.inf) >= MAX_DELIVERIES * ROW}
+    remaining = read_left(tx, keys.values(), now)
+    return {each for each, key in keys.items() if remaining.get(key, math.inf) >= MAX_DELIVERIES * ROW}
 
 
-def _next(turn: Turn, items: Sequence[Item], planned: Plan) -> str | None:
-    """Return where the next batch starts: behind the last tenant that had its turn, if not all had."""
+def _get_next_cursor(selection: Selection, items: Sequence[Item], planned: Plan) -> str | None:
+    """Return the tenant after which the next batch starts, so that skipped tenants come first."""
     served = {each.item.facts.tenant_id for each in planned.events}
-    if planned.cut and len(served) < len({item.facts.tenant_id for item in items}):
+    if planned.truncated and len(served) < len({item.facts.tenant_id for item in items}):
         return planned.events[-1].item.facts.tenant_id or ""
-    return turn.after
+    return selection.after

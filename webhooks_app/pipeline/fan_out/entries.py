@@ -1,4 +1,4 @@
-"""Outbox entries on their way: what is read of them, what is noted on them, and those that fail."""
+"""Read pending outbox entries fairly across tenants, and mark them as dispatched or quarantined."""
 
 import logging
 from collections import Counter
@@ -17,24 +17,25 @@ from .. import tracing
 logger = logging.getLogger("webhooks_app.pipeline")
 
 MAX_EVENTS = 500
-TRIES = 3
+MAX_FAILURES = 3
 
 _COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
 environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}"""
-# The tables of tenants are where the deliveries are; in another database they are empty.
+# The Tenant table has rows only in the delivery database.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
-WAITING = "dispatched_at IS NULL AND set_aside_at IS NULL"
-# Not EXISTS, which forgets the order: only the index of what waits has it, whatever the statistics say.
-HAS_WAITING = f"""(SELECT 1 FROM webhooks_app_outboxentry WHERE {WAITING}
+PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
+# EXISTS would discard the ORDER BY, which makes PostgreSQL use the index of pending entries regardless of its
+# statistics.
+HAS_PENDING_SQL = f"""(SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
 ORDER BY tenant_id, id LIMIT 1) IS NOT NULL"""
-# When some of what waits was recorded.
-FIRST_WAITING = f"""SELECT recorded_at FROM webhooks_app_outboxentry WHERE {WAITING}
+# The `recorded_at` values of a sample of pending entries.
+PENDING_SAMPLE_SQL = f"""SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
 ORDER BY tenant_id, id LIMIT 100"""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """An outbox row on its way, without its bytes. Its times are only carried on, as text."""
+    """An outbox row without its body. Timestamps are kept as text, because they are only copied."""
 
     id: int
     event_id: str
@@ -54,8 +55,8 @@ class Entry:
     partner_id: str | None
 
 
-def columns(dialect: Dialect, *, partners: bool) -> str:
-    """Return the columns of an Entry; with `partners` the tenants' partners are read with them."""
+def get_columns_sql(dialect: Dialect, *, partners: bool) -> str:
+    """Return the SQL column list for an `Entry`. With `partners`, it includes the tenant's partner."""
     return _COLUMNS.format(
         occurred=dialect.carried("occurred_at"),
         recorded=dialect.carried("recorded_at"),
@@ -66,26 +67,27 @@ def columns(dialect: Dialect, *, partners: bool) -> str:
 
 
 def read_entry(tx: Tx, entry_id: int, *, partners: bool = False) -> list[Entry]:
-    """Read one entry, if it still waits."""
+    """Read one entry if it is still pending."""
     tx.execute(
-        f"""SELECT {columns(tx.dialect, partners=partners)} FROM webhooks_app_outboxentry
-        WHERE {WAITING} AND id = %s""",
+        f"""SELECT {get_columns_sql(tx.dialect, partners=partners)} FROM webhooks_app_outboxentry
+        WHERE {PENDING_SQL} AND id = %s""",
         [entry_id],
     )
     return [Entry(*row) for row in tx.rows()]
 
 
-def has_waiting(alias: str, skip: Collection[str | None] = ()) -> bool:
+def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
     with reading(alias) as tx:
         if skip:
-            return bool(_found(tx, MAX_EVENTS, "", 1, skip=skip))
-        tx.execute(f"SELECT {HAS_WAITING}")
-        return bool(tx.row()[0])
+            return bool(_count_by_tenant(tx, MAX_EVENTS, "", 1, skip=skip))
+        tx.execute(f"SELECT {HAS_PENDING_SQL}")
+        (has_pending,) = tx.row()
+        return bool(has_pending)
 
 
 def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
-    """Note that these entries have their deliveries."""
+    """Record that the deliveries of these entries have been created."""
     if ids:
         condition, values = tx.dialect.among("id", sorted(ids))
         tx.execute(
@@ -95,94 +97,96 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
         )
 
 
-def remove(tx: Tx, ids: Sequence[int]) -> None:
-    """Delete entries whose events had been sent before: erased and pruned payloads do not come back."""
+def delete_duplicates(tx: Tx, ids: Sequence[int]) -> None:
+    """Delete duplicates of earlier events, so that erased or pruned payloads are not stored again."""
     condition, values = tx.dialect.among("id", sorted(ids))
     tx.execute(f"DELETE FROM webhooks_app_outboxentry WHERE {condition}", values)
-    logger.info("%d repeated events were dropped; their payloads had been removed", len(ids))
+    logger.info("Dropped %d duplicates of events whose payloads had been removed.", len(ids))
 
 
-def note_failure(outbox_alias: str, entry: Entry, error: Exception, now: datetime) -> None:
-    """Count a failed fan-out; the third sets the entry aside, so that it blocks nobody."""
-    logger.error("fan-out of event %s failed: %s", entry.event_id, type(error).__name__, exc_info=error)
-    if run_transaction(outbox_alias, lambda tx: _count(tx, entry.id, now, limit=TRIES)):
-        _tell(outbox_alias, entry, f"after {TRIES} failed fan-outs")
+def record_failure(outbox_alias: str, entry: Entry, error: Exception, now: datetime) -> None:
+    """Count a failed fan-out. The third failure quarantines the entry, so that it cannot block others."""
+    logger.error("Fan-out of event %s failed: %s", entry.event_id, type(error).__name__, exc_info=error)
+    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, limit=MAX_FAILURES)):
+        _report_quarantine(outbox_alias, entry, f"after {MAX_FAILURES} failed fan-outs")
 
 
-def set_aside(outbox_alias: str, entry: Entry, now: datetime) -> None:
-    """Set an entry aside at once: its event id belongs to another row or database."""
-    if run_transaction(outbox_alias, lambda tx: _count(tx, entry.id, now, limit=0)):
-        _tell(outbox_alias, entry, "because another event has its id")
+def quarantine_entry(outbox_alias: str, entry: Entry, now: datetime) -> None:
+    """Quarantine an entry immediately, because its event ID belongs to another row or database."""
+    if run_transaction(outbox_alias, lambda tx: _increment_failures(tx, entry.id, now, limit=0)):
+        _report_quarantine(outbox_alias, entry, "because another event has its ID")
 
 
-def _tell(outbox_alias: str, entry: Entry, why: str) -> None:
-    logger.error("event %s of outbox %s is set aside %s", entry.event_id, outbox_alias, why)
+def _report_quarantine(outbox_alias: str, entry: Entry, reason: str) -> None:
+    logger.error("Event %s in outbox %s was quarantined %s.", entry.event_id, outbox_alias, reason)
     if current().TRACING:
-        tracing.fanned_out(entry, error="set_aside")
+        tracing.trace_fan_out(entry, error="set_aside")
     entry_set_aside.send_robust(sender=OutboxEntry, event_id=entry.event_id, outbox_alias=outbox_alias)
 
 
-def _count(tx: Tx, entry_id: int, now: datetime, *, limit: int) -> bool:
+def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, limit: int) -> bool:
     tx.execute(
         """UPDATE webhooks_app_outboxentry SET failures = failures + 1,
         set_aside_at = CASE WHEN failures + 1 >= %s THEN %s ELSE set_aside_at END
         WHERE id = %s AND set_aside_at IS NULL RETURNING set_aside_at""",
         [limit, tx.dialect.time(now), entry_id],
     )
-    row = tx.row()
-    return row is not None and row[0] is not None
+    return any(set_aside_at is not None for (set_aside_at,) in tx.rows())
 
 
-TENANTS = 200
-# A tenant's entries are counted up to here; one that has as many counts as having more than its share.
-COUNTED = 50
+MAX_TENANTS = 200
+# Counting stops here. A tenant with this many entries is assumed to have more than its share.
+MAX_COUNTED_ENTRIES = 50
 
 _ORDER = "ORDER BY tenant_id, id LIMIT"
-_SELECT = f"SELECT {{columns}} FROM webhooks_app_outboxentry WHERE {WAITING}"
-_OF_NONE = "AND tenant_id IS NULL"
-# Not `=`: its order would be that of the key alone, which other indexes have too.
-_OF_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
+_SELECT = f"SELECT {{columns}} FROM webhooks_app_outboxentry WHERE {PENDING_SQL}"
+_NO_TENANT = "AND tenant_id IS NULL"
+# With `=`, the order would reduce to the primary key, and PostgreSQL could choose another index.
+_FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
 
-_NEXT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {WAITING} AND tenant_id {{after}}
+_NEXT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL} AND tenant_id {{after}}
 ORDER BY tenant_id LIMIT 1)"""
-_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {WAITING} {{which}}
+_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{which}}
 {_ORDER} {{most}}) AS counted)"""
-_MOST = "(SELECT number FROM most)"
-# A loose index scan: from one tenant to the next, whatever lies between them.
-_FOUND = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after="{after} %s")}
+_LIMIT = "(SELECT number FROM most)"
+# A loose index scan, which jumps from one tenant to the next without reading the entries in between.
+_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after="{after} %s")}
 UNION ALL SELECT {_NEXT.format(after="> found.tenant_id")} FROM found WHERE found.tenant_id IS NOT NULL),
 turn (tenant_id) AS (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL AND NOT ({{skipped}}) LIMIT %s),
 most (number) AS (SELECT min(number) FROM
  (SELECT %s AS number UNION ALL SELECT %s / (1 + count(*)) FROM turn) AS bound)
-SELECT tenant_id, {_COUNT.format(which=_OF_TENANT.format(tenant="turn.tenant_id"), most=_MOST)} FROM turn
-UNION ALL SELECT NULL, {_COUNT.format(which=_OF_NONE, most=_MOST)}"""
+SELECT tenant_id, {_COUNT.format(which=_FOR_TENANT.format(tenant="turn.tenant_id"), most=_LIMIT)} FROM turn
+UNION ALL SELECT NULL, {_COUNT.format(which=_NO_TENANT, most=_LIMIT)}"""
 _SHARES = f"""SELECT entry.* FROM {{values}} CROSS JOIN LATERAL
-({_SELECT} {_OF_TENANT.format(tenant="v.tenant")} {_ORDER} v.share) AS entry"""
+({_SELECT} {_FOR_TENANT.format(tenant="v.tenant")} {_ORDER} v.share) AS entry"""
 
-_FIRST = f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {WAITING} {{which}} {_ORDER} 1)"""
+_FIRST = f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{which}} {_ORDER} 1)"""
 _OLDEST = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after=">= ''")}
 UNION ALL SELECT {_NEXT.format(after="> found.tenant_id")} FROM found WHERE found.tenant_id IS NOT NULL)
-SELECT min(first) FROM (SELECT {_FIRST.format(which=_OF_TENANT.format(tenant="found.tenant_id"))} AS first
-FROM found WHERE tenant_id IS NOT NULL UNION ALL SELECT {_FIRST.format(which=_OF_NONE)}) AS firsts"""
+SELECT min(first) FROM (SELECT {_FIRST.format(which=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
+FROM found WHERE tenant_id IS NOT NULL UNION ALL SELECT {_FIRST.format(which=_NO_TENANT)}) AS firsts"""
 
 
 def waiting_since(alias: str) -> datetime | None:
-    """Return when the oldest entry that waits was recorded; reads one of each tenant."""
+    """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
     with reading(alias) as tx:
         tx.execute(_OLDEST)
-        return tx.dialect.moment(tx.row()[0])
+        (recorded_at,) = tx.row()
+        return tx.dialect.moment(recorded_at)
 
 
-# How many of its entries each tenant wants to have taken, or may.
-Numbers = Mapping[str | None, int]
+# A number of entries for each tenant.
+TenantCounts = Mapping[str | None, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
-    """The entries of a batch in outbox order, and their tenants in the order of their turns.
+class Selection:
+    """The entries of a batch in outbox order, and their tenants in round-robin order.
 
-    `more`: entries stay behind. `after`: the tenant behind which the next turn starts ("": with the first);
-    None when everything fitted.
+    Attributes:
+        more: more entries are pending.
+        after: the tenant after which the next batch starts. It is "" to start with the first tenant, and None
+            if all entries fit.
     """
 
     entries: list[Entry]
@@ -191,97 +195,114 @@ class Turn:
     after: str | None = None
 
 
-def read_turn(
+def select_entries(
     tx: Tx, limit: int, after: str | None, *, partners: bool = False, skip: Collection[str | None] = ()
-) -> Turn:
-    """Read the next entries, at most `limit`. Never by a cursor over keys: a lower key may commit later.
+) -> Selection:
+    """Read at most `limit` pending entries.
+
+    A cursor over primary keys would skip entries, because a lower key can commit later.
 
     Args:
-        after: what the last turn of this outbox said; None is always right, and tried first.
-        partners: read the tenants' partners with them.
+        after: the `after` value of the previous batch. None is always valid, and first tries to read all
+            pending entries.
+        partners: also read each tenant's partner.
         skip: tenants to leave out. The index scan jumps over their entries, however many there are.
     """
-    whole = _everything(tx, limit, partners=partners) if after is None and not skip else None
-    return whole or _shares(tx, limit, after or "", partners=partners, skip=skip)
+    all_pending = _select_all(tx, limit, partners=partners) if after is None and not skip else None
+    return all_pending or _select_fairly(tx, limit, after or "", partners=partners, skip=skip)
 
 
-def _everything(tx: Tx, limit: int, *, partners: bool) -> Turn | None:
-    """Return all that waits, None if it does not fit."""
-    select = _SELECT.format(columns=columns(tx.dialect, partners=partners))
+def _select_all(tx: Tx, limit: int, *, partners: bool) -> Selection | None:
+    """Return all pending entries, or None if there are more than `limit`."""
+    select = _SELECT.format(columns=get_columns_sql(tx.dialect, partners=partners))
     tx.execute(f"{select} {_ORDER} %s", [limit + 1])
     rows = tx.rows()
     if len(rows) > limit:
         return None
     entries = [Entry(*row) for row in rows]
-    return _turn(entries, dict.fromkeys(entry.tenant_id for entry in entries))
+    return _build_selection(entries, dict.fromkeys(entry.tenant_id for entry in entries))
 
 
-def _shares(tx: Tx, limit: int, after: str, *, partners: bool, skip: Collection[str | None]) -> Turn:
-    bound = max(1, min(TENANTS, limit - 1))
-    wanted = _found(tx, limit, after, bound, skip=skip)
-    if after and not wanted:
-        after, wanted = "", _found(tx, limit, "", bound, skip=skip)
-    shares = divide(wanted, limit)
-    entries = _read(tx, shares, partners=partners)
+def _select_fairly(
+    tx: Tx, limit: int, after: str, *, partners: bool, skip: Collection[str | None]
+) -> Selection:
+    max_tenants = max(1, min(MAX_TENANTS, limit - 1))
+    demand = _count_by_tenant(tx, limit, after, max_tenants, skip=skip)
+    if after and not demand:
+        after, demand = "", _count_by_tenant(tx, limit, "", max_tenants, skip=skip)
+    shares = divide_fairly(demand, limit)
+    entries = _read_shares(tx, shares, partners=partners)
     named = [tenant for tenant in shares if tenant is not None]
-    if len(named) == bound:
-        return _turn(entries, shares, more=True, after=named[-1])
-    more = bool(after) or _is_left(entries, wanted, shares, limit)
-    return _turn(entries, shares, more=more, after="" if more else None)
+    if len(named) == max_tenants:
+        return _build_selection(entries, shares, more=True, after=named[-1])
+    more = bool(after) or _has_more(entries, demand, shares, limit)
+    return _build_selection(entries, shares, more=more, after="" if more else None)
 
 
-def _found(tx: Tx, limit: int, after: str, bound: int, *, skip: Collection[str | None]) -> Numbers:
-    """Return at most `bound` tenants, then None if entries without tenant wait, and what each could fill."""
+def _count_by_tenant(
+    tx: Tx, limit: int, after: str, max_tenants: int, *, skip: Collection[str | None]
+) -> TenantCounts:
+    """Estimate the pending entries of at most `max_tenants` tenants.
+
+    The key None counts entries without a tenant.
+    """
     skipped, tenant_ids = tx.dialect.among("tenant_id", [tenant for tenant in skip if tenant is not None])
     tx.execute(
-        _FOUND.format(after=">" if after else ">=", skipped=skipped),
-        [after, *tenant_ids, bound, COUNTED, 2 * limit],
+        _TENANT_COUNTS.format(after=">" if after else ">=", skipped=skipped),
+        [after, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * limit],
     )
-    found = {tenant: number for tenant, number in tx.rows() if number and tenant not in skip}
-    counted = min(COUNTED, 2 * limit // (1 + len(found.keys() - {None})))
-    return {tenant: number if number < counted else limit for tenant, number in found.items()}
+    counts = {tenant: number for tenant, number in tx.rows() if number and tenant not in skip}
+    counted = min(MAX_COUNTED_ENTRIES, 2 * limit // (1 + len(counts.keys() - {None})))
+    return {tenant: number if number < counted else limit for tenant, number in counts.items()}
 
 
-def divide(wanted: Numbers, limit: int) -> Numbers:
-    """Return how many of `limit` each may have: equal shares; what one does not want passes on."""
-    shares = dict.fromkeys(wanted, 0)
-    for done, tenant in enumerate(sorted(wanted, key=wanted.__getitem__)):
-        shares[tenant] = min(wanted[tenant], limit // (len(wanted) - done))
+def divide_fairly(demand: TenantCounts, limit: int) -> TenantCounts:
+    """Divide `limit` equally among the tenants, and redistribute what a tenant does not need."""
+    shares = dict.fromkeys(demand, 0)
+    for index, tenant in enumerate(sorted(demand, key=demand.__getitem__)):
+        shares[tenant] = min(demand[tenant], limit // (len(demand) - index))
         limit -= shares[tenant]
     return shares
 
 
-def _is_left(entries: Sequence[Entry], wanted: Numbers, shares: Numbers, limit: int) -> bool:
-    """Whether a tenant may have more than was read."""
-    taken = Counter(entry.tenant_id for entry in entries)
+def _has_more(entries: Sequence[Entry], demand: TenantCounts, shares: TenantCounts, limit: int) -> bool:
+    """Return whether any tenant may have more entries than were read."""
+    read_counts = Counter(entry.tenant_id for entry in entries)
     return any(
-        taken[tenant] == share and (share < wanted[tenant] or wanted[tenant] == limit)
+        read_counts[tenant] == share and (share < demand[tenant] or demand[tenant] == limit)
         for tenant, share in shares.items()
     )
 
 
-def _turn(
+def _build_selection(
     entries: list[Entry], tenants: Iterable[str | None], *, more: bool = False, after: str | None = None
-) -> Turn:
-    return Turn(sorted(entries, key=attrgetter("id")), list(tenants), more, after)
+) -> Selection:
+    return Selection(sorted(entries, key=attrgetter("id")), list(tenants), more, after)
 
 
-def _read(tx: Tx, shares: Numbers, *, partners: bool) -> list[Entry]:
-    """Read a tenant's share in one statement: what commits between two could part an owner's entries."""
-    listed = columns(tx.dialect, partners=partners)
-    alone = [None] if tx.dialect.at_once else list(shares)
-    entries = [entry for each in alone for entry in _one(tx, each, shares.get(each, 0), listed)]
-    named = [(each, share) for each, share in shares.items() if each not in alone]
+def _read_shares(tx: Tx, shares: TenantCounts, *, partners: bool) -> list[Entry]:
+    """Read each tenant's share in one statement.
+
+    A commit between two statements could break the order of an owner's entries.
+    """
+    column_sql = get_columns_sql(tx.dialect, partners=partners)
+    read_separately = [None] if tx.dialect.at_once else list(shares)
+    entries = [
+        entry for each in read_separately for entry in _read_share(tx, each, shares.get(each, 0), column_sql)
+    ]
+    named = [(each, share) for each, share in shares.items() if each not in read_separately]
     if named:
         values, params = tx.dialect.values({"tenant": "text", "share": "bigint"}, named)
-        tx.execute(_SHARES.format(columns=listed, values=values), params)
+        tx.execute(_SHARES.format(columns=column_sql, values=values), params)
         entries += [Entry(*row) for row in tx.rows()]
     return entries
 
 
-def _one(tx: Tx, tenant: str | None, share: int, listed: str) -> list[Entry]:
+def _read_share(tx: Tx, tenant: str | None, share: int, column_sql: str) -> list[Entry]:
     if not share:
         return []
-    which, values = (_OF_NONE, []) if tenant is None else (_OF_TENANT.format(tenant="%s"), [tenant, tenant])
-    tx.execute(f"{_SELECT.format(columns=listed)} {which} {_ORDER} %s", [*values, share])
+    condition, values = (
+        (_NO_TENANT, []) if tenant is None else (_FOR_TENANT.format(tenant="%s"), [tenant, tenant])
+    )
+    tx.execute(f"{_SELECT.format(columns=column_sql)} {condition} {_ORDER} %s", [*values, share])
     return [Entry(*row) for row in tx.rows()]

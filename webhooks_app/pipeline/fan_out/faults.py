@@ -10,10 +10,10 @@ from ...db import transactions
 from ...db.transactions import Tx, logger, run_transaction
 from ...ids import new_id
 from ..backoff import Backoff
-from .entries import Entry, note_failure
+from .entries import Entry, record_failure
 
-# The database is away or not migrated: no entry is to blame.
-_NOT_THE_ENTRY = (OperationalError, InterfaceError, ProgrammingError, InternalError)
+# These mean that the database is unavailable or not migrated, so they do not count against an entry.
+_DATABASE_ERRORS = (OperationalError, InterfaceError, ProgrammingError, InternalError)
 _CONTROL = "control"
 
 partner_lookups = Backoff[str]("fan-out")
@@ -26,54 +26,59 @@ def postponed_tenants() -> set[str | None]:
 
 
 class _PassedError(Exception):
-    """Rolls back a control that succeeded."""
+    """Rolls back the transaction of a successful control event."""
 
 
-def sift(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -> dict[Entry, Exception]:
+def collect_errors(entries: Sequence[Entry], attempt: Callable[[Entry], bool]) -> dict[Entry, Exception]:
     """Attempt entries one by one until an attempt returns False, and return their exceptions.
 
     Raises:
-        DatabaseError: the database is away: that is nobody's fault.
+        DatabaseError: the database is unavailable.
     """
-    faults: dict[Entry, Exception] = {}
+    errors: dict[Entry, Exception] = {}
     for entry in entries:
         try:
             if not attempt(entry):
                 break
-        except _NOT_THE_ENTRY:
+        except _DATABASE_ERRORS:
             raise
-        except Exception as fault:  # whatever one entry raises must not stop the others
-            faults[entry] = fault
-    return faults
+        except Exception as error:  # An error in one entry must not block the others.
+            errors[entry] = error
+    return errors
 
 
-def blame(outbox_alias: str, faults: dict[Entry, Exception], control: Callable[[Entry], bool]) -> None:
+def record_errors(
+    outbox_alias: str, errors: dict[Entry, Exception], control: Callable[[Entry], bool]
+) -> None:
     """Postpone the tenants of failed entries, and count the failures that the entries themselves caused.
 
     If a tenant's control event fails too, the error affects all of its events, and none is quarantined.
     """
     control_passed: dict[str | None, bool] = {}
-    for entry, error in faults.items():
+    for entry, error in errors.items():
         if entry.tenant_id not in control_passed:
             control_passed[entry.tenant_id] = control(entry)
             failing_tenants.postpone(entry.tenant_id)
         if control_passed[entry.tenant_id]:
-            note_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
+            record_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 
 
-def passes(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
-    """Attempt the control: an event of the same tenant with nothing of its own; then undo it."""
+def run_control(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bool:
+    """Return whether a control event, a minimal event of the same tenant, can be fanned out.
+
+    The transaction is always rolled back.
+    """
     now = transactions.db_now(alias)
 
     def work(tx: Tx) -> None:
-        attempt(tx, _bare(entry, str(tx.dialect.time(now))))
+        attempt(tx, _build_control_entry(entry, str(tx.dialect.time(now))))
         raise _PassedError
 
     try:
         run_transaction(alias, work)
     except _PassedError:
         return True
-    except Exception as error:  # whatever it is, the entry has no part in it
+    except Exception as error:  # The error does not depend on the entry's content.
         tenant = printable(str(entry.tenant_id))
         logger.exception(
             "No event can be fanned out for tenant %s (%s). The worker retries later.",
@@ -83,7 +88,7 @@ def passes(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) -> bo
     return False
 
 
-def _bare(entry: Entry, now: str) -> Entry:
+def _build_control_entry(entry: Entry, now: str) -> Entry:
     return replace(
         entry,
         event_id=new_id("evt"),

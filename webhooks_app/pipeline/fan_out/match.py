@@ -1,4 +1,4 @@
-"""Step 1, the rules: which endpoints get which event, and how much of that fits into one batch."""
+"""Match events to endpoints, and decide how many deliveries fit into one fan-out batch."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import lru_cache
 from json import loads
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 from django.db import DatabaseError, InterfaceError
@@ -20,7 +20,11 @@ from .entries import Entry
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """An event to fan out. `key` is that of its index row, if any; an unfinished one goes on `after`."""
+    """An event to fan out.
+
+    `key` is the primary key of its Event row, if it has one. A partial fan-out resumes after the endpoint ID
+    `after`.
+    """
 
     public_id: str
     facts: EventFacts
@@ -33,7 +37,7 @@ class Item:
 
     @classmethod
     def of(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
-        """Return the item of an outbox entry whose tenant belongs to this partner."""
+        """Build the item for an outbox entry whose tenant belongs to `partner_id`."""
         facts = EventFacts(
             type=entry.type,
             tenant_id=entry.tenant_id,
@@ -53,52 +57,54 @@ class Item:
         )
 
 
-def had_ended(snapshot: str, transaction: int | None) -> bool:
-    """Whether a transaction had ended, by PostgreSQL's `lowest open:first to come:open,open`.
+def is_finished_in(snapshot: str, transaction: int | None) -> bool:
+    """Return whether a transaction had finished in a PostgreSQL snapshot (`xmin:xmax:xip_list`).
 
-    None is one from before they were noted.
+    `transaction` is None for entries from before transaction IDs were stored.
     """
     if transaction is None:
         return True
-    _, coming, running = snapshot.split(":")
-    return transaction < int(coming) and str(transaction) not in running.split(",")
+    _, xmax, in_progress = snapshot.split(":")
+    return transaction < int(xmax) and str(transaction) not in in_progress.split(",")
 
 
-class Birth(NamedTuple):
-    """When an endpoint was made, and which transactions of the outbox had ended then."""
+class EndpointCreation(NamedTuple):
+    """The time at which an endpoint was created, and the outbox database's snapshot at that time."""
 
     at: datetime
     snapshot: str
 
     def is_after(self, item: Item) -> bool:
-        """Whether the event was committed before the endpoint was."""
+        """Return whether the endpoint was created after the event was committed."""
         if item.entry is None:
             return False
         recorded_at = datetime.fromisoformat(item.recorded_at)
         if recorded_at.tzinfo is None:
             recorded_at = recorded_at.replace(tzinfo=UTC)
-        # The clock is asked first: a database that was restored elsewhere counts its transactions anew.
-        return recorded_at < self.at and had_ended(self.snapshot, item.entry.transaction)
+        # Compare the timestamps first, because transaction IDs restart when a database is restored elsewhere.
+        return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction)
 
 
 def snapshots() -> dict[str, str]:
-    """Return which transactions have ended, by outbox database.
+    """Return the current transaction snapshot of each outbox database.
 
-    One that does not answer is left out: the new endpoint gets what waits there, rather than too little.
+    An unavailable database is omitted. A new endpoint then receives all events pending there, which is safer
+    than missing some.
     """
-    found = {}
+    result = {}
     for alias in current().OUTBOX_DATABASES:
         try:
             with reading(alias) as tx:
                 tx.execute(tx.dialect.snapshot)
-                found[alias] = tx.row()[0]
+                (result[alias],) = tx.row()
         except (DatabaseError, InterfaceError) as error:
-            logger.warning("outbox database %s does not answer: %s", alias, type(error).__name__)
-    return found
+            logger.warning("Outbox database %s is unavailable: %s", alias, type(error).__name__)
+    return result
 
 
-# The same rows are read with every batch, so their compiled form is kept; long filters would fill the memory.
-CACHED_SIZE = 1_000
+# Compiled subscriptions are cached, because every batch reads the same rows. Longer filters would use too
+# much memory.
+MAX_CACHED_FILTER_LENGTH = 1_000
 
 _ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events, {identities},
 e.chosen_by_partner, e.ordering, e.created_at, CASE WHEN e.created_at > %s THEN e.snapshots END
@@ -107,12 +113,33 @@ WHERE e.deleted_at IS NULL AND s.enabled AND ({tenants} OR {partners}
 OR (e.tenant_id IS NULL AND e.partner_id IS NULL)) ORDER BY e.id"""
 
 
+class _EndpointRow(NamedTuple):
+    id: int
+    tenant_id: str | None
+    partner_id: str | None
+    environment: str
+    events: str
+    identity_ids: str | None
+    chosen_by_partner: str | None
+    ordering: str
+    created_at: Any
+    snapshots: str | None
+
+
+# The columns that define a subscription, which are also its cache key.
+_get_subscription_values = attrgetter(
+    "id", "tenant_id", "partner_id", "environment", "events", "identity_ids", "chosen_by_partner"
+)
+
+
 @dataclass(slots=True)
 class Subscribers:
-    """Subscriptions by the scope that sees them, each list in order of endpoint keys.
+    """Subscriptions grouped by scope. Each list is sorted by endpoint ID.
 
-    `orderings` has the endpoints whose deliveries are ordered, and how; `chosen` the tenants' whose place a
-    partner chose, with both; `births` those that are younger than some of the events.
+    Attributes:
+        orderings: the ordering mode of each ordered endpoint.
+        chosen: the tenant and partner of each endpoint whose URL a partner chose.
+        creations: the endpoints that are newer than some of the events.
     """
 
     by_tenant: dict[str, list[tuple[int, Subscription]]]
@@ -120,29 +147,29 @@ class Subscribers:
     platform: list[tuple[int, Subscription]]
     orderings: dict[int, str] = field(default_factory=dict)
     chosen: dict[int, tuple[str | None, str]] = field(default_factory=dict)
-    births: dict[int, Birth] = field(default_factory=dict)
+    creations: dict[int, EndpointCreation] = field(default_factory=dict)
 
     @property
     def shared(self) -> set[int]:
-        """The keys of endpoints that get the events of several tenants: partners' and the platform's."""
+        """The IDs of partner and platform endpoints, which receive the events of several tenants."""
         return {key for group in (self.platform, *self.by_partner.values()) for key, _ in group}
 
     def of(self, event: EventFacts) -> list[int]:
-        """Return the keys of the endpoints that get the event, in order."""
-        mine = [
+        """Return the sorted IDs of the endpoints that subscribe to the event."""
+        in_scope = [
             *self.by_tenant.get(event.tenant_id or "", ()),
             *self.by_partner.get(event.partner_id or "", ()),
             *self.platform,
         ]
-        return sorted(endpoint_id for endpoint_id, subscription in mine if wants(subscription, event))
+        return sorted(endpoint_id for endpoint_id, subscription in in_scope if wants(subscription, event))
 
     def is_earlier(self, item: Item, endpoint_id: int) -> bool:
-        """Whether the event was committed before the endpoint was."""
-        birth = self.births.get(endpoint_id)
-        return birth is not None and birth.is_after(item)
+        """Return whether the event was committed before the endpoint was created."""
+        creation = self.creations.get(endpoint_id)
+        return creation is not None and creation.is_after(item)
 
-    def left(self, events: Iterable[EventFacts]) -> list[int]:
-        """Return the endpoints whose place was chosen by a partner that their tenant no longer has."""
+    def find_partner_changed(self, events: Iterable[EventFacts]) -> list[int]:
+        """Return the endpoints whose URL was chosen by a partner that their tenant has left."""
         if not self.chosen:
             return []
         partners = {event.tenant_id: event.partner_id for event in events}
@@ -160,59 +187,61 @@ def read_subscribers(
     outbox_alias: str = "",
     oldest: str | None = None,
 ) -> Subscribers:
-    """Read the enabled endpoints of these tenants and partners, and the platform's.
+    """Read the enabled endpoints of these tenants and partners, and of the platform.
 
     Args:
-        identities: those of the events; no others are read of the endpoints' lists, which may be long.
+        identities: the events' identity IDs. Only these are read from the endpoints' identity filters, which
+            can be long.
         outbox_alias: the database that the events come from.
-        oldest: when the first of them was recorded.
+        oldest: when the oldest event was recorded.
     """
-    of_tenants, tenant_values = tx.dialect.among("e.tenant_id", sorted(tenants))
-    of_partners, partner_values = tx.dialect.among("e.partner_id", sorted(partners))
-    wanted: tuple[str, list[Any]] = ("e.identity_ids", [])
+    tenant_condition, tenant_values = tx.dialect.among("e.tenant_id", sorted(tenants))
+    partner_condition, partner_values = tx.dialect.among("e.partner_id", sorted(partners))
+    identity_sql, identity_values = "e.identity_ids", list[Any]()
     if identities is not None:
-        wanted = tx.dialect.texts_among("e.identity_ids", sorted(identities))
+        identity_sql, identity_values = tx.dialect.texts_among("e.identity_ids", sorted(identities))
     tx.execute(
-        _ENDPOINTS.format(identities=wanted[0], tenants=of_tenants, partners=of_partners),
-        [*wanted[1], tx.dialect.time(oldest), *tenant_values, *partner_values],
+        _ENDPOINTS.format(identities=identity_sql, tenants=tenant_condition, partners=partner_condition),
+        [*identity_values, tx.dialect.time(oldest), *tenant_values, *partner_values],
     )
-    rows = tx.rows()
-    found = _grouped(rows)
+    rows = list(map(_EndpointRow._make, tx.rows()))
+    result = _group_by_scope(rows)
     for row in rows:
-        made_at, snapshots = tx.dialect.moment(row[8]), members(loads(row[9] or "{}"))
-        if made_at is not None and outbox_alias in snapshots:
-            found.births[row[0]] = Birth(made_at, snapshots[outbox_alias])
-    return found
+        created_at, snapshots = tx.dialect.moment(row.created_at), members(loads(row.snapshots or "{}"))
+        if created_at is not None and outbox_alias in snapshots:
+            result.creations[row.id] = EndpointCreation(created_at, snapshots[outbox_alias])
+    return result
 
 
-def _grouped(rows: Iterable[tuple[Any, ...]]) -> Subscribers:
-    found = Subscribers({}, {}, [])
+def _group_by_scope(rows: Iterable[_EndpointRow]) -> Subscribers:
+    result = Subscribers({}, {}, [])
     for row in rows:
-        entry = (row[0], _of(tuple(row[:7])))
-        if row[7] != NONE:
-            found.orderings[row[0]] = row[7]
-        if row[6] is not None:
-            found.chosen[row[0]] = (row[1], row[6])
-        if row[1] is not None:
-            found.by_tenant.setdefault(row[1], []).append(entry)
-        elif row[2] is not None:
-            found.by_partner.setdefault(row[2], []).append(entry)
+        entry = (row.id, _get_subscription(row))
+        if row.ordering != NONE:
+            result.orderings[row.id] = row.ordering
+        if row.chosen_by_partner is not None:
+            result.chosen[row.id] = (row.tenant_id, row.chosen_by_partner)
+        if row.tenant_id is not None:
+            result.by_tenant.setdefault(row.tenant_id, []).append(entry)
+        elif row.partner_id is not None:
+            result.by_partner.setdefault(row.partner_id, []).append(entry)
         else:
-            found.platform.append(entry)
-    return found
+            result.platform.append(entry)
+    return result
 
 
-def _of(row: tuple[Any, ...]) -> Subscription:
-    size = len(row[4]) + len(row[5] or "")
-    return _subscription(row) if size <= CACHED_SIZE else _compiled(row)
+def _get_subscription(row: _EndpointRow) -> Subscription:
+    size = len(row.events) + len(row.identity_ids or "")
+    values = _get_subscription_values(row)
+    return _compile_cached(values) if size <= MAX_CACHED_FILTER_LENGTH else _compile_subscription(values)
 
 
 @lru_cache(maxsize=8192)
-def _subscription(row: tuple[Any, ...]) -> Subscription:
-    return _compiled(row)
+def _compile_cached(row: tuple[Any, ...]) -> Subscription:
+    return _compile_subscription(row)
 
 
-def _compiled(row: tuple[Any, ...]) -> Subscription:
+def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
     endpoint_id, tenant_id, partner_id, environment, events, identity_ids, chosen_by_partner = row
     identities = None if identity_ids is None else texts_or_none(loads(identity_ids))
     return Subscription(
@@ -231,8 +260,11 @@ MAX_DELIVERIES = 5_000
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
-    """One event's share of a batch: its endpoints, and the last one reached when it is not finished."""
+class PlannedEvent:
+    """An event's endpoints in this batch.
+
+    If the event is not finished, it resumes after endpoint `reached`.
+    """
 
     item: Item
     endpoint_ids: tuple[int, ...]
@@ -242,42 +274,41 @@ class Planned:
 
 @dataclass(slots=True)
 class Plan:
-    """The events of a batch. `cut` says that not everything fitted."""
+    """The events of a batch. `truncated` means that some deliveries did not fit."""
 
-    events: list[Planned] = field(default_factory=list)
+    events: list[PlannedEvent] = field(default_factory=list)
     deliveries: int = 0
-    cut: bool = False
+    truncated: bool = False
 
 
-def in_turn(items: Sequence[Item], tenants: Sequence[str | None]) -> list[Item]:
-    """Arrange items so that each tenant's first comes before anybody's second, in the order of `tenants`.
-
-    A tenant's own items stay in their order.
-    """
+def interleave_tenants(items: Sequence[Item], tenants: Sequence[str | None]) -> list[Item]:
+    """Interleave the items round-robin in the order of `tenants`. Each tenant's items keep their order."""
     if len(tenants) == 1:
         return list(items)
-    places = {tenant: place for place, tenant in enumerate(tenants)}
+    ranks = {tenant: rank for rank, tenant in enumerate(tenants)}
     seen: Counter[str | None] = Counter()
     keyed = []
     for item in items:
         tenant = item.facts.tenant_id
-        keyed.append((seen[tenant], places[tenant], item))
+        keyed.append((seen[tenant], ranks[tenant], item))
         seen[tenant] += 1
     return [item for _, _, item in sorted(keyed, key=itemgetter(0, 1))]
 
 
-def plan(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
-    """Take events in order until `size` deliveries; the last one is cut where it does not fit."""
+def plan_batch(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
+    """Add events in order until the batch has `size` deliveries. The last event is split if necessary."""
     planned = Plan()
     for item in items:
-        wanted = [key for key in subscribers.of(item.facts) if key > item.after]
-        if subscribers.births:
-            wanted = [key for key in wanted if not subscribers.is_earlier(item, key)]
-        taken = tuple(wanted[: size - planned.deliveries])
-        planned.cut = len(taken) < len(wanted)
-        if taken or not planned.cut:
-            planned.events.append(Planned(item, taken, not planned.cut, taken[-1] if taken else item.after))
-            planned.deliveries += len(taken)
-        if planned.cut:
+        matching = [key for key in subscribers.of(item.facts) if key > item.after]
+        if subscribers.creations:
+            matching = [key for key in matching if not subscribers.is_earlier(item, key)]
+        included = tuple(matching[: size - planned.deliveries])
+        planned.truncated = len(included) < len(matching)
+        if included or not planned.truncated:
+            planned.events.append(
+                PlannedEvent(item, included, not planned.truncated, included[-1] if included else item.after)
+            )
+            planned.deliveries += len(included)
+        if planned.truncated:
             break
     return planned

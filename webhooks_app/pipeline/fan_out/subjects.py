@@ -12,7 +12,7 @@ from ...core.ordering import SUBJECT_KIND, subject_owner
 from ...db.transactions import Tx, run_transaction
 from ..sequences import SequenceOwner, allocate
 from .entries import Entry
-from .match import Planned
+from .match import PlannedEvent
 
 _NUMBER_TYPES: Final = {"entry_id": "bigint", "number": "bigint"}
 _LOCK: Final = "SELECT id, sequence FROM webhooks_app_outboxentry WHERE {} ORDER BY id {}"
@@ -21,7 +21,7 @@ _UPDATE: Final = """UPDATE webhooks_app_outboxentry SET owner_kind = NULL, seque
 FROM {} WHERE id = v.entry_id AND {}"""
 
 
-def number_subjects(tx: Tx, outbox_alias: str, events: list[Planned]) -> list[Planned]:
+def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> list[PlannedEvent]:
     """Store the missing sequence numbers in the outbox, and return the events with their numbers.
 
     In another database, the numbers are committed immediately and are reused if `tx` is rolled back.
@@ -34,7 +34,7 @@ def number_subjects(tx: Tx, outbox_alias: str, events: list[Planned]) -> list[Pl
     else:
         numbers = run_transaction(outbox_alias, lambda outbox: _store_numbers(outbox, entries))
 
-    def with_number(event: Planned) -> Planned:
+    def with_number(event: PlannedEvent) -> PlannedEvent:
         entry = event.item.entry
         if entry is None or entry.id not in numbers:
             return event

@@ -1,10 +1,10 @@
-"""Step 1, the rows: an Event for each outbox entry, and a Delivery for each endpoint that it matched."""
+"""Write the rows of a fan-out: an Event for each outbox entry, and a Delivery for each matching endpoint."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 from ...core.matching import GIVEN_UP, EventFacts, lane_of
@@ -14,13 +14,14 @@ from ...db.locks import next_positions
 from ...db.transactions import Tx
 from ...models import Delivery, Event
 from ..operational_events import PARTNER_UNKNOWN
-from .match import Item, Planned, Subscribers
+from .match import Item, PlannedEvent, Subscribers
 
-# SQLite takes 32,766 parameters a statement.
-ROWS = 3_600
+# SQLite accepts 32,766 parameters per statement.
+ROWS_PER_STATEMENT = 3_600
 
 _COLUMNS = "endpoint_id, event_id, position, lane, occurred_at, expires_at, started_at, priority, turn"
 _COLUMN_TYPES = types_of(Delivery, _COLUMNS)
+_POSITION_INDEX, _LANE_INDEX = map(_COLUMNS.split(", ").index, ("position", "lane"))
 _LIVE, _ORDERED = int(Delivery.Priority.LIVE), int(Delivery.Priority.ORDERED)
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
 _INSERT = f"""INSERT INTO webhooks_app_delivery ({_COLUMNS},
@@ -29,8 +30,8 @@ SELECT {_COLUMNS}, 'pending', %s, 0, 0, 0, 0, '', %s
 FROM {{values}} WHERE TRUE ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 
 
-def write_events(tx: Tx, outbox_alias: str, events: Sequence[Planned], now: datetime) -> dict[str, int]:
-    """Write the index rows of events and how far their fan-out has come; return their keys by event id."""
+def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now: datetime) -> dict[str, int]:
+    """Write the Event rows with their fan-out progress, and return their primary keys by event ID."""
     new = [each for each in events if each.item.key is None]
     keys = {each.item.public_id: each.item.key for each in events if each.item.key is not None}
     if new:
@@ -38,47 +39,53 @@ def write_events(tx: Tx, outbox_alias: str, events: Sequence[Planned], now: date
         keys |= insert_events(tx, outbox_alias, rows)
     for each in events:
         if each.item.key is not None:
-            note_progress(tx, each.item.key, after=each.reached, finished_at=now if each.finished else None)
+            save_progress(tx, each.item.key, after=each.reached, finished_at=now if each.finished else None)
     return keys
 
 
 def write_deliveries(
-    tx: Tx, events: Sequence[Planned], keys: Mapping[str, int], subscribers: Subscribers, *, now: datetime
+    tx: Tx,
+    events: Sequence[PlannedEvent],
+    keys: Mapping[str, int],
+    subscribers: Subscribers,
+    *,
+    now: datetime,
 ) -> None:
-    """Write the deliveries of events, whose order is that of the positions in their lanes.
+    """Write the deliveries. The order of `events` determines their positions in ordering groups.
 
-    A delivery's schedule starts with the recording of its event. The endpoints' state rows are locked.
+    A delivery's retry schedule starts when its event was recorded. For ordered endpoints, the caller must
+    have locked the state rows.
     """
     shared, time = subscribers.shared, tx.dialect.time
     rows: list[Any] = []
     for each in events:
-        item, lanes = each.item, _lanes(each, subscribers.orderings)
+        item, lanes = each.item, _get_lanes(each, subscribers.orderings)
         times = time(item.occurred_at), time(item.expires_at), time(item.recorded_at)
-        # A hash of the tenant's id is enough for taking turns; tenants whose hashes collide share a turn.
+        # The round-robin key is a hash of the tenant ID. Tenants whose hashes collide share one turn.
         turn = crc32((item.facts.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
             lane = lanes.get(endpoint_id)
             rest = _LIVE if lane is None else _ORDERED, turn if endpoint_id in shared else None
             rows.append([endpoint_id, keys[item.public_id], 0, lane, *times, *rest])
-    if ordered := [row for row in rows if row[3] is not None]:
+    if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
         for position, row in enumerate(ordered, next_positions(tx.cursor, len(ordered))):
-            row[2] = position
-    # Two fan-outs that meet on the same rows lock them in the same order.
+            row[_POSITION_INDEX] = position
+    # Sort by endpoint and event, so that concurrent fan-outs lock rows in the same order.
     rows.sort(key=itemgetter(0, 1))
-    for start in range(0, len(rows), ROWS):
-        values, params = tx.dialect.values(_COLUMN_TYPES, rows[start : start + ROWS])
+    for start in range(0, len(rows), ROWS_PER_STATEMENT):
+        values, params = tx.dialect.values(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
         tx.execute(_INSERT.format(values=values), [time(now), time(now), *params])
 
 
-def _lanes(event: Planned, orderings: Mapping[int, str]) -> dict[int, str | None]:
-    """Return the lanes of an event at its ordered endpoints."""
+def _get_lanes(event: PlannedEvent, orderings: Mapping[int, str]) -> dict[int, str | None]:
+    """Return the event's ordering group at each of its ordered endpoints."""
     ordered = [endpoint_id for endpoint_id in event.endpoint_ids if endpoint_id in orderings]
-    lanes = {ordering: _lane(ordering, event.item) for ordering in {orderings[each] for each in ordered}}
+    lanes = {ordering: _get_lane(ordering, event.item) for ordering in {orderings[each] for each in ordered}}
     return {endpoint_id: lanes[orderings[endpoint_id]] for endpoint_id in ordered}
 
 
-def _lane(ordering: str, item: Item) -> str | None:
-    # Events of the sender itself have no owner.
+def _get_lane(ordering: str, item: Item) -> str | None:
+    # Operational events have no sequence owner.
     entry = item.entry
     kind, owner_id = (
         ordering_owner(entry.owner_kind, entry.owner_id, entry.subject, entry.environment)
@@ -88,12 +95,14 @@ def _lane(ordering: str, item: Item) -> str | None:
     return lane_of(ordering, tenant_id=item.facts.tenant_id, owner_kind=kind, owner_id=owner_id)
 
 
-UNFANNED = f"fanned_out_at IS NULL AND outbox_id IS NULL AND fan_out_cursor <> {PARTNER_UNKNOWN}"
+PENDING_OPERATIONAL_SQL = (
+    f"fanned_out_at IS NULL AND outbox_id IS NULL AND fan_out_cursor <> {PARTNER_UNKNOWN}"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
-    """An index row that exists already."""
+class ExistingEvent:
+    """An existing Event row."""
 
     key: int
     outbox_alias: str | None
@@ -103,9 +112,9 @@ class Known:
     has_payload: bool
 
 
-def read_known(tx: Tx, public_ids: Collection[str]) -> dict[str, Known]:
-    """Return the index rows that these event ids have already."""
-    # A join: a plan made while the table was small would search the whole list for each of its rows.
+def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, ExistingEvent]:
+    """Return the existing Event rows for these event IDs."""
+    # This is a join, because a plan made while the table was small would scan the whole ID list for each row.
     item, values = tx.dialect.values({"known": "text"}, [(each,) for each in sorted(public_ids)])
     tx.execute(
         f"""SELECT public_id, id, outbox_alias, outbox_id, fanned_out_at IS NOT NULL, fan_out_cursor,
@@ -113,36 +122,61 @@ def read_known(tx: Tx, public_ids: Collection[str]) -> dict[str, Known]:
         FROM {item} JOIN webhooks_app_event ON public_id = v.known""",
         values,
     )
-    return {row[0]: Known(row[1], row[2], row[3], bool(row[4]), row[5], bool(row[6])) for row in tx.rows()}
+    return {
+        public_id: ExistingEvent(key, outbox_alias, outbox_id, bool(finished), cursor, bool(has_payload))
+        for public_id, key, outbox_alias, outbox_id, finished, cursor, has_payload in tx.rows()
+    }
 
 
-def read_unfanned(tx: Tx, limit: int, *, given_up: bool) -> list[Item]:
-    """Read the sender's own events that were not fanned out, oldest first.
+def read_unfanned(tx: Tx, limit: int, *, exhausted: bool) -> list[Item]:
+    """Read the operational events that have not been fanned out, oldest first.
 
-    `given_up`: those about deliveries that were given up, of which one customer may cause any number; all
-    others have an index of their own and never wait behind them.
+    Args:
+        exhausted: read the events about failed deliveries instead of the other types. One customer can cause
+            any number of them, so the other types have their own index and never wait behind them.
     """
-    carried, which = tx.dialect.carried, "=" if given_up else "<>"
+    carried, operator = tx.dialect.carried, "=" if exhausted else "<>"
     tx.execute(
         f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
         {carried("occurred_at")}, {carried("recorded_at")}, id, fan_out_cursor
-        FROM webhooks_app_event WHERE {UNFANNED} AND type {which} '{GIVEN_UP}' ORDER BY id LIMIT %s""",
+        FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL} AND type {operator} '{GIVEN_UP}'
+        ORDER BY id LIMIT %s""",
         [limit],
     )
-    return [_own(row) for row in tx.rows()]
+    return [_build_operational_item(_EventRow._make(row)) for row in tx.rows()]
 
 
-def _own(row: Sequence[Any]) -> Item:
+class _EventRow(NamedTuple):
+    public_id: str
+    type: str
+    tenant_id: str | None
+    partner_id: str | None
+    environment: str
+    about_endpoint_id: int | None
+    occurred_at: str
+    recorded_at: str
+    id: int
+    fan_out_cursor: int
+
+
+def _build_operational_item(row: _EventRow) -> Item:
     facts = EventFacts(
-        type=row[1],
-        tenant_id=row[2],
-        partner_id=row[3],
+        type=row.type,
+        tenant_id=row.tenant_id,
+        partner_id=row.partner_id,
         identity_id=None,
-        environment=row[4],
-        about=str(row[5] or ""),
-        notify_tenant=row[2] is not None,
+        environment=row.environment,
+        about=str(row.about_endpoint_id or ""),
+        notify_tenant=row.tenant_id is not None,
     )
-    return Item(row[0], facts, occurred_at=row[6], recorded_at=row[7], key=row[8], after=row[9])
+    return Item(
+        row.public_id,
+        facts,
+        occurred_at=row.occurred_at,
+        recorded_at=row.recorded_at,
+        key=row.id,
+        after=row.fan_out_cursor,
+    )
 
 
 _TYPES = types_of(
@@ -154,8 +188,8 @@ _TYPES = types_of(
 
 
 def insert_events(tx: Tx, alias: str, rows: Sequence[tuple[Item, datetime | None, int]]) -> dict[str, int]:
-    """Insert index rows (item, fanned-out time or None, cursor) and return their keys by event id."""
-    values = [_row(tx.dialect, alias, row) for row in rows]
+    """Insert an Event for each (item, fanned_out_at, cursor), and return the primary keys by event ID."""
+    values = [_build_event_row(tx.dialect, alias, row) for row in rows]
     if tx.dialect.at_once:
         tx.insert("webhooks_app_event", _TYPES, values, tail="RETURNING public_id, id")
         return dict(tx.rows())
@@ -165,11 +199,11 @@ def insert_events(tx: Tx, alias: str, rows: Sequence[tuple[Item, datetime | None
     return dict(tx.rows())
 
 
-def _row(dialect: Dialect, alias: str, row: tuple[Item, datetime | None, int]) -> tuple[Any, ...]:
+def _build_event_row(dialect: Dialect, alias: str, row: tuple[Item, datetime | None, int]) -> tuple[Any, ...]:
     item, fanned_out_at, after = row
     entry = item.entry
     if entry is None:
-        raise ValueError("only outbox entries get an index row here")
+        raise ValueError("Fan-out creates Event rows only for outbox entries.")
     return (
         entry.event_id,
         entry.type,
@@ -191,8 +225,8 @@ def _row(dialect: Dialect, alias: str, row: tuple[Item, datetime | None, int]) -
     )
 
 
-def note_progress(tx: Tx, key: int, *, after: int, finished_at: datetime | None) -> None:
-    """Store how far an event's fan-out has come."""
+def save_progress(tx: Tx, key: int, *, after: int, finished_at: datetime | None) -> None:
+    """Store the progress of an event's fan-out."""
     tx.execute(
         "UPDATE webhooks_app_event SET fan_out_cursor = %s, fanned_out_at = %s WHERE id = %s",
         [after, tx.dialect.time(finished_at), key],

@@ -1,6 +1,7 @@
-"""The deliveries that a lease may claim: found by their endpoints; what can no longer be sent ends.
+"""Find the deliveries that a lease can claim, and finish those that can no longer be sent.
 
-What is read tells the next alarm as well: the first few by their moments, whether these have come or not.
+The query returns each endpoint's earliest deliveries even if they are not due yet, so it also provides the
+next poll time.
 """
 
 from collections import Counter
@@ -10,26 +11,27 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from itertools import chain
 from math import ceil
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from ...core.decide import end_before_attempt
 from ...core.states import DEAD_LETTERED, EXHAUSTED, EXPIRED
 from ...db.dialect import Dialect, literal
 from ...db.transactions import Tx
-from ..admission import Gate
+from ..admission import EndpointSnapshot
 from ..ending import end_unsent
-from ..ordering import CHAIN, STRICT, Lane, Row, park, read_heads
+from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, park_blocked, read_heads
+from ..scheduler_state import SchedulerState
 from ..states import EPOCH
-from ..work import ClaimedDelivery, Ended, Unit
+from ..work import ClaimedDelivery, Ended, SendGroup
 
-ENDS_AT_ONCE = 500
-DAY = 86_400.0
+MAX_FINISHED_PER_LEASE = 500
+SECONDS_PER_DAY = 86_400.0
 ORDERED = 3
 
 _COLUMNS = """id, endpoint_id, event_id, attempts, step, deferrals, lapses, {occurred}, {created}, {started},
 {expires}, lease_token IS NOT NULL, lane, priority, {due_at}, dead_letter, batch"""
-_FREE = "state = 'pending' AND (lease_until IS NULL OR lease_until < %s)"
+_UNCLAIMED = "state = 'pending' AND (lease_until IS NULL OR lease_until < %s)"
 
 _LATERAL = """SELECT d.* FROM unnest(%s::bigint[], %s::timestamptz[], %s::int[]) AS q(endpoint, since, n)
 CROSS JOIN (VALUES (0), (1), (2), (3)) AS p(priority) CROSS JOIN LATERAL (
@@ -37,200 +39,253 @@ SELECT {columns} FROM webhooks_app_delivery
 WHERE endpoint_id = q.endpoint AND priority = p.priority AND due_at >= q.since AND {free}
 ORDER BY due_at, id LIMIT q.n) d"""
 
-_ONE = """SELECT {columns} FROM webhooks_app_delivery
+_BY_PRIORITY = """SELECT {columns} FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND priority = %s AND due_at >= %s AND {free} ORDER BY due_at, id LIMIT %s"""
 
 _MEMBERS = """SELECT {columns}, COALESCE(due_at > %s OR lease_until >= %s, FALSE) FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND batch = %s AND state = 'pending' ORDER BY position, id"""
 
-_IN_TURN = """SELECT {columns}, turn FROM webhooks_app_delivery WHERE endpoint_id = %s AND priority = %s
+_ROUND_ROBIN = """SELECT {columns}, turn FROM webhooks_app_delivery WHERE endpoint_id = %s AND priority = %s
 AND turn > %s AND due_at <= %s AND {free} ORDER BY turn, due_at, id LIMIT %s"""
-# Whose turn it was last, by endpoint and priority; any value is right.
-_turns: dict[tuple[int, int], int] = {}
 
 
-# A delivery that is too late for another attempt, and the state and error with which it ends.
-_Late = tuple[ClaimedDelivery, tuple[str, str]]
+# A delivery that can no longer be attempted, with its final state and error.
+_Unsendable = tuple[ClaimedDelivery, tuple[str, str]]
+
+
+class _DeliveryRow(NamedTuple):
+    """A row of `_COLUMNS`, with times as Unix timestamps. `due_at` is NULL in parked and finished rows."""
+
+    id: int
+    endpoint_id: int
+    event_id: int
+    attempts: int
+    step: int
+    deferrals: int
+    lapses: int
+    occurred_at: float
+    created_at: float
+    started_at: float
+    expires_at: float | None
+    has_lease_token: bool
+    lane: str | None
+    priority: int
+    due_at: float
+    dead_letter: str | None
+    batch: UUID | str | None
 
 
 @dataclass(slots=True)
 class Candidates:
-    """Candidates per endpoint and priority, and the deliveries that were too late and are ended now.
+    """The deliveries that a lease can choose from.
 
-    `moments` are those that free deliveries wait for, due or not; what else an endpoint may have is due no
-    earlier than its `bounds`. `waiting` are endpoints whose lane is being sent by somebody; `moved` are those
-    to look at again at once, as where something was ended or parked, so that others may come to light.
+    Attributes:
+        by_endpoint: the candidate send groups, by endpoint and priority.
+        ended: the deliveries that were finished because they can no longer be sent.
+        waiting: endpoints with an ordering group that another lease is sending.
+        poll_again: endpoints to poll again immediately, for example because finishing or parking deliveries
+            may have uncovered others.
+        due_times: the due time of each unclaimed delivery that was read, by endpoint.
+        bounds: for each endpoint, a lower bound for the due times of deliveries that were not read.
     """
 
-    by_endpoint: dict[int, list[list[Unit]]] = field(default_factory=dict)
+    by_endpoint: dict[int, list[list[SendGroup]]] = field(default_factory=dict)
     ended: list[Ended] = field(default_factory=list)
     waiting: set[int] = field(default_factory=set)
-    moved: set[int] = field(default_factory=set)
-    moments: dict[int, dict[int, float]] = field(default_factory=dict)
+    poll_again: set[int] = field(default_factory=set)
+    due_times: dict[int, dict[int, float]] = field(default_factory=dict)
     bounds: dict[int, float] = field(default_factory=dict)
 
-    def add(self, unit: Unit, priority: int) -> None:
-        """Note a candidate."""
-        queues = self.by_endpoint.setdefault(unit[0].endpoint_id, [[], [], [], []])
-        queues[priority].append(unit)
+    def add(self, group: SendGroup, priority: int) -> None:
+        """Add a candidate."""
+        queues = self.by_endpoint.setdefault(group[0].endpoint_id, [[], [], [], []])
+        queues[priority].append(group)
 
     def count(self, endpoint_id: int) -> int:
         """Return how many deliveries of an endpoint are candidates."""
-        return sum(len(unit) for units in self.by_endpoint.get(endpoint_id, ()) for unit in units)
+        return sum(len(group) for groups in self.by_endpoint.get(endpoint_id, ()) for group in groups)
 
-    def bound(self, endpoint_id: int, seconds: float) -> None:
-        """Note that an endpoint may have more that is due at a moment."""
+    def add_bound(self, endpoint_id: int, seconds: float) -> None:
+        """Record that the endpoint may have more deliveries due at this Unix timestamp."""
         self.bounds[endpoint_id] = min(seconds, self.bounds.get(endpoint_id, seconds))
 
-    def forget(self, keys: AbstractSet[int]) -> None:
-        """Note that these deliveries wait for no moment any more."""
-        for moments in self.moments.values():
-            for key in keys & moments.keys():
-                del moments[key]
+    def discard(self, keys: AbstractSet[int]) -> None:
+        """Remove the due times of deliveries that were finished or parked."""
+        for due_times in self.due_times.values():
+            for key in keys & due_times.keys():
+                del due_times[key]
 
-    def next_due(self, endpoint_id: int, taken: AbstractSet[int]) -> datetime | None:
-        """Return a moment before which nothing else is due, given the keys of what is taken now."""
-        left = [at for key, at in self.moments.get(endpoint_id, {}).items() if key not in taken]
+    def next_due(self, endpoint_id: int, claimed_ids: AbstractSet[int]) -> datetime | None:
+        """Return a lower bound for the endpoint's next due time, ignoring the deliveries claimed now."""
+        remaining = [at for key, at in self.due_times.get(endpoint_id, {}).items() if key not in claimed_ids]
         first = min(
-            chain(left, [self.bounds[endpoint_id]] if endpoint_id in self.bounds else ()), default=None
+            chain(remaining, [self.bounds[endpoint_id]] if endpoint_id in self.bounds else ()), default=None
         )
-        # Seconds as floating point are exact to less than a microsecond.
+        # Subtract a microsecond to allow for floating-point rounding.
         return None if first is None else datetime.fromtimestamp(first, UTC) - timedelta(microseconds=1)
 
 
-def find_candidates(tx: Tx, sizes: Mapping[int, int], gates: Mapping[int, Gate], now: datetime) -> Candidates:
-    """Read deliveries, at most `sizes[endpoint]` of each priority, oldest first; end those that are too late.
+def find_candidates(
+    tx: Tx,
+    sizes: Mapping[int, int],
+    endpoints: Mapping[int, EndpointSnapshot],
+    now: datetime,
+    *,
+    scheduler: SchedulerState,
+) -> Candidates:
+    """Read at most `sizes[endpoint]` deliveries of each priority, oldest first.
 
-    That is all that is due at disabled and deleted endpoints.
+    Deliveries that can no longer be sent are finished. That includes all due deliveries of disabled and
+    deleted endpoints.
     """
-    found, late, lanes = Candidates(), list[_Late](), dict[Lane, None]()
+    candidates, unsendable, lanes = Candidates(), list[_Unsendable](), dict[Lane, None]()
     seconds = now.timestamp()
-    read: dict[tuple[int, int], int] = {}
-    rows = list(_rows(tx, sizes, gates, now)) if sizes else []
-    for row in chain(_shared(tx, rows, sizes, gates, now=now), rows):
-        delivery, place = _job(row, gates[row[1]]), (row[1], row[13])
-        if delivery.id in found.moments.get(delivery.endpoint_id, ()):
+    read_counts: dict[tuple[int, int], int] = {}
+    rows = list(map(_DeliveryRow._make, _read_earliest(tx, sizes, endpoints, now))) if sizes else []
+    for row in chain(_read_multi_tenant(tx, rows, sizes, endpoints, now=now, scheduler=scheduler), rows):
+        delivery, queue_key = (
+            _build_delivery(row, endpoints[row.endpoint_id]),
+            (row.endpoint_id, row.priority),
+        )
+        if delivery.id in candidates.due_times.get(delivery.endpoint_id, ()):
             continue
-        read[place] = read.get(place, 0) + 1
-        if read[place] > sizes[delivery.endpoint_id]:
-            found.bound(delivery.endpoint_id, row[14])
+        read_counts[queue_key] = read_counts.get(queue_key, 0) + 1
+        if read_counts[queue_key] > sizes[delivery.endpoint_id]:
+            candidates.add_bound(delivery.endpoint_id, row.due_at)
             continue
-        found.moments.setdefault(delivery.endpoint_id, {})[delivery.id] = row[14]
-        if row[14] > seconds:
+        candidates.due_times.setdefault(delivery.endpoint_id, {})[delivery.id] = row.due_at
+        if row.due_at > seconds:
             continue
-        if row[13] == ORDERED and gates[delivery.endpoint_id].enabled:
-            lanes[delivery.endpoint_id, delivery.lane or STRICT] = None
-        elif end := _end_of(delivery, gates[delivery.endpoint_id], seconds):
-            late.append((delivery, end))
+        if row.priority == ORDERED and endpoints[delivery.endpoint_id].enabled:
+            lanes[delivery.endpoint_id, delivery.lane or FIFO_LANE] = None
+        elif final_state := _get_final_state(delivery, endpoints[delivery.endpoint_id], seconds):
+            unsendable.append((delivery, final_state))
         else:
-            found.add((delivery,), row[13])
+            candidates.add((delivery,), row.priority)
     if lanes:
-        _add_chains(tx, found, list(lanes), gates, now=now, late=late)
-    for key in [key for key in found.by_endpoint if gates[key].gathers is not None]:
-        _repeat_together(tx, found, gates[key], now)
-    if late:
-        _end(tx, found, late, now)
-    return found
+        _add_ordered_groups(tx, candidates, list(lanes), endpoints, now=now, unsendable=unsendable)
+    for key in [key for key in candidates.by_endpoint if endpoints[key].atomic_batches]:
+        _restore_batch(tx, candidates, endpoints[key], now)
+    if unsendable:
+        _finish_unsendable(tx, candidates, unsendable, now)
+    return candidates
 
 
-def _repeat_together(tx: Tx, found: Candidates, gate: Gate, now: datetime) -> None:
-    """Where something is due that was in an object before, let nothing else be a candidate than all of that.
+def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, now: datetime) -> None:
+    """If a due delivery belongs to an earlier batch, make that whole batch the endpoint's only candidate.
 
-    Its answer may have been lost: written with others, the events would be in two objects.
+    The earlier write may have succeeded although its response was lost. Regrouping the events would then
+    store them twice.
     """
-    heads = [unit[0] for units in found.by_endpoint[gate.endpoint_id] for unit in units if unit[0].batch]
+    heads = [
+        group[0]
+        for groups in candidates.by_endpoint[endpoint.endpoint_id]
+        for group in groups
+        if group[0].batch
+    ]
     if not heads:
         return
-    oldest, moment = min(heads, key=lambda each: (each.due or 0.0, each.id)), tx.dialect.time(now)
+    oldest, timestamp = min(heads, key=lambda each: (each.due or 0.0, each.id)), tx.dialect.time(now)
     tx.execute(
-        _MEMBERS.format(columns=_columns(tx.dialect)), [moment, moment, gate.endpoint_id, oldest.batch]
+        _MEMBERS.format(columns=_get_columns_sql(tx.dialect)),
+        [timestamp, timestamp, endpoint.endpoint_id, oldest.batch],
     )
     members, blocked = list[ClaimedDelivery](), set[str | None]()
-    for row in tx.rows():
-        delivery, must_wait = _job(row, gate), row[-1]
+    for *columns, must_wait in tx.rows():
+        delivery = _build_delivery(_DeliveryRow._make(columns), endpoint)
         if must_wait and delivery.lane is not None:
             blocked.add(delivery.lane)
-        elif not (must_wait or delivery.lane in blocked or _end_of(delivery, gate, now.timestamp())):
+        elif not (
+            must_wait or delivery.lane in blocked or _get_final_state(delivery, endpoint, now.timestamp())
+        ):
             members.append(delivery)
-    del found.by_endpoint[gate.endpoint_id]
+    del candidates.by_endpoint[endpoint.endpoint_id]
     if members:
-        found.add(tuple(members), oldest.priority)
-    found.bound(gate.endpoint_id, now.timestamp())
+        candidates.add(tuple(members), oldest.priority)
+    candidates.add_bound(endpoint.endpoint_id, now.timestamp())
 
 
-def _end_of(delivery: ClaimedDelivery, gate: Gate, now: float) -> tuple[str, str] | None:
-    """Return the state and error with which a due delivery ends when no attempt can be made; else None."""
-    if not gate.enabled:
-        return DEAD_LETTERED, "endpoint_deleted" if gate.deleted else "endpoint_disabled"
-    if gate.wants_receipts and delivery.step > len(gate.policy.waits):
-        return EXHAUSTED, ""  # the last attempt has waited for its receipt in vain
+def _get_final_state(
+    delivery: ClaimedDelivery, endpoint: EndpointSnapshot, now: float
+) -> tuple[str, str] | None:
+    """Return the final state and error of a due delivery that cannot be attempted, or None if it can."""
+    if not endpoint.enabled:
+        return DEAD_LETTERED, "endpoint_deleted" if endpoint.deleted else "endpoint_disabled"
+    if endpoint.wants_receipts and delivery.step > len(endpoint.policy.waits):
+        return EXHAUSTED, ""  # No receipt arrived for the last attempt.
     state = end_before_attempt(
-        gate.policy,
+        endpoint.policy,
         started=delivery.started,
         held=delivery.held,
         expires=delivery.expires,
-        replay_until=delivery.occurred + gate.retention_days * DAY,
+        replay_until=delivery.occurred + endpoint.retention_days * SECONDS_PER_DAY,
         now=now,
     )
     # An empty error keeps the delivery's last one.
     return None if state is None else (state, "event_unavailable" if state == EXPIRED else "")
 
 
-def _add_chains(
+def _add_ordered_groups(
     tx: Tx,
-    found: Candidates,
+    candidates: Candidates,
     lanes: Sequence[Lane],
-    gates: Mapping[int, Gate],
+    endpoints: Mapping[int, EndpointSnapshot],
     *,
     now: datetime,
-    late: list[_Late],
+    unsendable: list[_Unsendable],
 ) -> None:
-    blocked: dict[Lane, Row] = {}
-    for lane, rows in _heads(tx, lanes, gates, now):
-        chain, blocker = _chain(rows, gates[lane[0]], now.timestamp(), late=late)
-        if chain:
-            found.add(chain, ORDERED)
+    blocked: dict[Lane, OrderedRow] = {}
+    for lane, rows in _read_group_heads(tx, lanes, endpoints, now):
+        endpoint_id, _ = lane
+        group, blocker = _take_sendable(rows, endpoints[endpoint_id], now.timestamp(), unsendable=unsendable)
+        if group:
+            candidates.add(group, ORDERED)
         elif blocker is not None:
             blocked[lane] = blocker
             if blocker.is_leased:
-                found.waiting.add(lane[0])
-    parked, more = park(tx, blocked, now)
-    found.forget(parked)
+                candidates.waiting.add(endpoint_id)
+    parked, more = park_blocked(tx, blocked, now)
+    candidates.discard(parked)
     for endpoint_id in more:
-        found.bound(endpoint_id, now.timestamp())
-    found.moved |= {endpoint_id for endpoint_id, _ in blocked} if parked else set()
+        candidates.add_bound(endpoint_id, now.timestamp())
+    candidates.poll_again |= {endpoint_id for endpoint_id, _ in blocked} if parked else set()
 
 
-def _heads(
-    tx: Tx, lanes: Sequence[Lane], gates: Mapping[int, Gate], now: datetime
-) -> Iterator[tuple[Lane, list[Row]]]:
-    """Yield the oldest rows of each lane: a chain of them, or enough for its lanes to fill an object."""
+def _read_group_heads(
+    tx: Tx, lanes: Sequence[Lane], endpoints: Mapping[int, EndpointSnapshot], now: datetime
+) -> Iterator[tuple[Lane, list[OrderedRow]]]:
+    """Yield the oldest rows of each ordering group: enough for a send group, or to fill an atomic batch."""
     counts, by_depth = Counter(key for key, _ in lanes), dict[int, list[Lane]]()
     for lane in lanes:
-        gate = gates[lane[0]]
-        depth = CHAIN if gate.gathers is None else max(CHAIN, ceil(gate.together / counts[lane[0]]))
+        endpoint_id, _ = lane
+        endpoint = endpoints[endpoint_id]
+        depth = MAX_GROUP_SIZE
+        if endpoint.atomic_batches:
+            depth = max(depth, ceil(endpoint.max_batch_size / counts[endpoint_id]))
         by_depth.setdefault(depth, []).append(lane)
-    for depth, some in by_depth.items():
-        yield from read_heads(tx, some, _columns(tx.dialect), now, most=depth).items()
+    for depth, same_depth in by_depth.items():
+        yield from read_heads(tx, same_depth, _get_columns_sql(tx.dialect), now, limit=depth).items()
 
 
-def _chain(rows: Sequence[Row], gate: Gate, now: float, *, late: list[_Late]) -> tuple[Unit, Row | None]:
-    """Return what may go of a lane now, one after another, and the row that the rest waits for."""
-    chain: list[ClaimedDelivery] = []
+def _take_sendable(
+    rows: Sequence[OrderedRow], endpoint: EndpointSnapshot, now: float, *, unsendable: list[_Unsendable]
+) -> tuple[SendGroup, OrderedRow | None]:
+    """Return the deliveries of an ordering group that can be sent now, and the row that blocks the rest."""
+    sendable: list[ClaimedDelivery] = []
     for row in rows:
         if row.is_later or row.is_leased:
-            return tuple(chain), row
-        delivery = _job(row.columns, gate)
-        if end := _end_of(delivery, gate, now):
-            late.append((delivery, end))
+            return tuple(sendable), row
+        delivery = _build_delivery(_DeliveryRow._make(row.columns), endpoint)
+        if final_state := _get_final_state(delivery, endpoint, now):
+            unsendable.append((delivery, final_state))
         else:
-            chain.append(delivery)
-            if gate.wants_receipts:  # the next one waits until the receiver has signed for this one
+            sendable.append(delivery)
+            if endpoint.wants_receipts:  # The next delivery waits for this one's receipt.
                 break
-    return tuple(chain), None
+    return tuple(sendable), None
 
 
-def _columns(dialect: Dialect) -> str:
+def _get_columns_sql(dialect: Dialect) -> str:
     return _COLUMNS.format(
         occurred=dialect.epoch("occurred_at"),
         created=dialect.epoch("created_at"),
@@ -240,122 +295,148 @@ def _columns(dialect: Dialect) -> str:
     )
 
 
-def _rows(
-    tx: Tx, sizes: Mapping[int, int], gates: Mapping[int, Gate], now: datetime
+def _read_earliest(
+    tx: Tx, sizes: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
 ) -> Iterator[tuple[Any, ...]]:
-    """Yield the first free deliveries of each priority, due or not, and one more."""
-    columns, time = _columns(tx.dialect), tx.dialect.time
-    # What a worker that died had claimed is due since earlier than anything else.
-    since = {key: EPOCH if gates[key].has_lapsed else gates[key].state.due_at or now for key in sizes}
+    """Yield the earliest unclaimed deliveries of each priority, due or not.
+
+    One extra row shows whether there are more.
+    """
+    columns, time = _get_columns_sql(tx.dialect), tx.dialect.time
+    # The deliveries of an expired claim can be due earlier than the state row's `due_at`.
+    since = {
+        key: EPOCH if endpoints[key].has_expired_claim else endpoints[key].state.due_at or now
+        for key in sizes
+    }
     if tx.dialect.at_once:
-        asked = (
+        arrays = (
             literal("bigint", sizes),
             literal("timestamptz", since.values()),
             literal("int", [size + 1 for size in sizes.values()]),
         )
-        tx.execute(_LATERAL.format(columns=columns, free=_FREE), [*asked, now])
+        tx.execute(_LATERAL.format(columns=columns, free=_UNCLAIMED), [*arrays, now])
         yield from tx.rows()
         return
     for key, size in sizes.items():
         for priority in (0, 1, 2, ORDERED):
             values = [key, priority, time(since[key]), time(now), size + 1]
-            tx.execute(_ONE.format(columns=columns, free=_FREE), values)
+            tx.execute(_BY_PRIORITY.format(columns=columns, free=_UNCLAIMED), values)
             yield from tx.rows()
 
 
-def _shared(
-    tx: Tx, rows: Sequence[Any], sizes: Mapping[int, int], gates: Mapping[int, Gate], *, now: datetime
-) -> Iterator[tuple[Any, ...]]:
-    """Yield rows to look at before these, at endpoints that tenants share and where more is due than can go.
+def _read_multi_tenant(
+    tx: Tx,
+    rows: Sequence[_DeliveryRow],
+    sizes: Mapping[int, int],
+    endpoints: Mapping[int, EndpointSnapshot],
+    *,
+    now: datetime,
+    scheduler: SchedulerState,
+) -> Iterator[_DeliveryRow]:
+    """Yield rows that take precedence over `rows` at multi-tenant endpoints with a backlog.
 
-    Else a flood of one tenant would delay all others'.
+    They are chosen round-robin by tenant, so that a burst from one tenant does not delay the others.
     """
-    shared, seconds = {key for key in sizes if gates[key].is_shared}, now.timestamp()
-    due = Counter((row[1], row[13]) for row in rows if row[1] in shared and row[14] <= seconds)
-    for place, count in due.items():
-        # Of those that only a probe may leave for, one is wanted.
-        size = 1 if gates[place[0]].admission(now) == "probe" else sizes[place[0]]
+    shared, seconds = {key for key in sizes if endpoints[key].is_shared}, now.timestamp()
+    due = Counter(
+        (row.endpoint_id, row.priority) for row in rows if row.endpoint_id in shared and row.due_at <= seconds
+    )
+    for (endpoint_id, priority), count in due.items():
+        # One row is enough if the circuit breaker allows only a probe.
+        size = 1 if endpoints[endpoint_id].admission(now) == "probe" else sizes[endpoint_id]
         if count > size:
-            yield from _in_turn(tx, place, size, now)
+            yield from _read_round_robin(
+                tx, (endpoint_id, priority), size, now, cursors=scheduler.tenant_cursors
+            )
 
 
-def _in_turn(tx: Tx, place: tuple[int, int], size: int, now: datetime) -> list[tuple[Any, ...]]:
-    """Read due deliveries of the tenants whose turn it is; after each round the oldest go first once."""
-    if place not in _turns:
-        _turns[place] = -1
+def _read_round_robin(
+    tx: Tx, queue_key: tuple[int, int], size: int, now: datetime, *, cursors: dict[tuple[int, int], int]
+) -> list[_DeliveryRow]:
+    """Read the due deliveries of the next tenants.
+
+    After each full round, one lease takes the oldest instead.
+    """
+    if queue_key not in cursors:
+        cursors[queue_key] = -1
         return []
-    moment = tx.dialect.time(now)
-    statement = _IN_TURN.format(columns=_columns(tx.dialect), free=_FREE)
-    tx.execute(statement, [*place, _turns.pop(place), moment, moment, size])
+    timestamp = tx.dialect.time(now)
+    statement = _ROUND_ROBIN.format(columns=_get_columns_sql(tx.dialect), free=_UNCLAIMED)
+    tx.execute(statement, [*queue_key, cursors.pop(queue_key), timestamp, timestamp, size])
     rows = tx.rows()
     if len(rows) == size:
-        _turns[place] = rows[-1][-1]
-    return rows
+        *_, last_turn = rows[-1]
+        cursors[queue_key] = last_turn
+    return [_DeliveryRow._make(columns) for *columns, _turn in rows]
 
 
-def _job(row: tuple[Any, ...], gate: Gate) -> ClaimedDelivery:
+def _build_delivery(row: _DeliveryRow, endpoint: EndpointSnapshot) -> ClaimedDelivery:
     return ClaimedDelivery(
-        id=row[0],
-        endpoint_id=row[1],
-        event_id=row[2],
-        attempts=row[3],
-        step=row[4],
-        deferrals=row[5],
-        # A token that is still there belongs to a worker that never came back.
-        lapses=row[6] + bool(row[11]),
-        occurred=row[7],
-        created=row[8],
-        started=row[9],
-        expires=row[10],
-        generation=gate.state.generation,
-        priority=row[13],
-        lane=row[12],
-        held=gate.held_since(row[9]),
-        due=row[14],
-        dead_letter=row[15],
-        batch=row[16],
+        id=row.id,
+        endpoint_id=row.endpoint_id,
+        event_id=row.event_id,
+        attempts=row.attempts,
+        step=row.step,
+        deferrals=row.deferrals,
+        # A remaining token means that the previous lease expired.
+        lapses=row.lapses + bool(row.has_lease_token),
+        occurred=row.occurred_at,
+        created=row.created_at,
+        started=row.started_at,
+        expires=row.expires_at,
+        generation=endpoint.state.generation,
+        priority=row.priority,
+        lane=row.lane,
+        held=endpoint.held_since(row.started_at),
+        due=row.due_at,
+        dead_letter=row.dead_letter,
+        batch=row.batch,
     )
 
 
-def _end(tx: Tx, found: Candidates, late: Sequence[_Late], now: datetime) -> None:
-    """End deliveries without a request. What waited behind them in their lanes is due now."""
-    groups: dict[tuple[str, str], list[int]] = {}
+def _finish_unsendable(
+    tx: Tx, candidates: Candidates, unsendable: Sequence[_Unsendable], now: datetime
+) -> None:
+    """Finish deliveries without a request, and make the next ones in their ordering groups due."""
+    ids_by_state: dict[tuple[str, str], list[int]] = {}
     lanes = set()
-    for delivery, end in late:
-        groups.setdefault(end, []).append(delivery.id)
+    for delivery, final_state in unsendable:
+        ids_by_state.setdefault(final_state, []).append(delivery.id)
         if delivery.lane is not None:
             lanes.add((delivery.endpoint_id, delivery.lane))
-            found.bound(delivery.endpoint_id, now.timestamp())
-    if waited := [key for (state, _), ids in groups.items() if state == EXHAUSTED for key in ids]:
-        condition, values = tx.dialect.among("delivery_id", waited)
+            candidates.add_bound(delivery.endpoint_id, now.timestamp())
+    if exhausted_ids := [
+        key for (state, _), ids in ids_by_state.items() if state == EXHAUSTED for key in ids
+    ]:
+        condition, values = tx.dialect.among("delivery_id", exhausted_ids)
         tx.execute(
             f"""UPDATE webhooks_app_attempt SET status = 'dead'
             WHERE {condition} AND status = 'awaiting_receipt'""",
             values,
         )
-    for (state, error), ids in groups.items():
-        most = ENDS_AT_ONCE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
-        ended, letters_for = end_unsent(tx, ids, now, state=state, error=error, at_once=most)
-        found.ended += ended
-        found.moved |= letters_for
-        for key in letters_for:
-            found.bound(key, now.timestamp())
-    found.forget({delivery.id for delivery, _ in late})
-    found.moved |= {delivery.endpoint_id for delivery, _ in late}
+    for (state, error), ids in ids_by_state.items():
+        promote_limit = MAX_FINISHED_PER_LEASE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
+        ended, notified_ids = end_unsent(tx, ids, now, state=state, error=error, promote_limit=promote_limit)
+        candidates.ended += ended
+        candidates.poll_again |= notified_ids
+        for key in notified_ids:
+            candidates.add_bound(key, now.timestamp())
+    candidates.discard({delivery.id for delivery, _ in unsendable})
+    candidates.poll_again |= {delivery.endpoint_id for delivery, _ in unsendable}
 
 
 def claim_one(
-    tx: Tx, delivery_id: int, gate: Gate, *, token: UUID, until: datetime, now: datetime
+    tx: Tx, delivery_id: int, endpoint: EndpointSnapshot, *, token: UUID, until: datetime, now: datetime
 ) -> ClaimedDelivery | None:
-    """Claim one delivery, open or ended, for an attempt beside its schedule; None while it is being sent.
+    """Claim a pending or finished delivery for a manual attempt. Return None if it is in flight.
 
-    Only an open one comes due: its claim could lapse.
+    A pending delivery gets a due time, so that workers find it if this claim expires.
     """
     time = tx.dialect.time
     tx.execute(
-        f"""SELECT {_columns(tx.dialect)}, state FROM webhooks_app_delivery
+        f"""SELECT {_get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
         WHERE id = %s AND endpoint_id = %s AND (lease_until IS NULL OR lease_until < %s)""",
-        [delivery_id, gate.endpoint_id, time(now)],
+        [delivery_id, endpoint.endpoint_id, time(now)],
     )
     row = tx.row()
     if row is None:
@@ -365,4 +446,5 @@ def claim_one(
         due_at = CASE WHEN state = 'pending' THEN COALESCE(due_at, %s) END WHERE id = %s""",
         [tx.dialect.uuid(token), time(until), time(now), delivery_id],
     )
-    return replace(_job(row, gate), trigger="manual", state=row[17])
+    *columns, state = row
+    return replace(_build_delivery(_DeliveryRow._make(columns), endpoint), trigger="manual", state=state)

@@ -1,4 +1,4 @@
-"""What a lease takes of the candidates: shares of the priorities, turns of the endpoints, senders, tokens."""
+"""Choose the candidates to claim, fairly across priorities and endpoints, within capacity and rate limits."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -7,251 +7,302 @@ from itertools import chain, cycle, islice
 from typing import TypeVar
 
 from ...models import Delivery
-from ..admission import BATCH, BATCH_IN_ALL, Gate, Room
+from ..admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
 from ..limits import Buckets
-from ..work import LONGEST_UNIT, Unit
-from .candidates import ENDS_AT_ONCE, Candidates
-from .objects import gathered, is_gathering
-from .probes import ping
+from ..work import MAX_GROUP_SECONDS, SendGroup
+from .candidates import MAX_FINISHED_PER_LEASE, Candidates
+from .objects import build_batch, is_buffering
+from .probes import build_ping
 
 BULK = int(Delivery.Priority.BULK)
-ALONE_FROM = 2
-# Of events that went to a broker together when their workers died, such a part goes next.
-FEWER = 8
-# Seconds between two lots of bulk work of an endpoint, beside live work.
-BULK_REST = 0.05
-# How many deliveries to read where only probes may leave, so that expired ones still end.
-PROBE_DEPTH = 100
+ISOLATE_AFTER_LAPSES = 2
+# If workers died repeatedly while sending a batch, the next batch is smaller by this factor.
+SUSPECT_BATCH_DIVISOR = 8
+# The delay between an endpoint's bulk leases while the worker also has live traffic.
+BULK_DELAY_SECONDS = 0.05
+# How many deliveries to read when only probes are allowed, so that expired deliveries are still finished.
+PROBE_READ_LIMIT = 100
 
 
 @dataclass(slots=True)
 class Choice:
-    """The units of a lease, and the seconds until endpoints that lack a token or do bulk work go on."""
+    """The chosen send groups, and the delay in seconds for each rate-limited or throttled endpoint."""
 
-    units: list[Unit] = field(default_factory=list)
+    groups: list[SendGroup] = field(default_factory=list)
     waits: dict[int, float] = field(default_factory=dict)
 
 
-def depths(gates: Sequence[Gate], now: datetime, room: Room) -> dict[int, int]:
-    """Return how many deliveries of each priority to read: what gates and senders allow, or what ends."""
-    ending = sum(not gate.enabled for gate in gates)
-    size, most = min(probe_size(len(gates)), max(1, room.senders)), max(4, BATCH_IN_ALL // max(1, len(gates)))
-    found = {}
-    for gate in gates:
-        if not gate.enabled:
-            found[gate.endpoint_id] = max(1, ENDS_AT_ONCE // ending)
-        elif gate.is_open(now) and gate.admission(now) == "probe":
-            found[gate.endpoint_id] = PROBE_DEPTH if gate.gathers is None else gate.together
-        elif gate.is_open(now) and gate.free and gate.gathers is not None:
-            if room.has_one_for(gate) and not is_gathering(gate, now):
-                found[gate.endpoint_id] = gate.together
-        elif gate.is_open(now) and gate.free:
-            found[gate.endpoint_id] = min(min(gate.free, size) * gate.series, most)
-    return found
+def get_read_limits(
+    endpoints: Sequence[EndpointSnapshot], now: datetime, capacity: Capacity
+) -> dict[int, int]:
+    """Return how many deliveries of each priority to read for each endpoint, to send or to finish them."""
+    disabled_count = sum(not endpoint.enabled for endpoint in endpoints)
+    size, limit = (
+        min(get_endpoint_read_limit(len(endpoints)), max(1, capacity.slots)),
+        max(4, MAX_LEASE_SIZE // max(1, len(endpoints))),
+    )
+    sizes = {}
+    for endpoint in endpoints:
+        if not endpoint.enabled:
+            sizes[endpoint.endpoint_id] = max(1, MAX_FINISHED_PER_LEASE // disabled_count)
+        elif endpoint.is_open(now) and endpoint.admission(now) == "probe":
+            sizes[endpoint.endpoint_id] = (
+                endpoint.max_batch_size if endpoint.atomic_batches else PROBE_READ_LIMIT
+            )
+        elif endpoint.is_open(now) and endpoint.free_slots and endpoint.atomic_batches:
+            if capacity.has_slot_for(endpoint) and not is_buffering(endpoint, now):
+                sizes[endpoint.endpoint_id] = endpoint.max_batch_size
+        elif endpoint.is_open(now) and endpoint.free_slots:
+            sizes[endpoint.endpoint_id] = min(
+                min(endpoint.free_slots, size) * endpoint.deliveries_per_slot, limit
+            )
+    return sizes
 
 
-def choose(
-    found: Candidates, gates: Sequence[Gate], buckets: Buckets, *, room: Room, now: datetime, turn: float
+def choose_groups(
+    candidates: Candidates,
+    endpoints: Sequence[EndpointSnapshot],
+    buckets: Buckets,
+    *,
+    capacity: Capacity,
+    now: datetime,
+    offset: float,
 ) -> Choice:
-    """Choose among the candidates; `turn` in [0, 1) says who gets the places that shares divide."""
-    by_id = {gate.endpoint_id: gate for gate in gates}
-    probing = {gate.endpoint_id for gate in gates if gate.is_open(now) and gate.admission(now) == "probe"}
-    choice, queues = Choice(), list[list[Unit]]()
-    for key, by_priority in found.by_endpoint.items():
-        gate = by_id[key]
-        if gate.gathers is not None:
-            together, wait = gathered(gate, by_priority, now)
+    """Choose the send groups to claim.
+
+    `offset` is a random number in [0, 1) that sets where round-robin starts.
+    """
+    by_id = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
+    probing = {
+        endpoint.endpoint_id
+        for endpoint in endpoints
+        if endpoint.is_open(now) and endpoint.admission(now) == "probe"
+    }
+    choice, queues = Choice(), list[list[SendGroup]]()
+    for key, by_priority in candidates.by_endpoint.items():
+        endpoint = by_id[key]
+        if endpoint.atomic_batches:
+            batch, wait = build_batch(endpoint, by_priority, now)
             if wait > 0 and key not in probing:
                 choice.waits[key] = wait
             else:
-                queues.append([together])
+                queues.append([batch])
         elif key in probing:
-            queues.append(_probes(gate, by_priority, turn))
+            queues.append(_choose_probes(endpoint, by_priority, offset))
         else:
-            queues.append(_of_all_priorities(choice, gate, by_priority, room=room, turn=turn))
-    queues += [[ping(by_id[key])] for key in probing - found.by_endpoint.keys() - found.waiting]
+            queues.append(_fill_slots(choice, endpoint, by_priority, capacity=capacity, offset=offset))
+    queues += [
+        [build_ping(by_id[key])] for key in probing - candidates.by_endpoint.keys() - candidates.waiting
+    ]
     if buckets:
-        # Else the last tokens of a shared bucket would go to the same endpoints each time.
-        first = int(turn * len(queues))
+        # Rotate the queues, so that a shared bucket's last tokens do not always go to the same endpoints.
+        first = int(offset * len(queues))
         queues = queues[first:] + queues[:first]
-    wanted = list(_cut(take_turns(queues, sum(map(len, queues))), by_id, probing))
-    _fit(choice, wanted, by_id, buckets, room=room, turn=turn)
-    if alone := _suspects([unit for unit in choice.units if by_id[unit[0].endpoint_id].together == 1]):
-        for unit in choice.units:
-            if unit is not alone[0]:
-                buckets.put_back(unit[0].endpoint_id, _weight(unit, by_id[unit[0].endpoint_id]))
-        choice.units = alone[:1]
+    wanted = list(_shorten_groups(pick_round_robin(queues, sum(map(len, queues))), by_id, probing))
+    _apply_limits(choice, wanted, by_id, buckets, capacity=capacity, offset=offset)
+    if suspects := _find_suspects(
+        [group for group in choice.groups if by_id[group[0].endpoint_id].max_batch_size == 1]
+    ):
+        for group in choice.groups:
+            if group is not suspects[0]:
+                buckets.refund(group[0].endpoint_id, by_id[group[0].endpoint_id].count_requests(len(group)))
+        choice.groups = suspects[:1]
     return choice
 
 
-def _of_all_priorities(
-    choice: Choice, gate: Gate, by_priority: list[list[Unit]], *, room: Room, turn: float
-) -> list[Unit]:
-    """Return what an endpoint has places for, each priority with its share."""
-    if len(by_priority[BULK]) > room.bulk:
-        del by_priority[BULK][room.bulk :]
-        choice.waits[gate.endpoint_id] = BULK_REST
+def _fill_slots(
+    choice: Choice,
+    endpoint: EndpointSnapshot,
+    by_priority: list[list[SendGroup]],
+    *,
+    capacity: Capacity,
+    offset: float,
+) -> list[SendGroup]:
+    """Fill the endpoint's free slots, giving each priority its share."""
+    if len(by_priority[BULK]) > capacity.bulk:
+        del by_priority[BULK][capacity.bulk :]
+        choice.waits[endpoint.endpoint_id] = BULK_DELAY_SECONDS
     live, retries, bulk, ordered = by_priority
-    if gate.together > 1:
-        unit = _joined(gate, share(gate.together, [live, retries, bulk], turn), ordered, turn)
-        return [unit] if unit else []
-    live = _in_series(live, min(gate.free, BATCH))
-    return share(gate.free, [_live(live, ordered, turn), retries, bulk], turn)
+    if endpoint.max_batch_size > 1:
+        group = _build_broker_batch(
+            endpoint,
+            pick_by_priority(endpoint.max_batch_size, [live, retries, bulk], offset),
+            ordered,
+            offset,
+        )
+        return [group] if group else []
+    live = _merge_groups(live, min(endpoint.free_slots, MAX_REQUESTS_PER_ENDPOINT))
+    return pick_by_priority(
+        endpoint.free_slots, [_interleave_live(live, ordered, offset), retries, bulk], offset
+    )
 
 
-def _joined(gate: Gate, free: Sequence[Unit], ordered: Sequence[Unit], turn: float) -> Unit:
-    """Join everything for a broker: one request takes many, but those of a lane go one after another."""
-    lanes = [[(delivery,) for delivery in unit[: _in_time(gate)]] for unit in ordered]
-    both = _live(free, take_turns(lanes, sum(map(len, lanes))), turn)
-    return tuple(chain.from_iterable(both[: gate.together]))
+def _build_broker_batch(
+    endpoint: EndpointSnapshot, unordered: Sequence[SendGroup], ordered: Sequence[SendGroup], offset: float
+) -> SendGroup:
+    """Combine the candidates into one batch for a broker. Each ordering group is still sent in sequence."""
+    lanes = [[(delivery,) for delivery in group[: _get_sequence_limit(endpoint)]] for group in ordered]
+    both = _interleave_live(unordered, pick_round_robin(lanes, sum(map(len, lanes))), offset)
+    return tuple(chain.from_iterable(both[: endpoint.max_batch_size]))
 
 
-def _in_series(units: Sequence[Unit], places: int) -> list[Unit]:
-    """Join what is more than an endpoint has places for: each sends several."""
-    if len(units) <= places:
-        return list(units)
-    return [tuple(chain.from_iterable(units[place::places])) for place in range(places)]
+def _merge_groups(groups: Sequence[SendGroup], slots: int) -> list[SendGroup]:
+    """Merge the send groups into at most `slots` groups, each of which is sent in sequence."""
+    if len(groups) <= slots:
+        return list(groups)
+    return [tuple(chain.from_iterable(groups[index::slots])) for index in range(slots)]
 
 
-def _live(free: Sequence[Unit], ordered: Sequence[Unit], turn: float) -> list[Unit]:
-    """Let chains and what has no order take turns, either being first: who has much of one stops no other."""
-    is_free_first = turn * len(ROUND) % 1 < 0.5  # whichever place `share` begins with
-    return take_turns([free, ordered] if is_free_first else [ordered, free], len(free) + len(ordered))
+def _interleave_live(
+    unordered: Sequence[SendGroup], ordered: Sequence[SendGroup], offset: float
+) -> list[SendGroup]:
+    """Alternate ordered and unordered groups, starting with either, so that neither starves the other."""
+    unordered_first = (
+        offset * len(PRIORITY_PATTERN) % 1 < 0.5
+    )  # This is independent of the priority that goes first.
+    return pick_round_robin(
+        [unordered, ordered] if unordered_first else [ordered, unordered], len(unordered) + len(ordered)
+    )
 
 
-def _probes(gate: Gate, by_priority: Sequence[Sequence[Unit]], turn: float) -> list[Unit]:
-    """Pick the candidates to probe a breaker with: those that have been due for longest.
+def _choose_probes(
+    endpoint: EndpointSnapshot, by_priority: Sequence[Sequence[SendGroup]], offset: float
+) -> list[SendGroup]:
+    """Choose the candidates that probe the circuit breaker, normally those that have been due longest.
 
-    Where tenants share an endpoint, that of the tenant whose turn it is: another may have sent what the
-    receiver never takes.
+    A multi-tenant endpoint rotates among tenants, because the receiver may always reject one tenant's events.
     """
-    if gate.is_shared:
-        first = int(turn * len(by_priority))
-        return take_turns([*by_priority[first:], *by_priority[:first]], _most_probes(gate))
-    units = sorted(chain.from_iterable(by_priority), key=lambda unit: (unit[0].due or 0.0, unit[0].id))
-    return units[: _most_probes(gate)]
+    if endpoint.is_shared:
+        first = int(offset * len(by_priority))
+        return pick_round_robin([*by_priority[first:], *by_priority[:first]], _get_probe_limit(endpoint))
+    groups = sorted(chain.from_iterable(by_priority), key=lambda group: (group[0].due or 0.0, group[0].id))
+    return groups[: _get_probe_limit(endpoint)]
 
 
-def _most_probes(gate: Gate) -> int:
-    most = gate.policy.breaker.probes if gate.policy.breaker else 1
-    # A window may have shrunk to what is still under way; the endpoint's own limit stands.
-    return min(max(1, gate.free), gate.max_in_flight - gate.in_flight, most)
+def _get_probe_limit(endpoint: EndpointSnapshot) -> int:
+    limit = endpoint.policy.breaker.probes if endpoint.policy.breaker else 1
+    # Allow a probe even if the adaptive concurrency limit is reached, but never exceed `max_in_flight`.
+    return min(max(1, endpoint.free_slots), endpoint.max_in_flight - endpoint.in_flight, limit)
 
 
-def _cut(units: Sequence[Unit], gates: Mapping[int, Gate], probing: Collection[int]) -> Iterator[Unit]:
-    """Shorten chains: all lanes get a turn, a probe is one request, and who killed workers goes alone.
+def _shorten_groups(
+    groups: Sequence[SendGroup], endpoints: Mapping[int, EndpointSnapshot], probing: Collection[int]
+) -> Iterator[SendGroup]:
+    """Shorten the send groups so that all of them fit into the lease.
 
-    An object stays whole, for its parts would be other objects.
+    A probe is a single request, and a delivery suspected of crashing workers is isolated. An atomic batch is
+    never split, because its parts would be stored as different batches.
     """
-    size = _level([_weight(unit, gates[unit[0].endpoint_id]) for unit in units], BATCH_IN_ALL)
-    for unit in units:
-        gate = gates[unit[0].endpoint_id]
-        if gate.endpoint_id in probing:
-            probe = unit[:1] if gate.gathers is None else unit
+    size = _get_fair_size(
+        [endpoints[group[0].endpoint_id].count_requests(len(group)) for group in groups], MAX_LEASE_SIZE
+    )
+    for group in groups:
+        endpoint = endpoints[group[0].endpoint_id]
+        if endpoint.endpoint_id in probing:
+            probe = group if endpoint.atomic_batches else group[:1]
             for delivery in probe:
                 delivery.trigger = "probe"
             yield probe
-        elif len(unit) > 1 and gate.gathers is None:
-            most = min(size, _in_time(gate)) if gate.together == 1 else size
+        elif len(group) > 1 and not endpoint.atomic_batches:
+            limit = min(size, _get_sequence_limit(endpoint)) if endpoint.max_batch_size == 1 else size
             suspect = next(
-                (place for place, delivery in enumerate(unit) if delivery.lapses >= ALONE_FROM), most
+                (index for index, delivery in enumerate(group) if delivery.lapses >= ISOLATE_AFTER_LAPSES),
+                limit,
             )
-            if gate.together > 1 and unit[0].lapses == ALONE_FROM:
-                suspect = gate.together // FEWER  # one of very many: each alone would take very many leases
-            yield unit[: max(1, min(most, suspect))]
+            if endpoint.max_batch_size > 1 and group[0].lapses == ISOLATE_AFTER_LAPSES:
+                # Isolating each event of a large batch would take too many leases.
+                suspect = endpoint.max_batch_size // SUSPECT_BATCH_DIVISOR
+            yield group[: max(1, min(limit, suspect))]
         else:
-            yield unit
+            yield group
 
 
-def _weight(unit: Unit, gate: Gate) -> int:
-    """Return how many requests a unit is, for limits: an object is one, however many events it has."""
-    return len(unit) if gate.gathers is None else 1
-
-
-def _level(sizes: Sequence[int], total: int) -> int:
-    """Return how much each may have of a total: what small ones leave is for the large ones."""
-    left = len(sizes)
+def _get_fair_size(sizes: Sequence[int], total: int) -> int:
+    """Return the size limit that divides `total` fairly. Large groups get what small groups do not need."""
+    remaining = len(sizes)
     for size in sorted(sizes):
-        if size * left >= total:
-            return max(1, total // left)
-        total, left = total - size, left - 1
+        if size * remaining >= total:
+            return max(1, total // remaining)
+        total, remaining = total - size, remaining - 1
     return max(sizes, default=1)
 
 
-def _in_time(gate: Gate) -> int:
-    """Return how many requests an endpoint answers one after another before a unit's time is over."""
-    return 1 + int(1000 * LONGEST_UNIT / (gate.state.latency_ms or 1))
+def _get_sequence_limit(endpoint: EndpointSnapshot) -> int:
+    """Estimate how many sequential requests the endpoint can handle within a send group's time limit."""
+    return 1 + int(1000 * MAX_GROUP_SECONDS / (endpoint.state.latency_ms or 1))
 
 
-def _fit(
+def _apply_limits(
     choice: Choice,
-    wanted: Sequence[Unit],
-    gates: Mapping[int, Gate],
+    wanted: Sequence[SendGroup],
+    endpoints: Mapping[int, EndpointSnapshot],
     buckets: Buckets,
     *,
-    room: Room,
-    turn: float,
+    capacity: Capacity,
+    offset: float,
 ) -> None:
-    """Take what this process has senders for; unknown and slow endpoints, and each owner, get only a part."""
-    left, bulk, room = BATCH_IN_ALL, room.bulk, room.copy()
-    dry: set[int] = set()
-    for unit in wanted:
-        key = unit[0].endpoint_id
-        if left <= 0 or key in dry or not room.has_one_for(gates[key]):
+    """Add the groups that fit the process's capacity, its limits per owner and for slow endpoints, and the
+    rate limits.
+    """
+    remaining, bulk, capacity = MAX_LEASE_SIZE, capacity.bulk, capacity.copy()
+    rate_limited: set[int] = set()
+    for group in wanted:
+        key = group[0].endpoint_id
+        if remaining <= 0 or key in rate_limited or not capacity.has_slot_for(endpoints[key]):
             continue
-        is_bulk = unit[0].priority == BULK and unit[0].trigger != "probe"
+        is_bulk = group[0].priority == BULK and group[0].trigger != "probe"
         if is_bulk and bulk <= 0:
-            choice.waits.setdefault(key, BULK_REST)
+            choice.waits.setdefault(key, BULK_DELAY_SECONDS)
             continue
-        asked = unit if gates[key].gathers is not None else unit[:left]
-        weight = _weight(asked, gates[key])
+        requested = group if endpoints[key].atomic_batches else group[:remaining]
+        weight = endpoints[key].count_requests(len(requested))
         tokens = buckets.take(key, weight) if buckets else weight
-        taken = asked if tokens == weight else asked[:tokens]
+        granted = requested if tokens == weight else requested[:tokens]
         if tokens < weight:
-            # Who lacks a token waits for the next.
-            dry.add(key)
-            choice.waits[key] = buckets.wait(key, turn)
-        if taken:
-            choice.units.append(taken)
-            left -= tokens
-            room.lend(gates[key])
+            # The endpoint waits until its buckets have tokens again.
+            rate_limited.add(key)
+            choice.waits[key] = buckets.wait(key, offset)
+        if granted:
+            choice.groups.append(granted)
+            remaining -= tokens
+            capacity.acquire(endpoints[key])
             bulk -= is_bulk
 
 
-def _suspects(units: Sequence[Unit]) -> list[Unit]:
-    """Return the units to send alone, one at a time: their workers died more than once."""
-    found = [unit for unit in units if unit[0].lapses >= ALONE_FROM]
-    return found if len(units) > 1 else []
+def _find_suspects(groups: Sequence[SendGroup]) -> list[SendGroup]:
+    """Return the groups that need a lease of their own, because their workers died more than once."""
+    candidates = [group for group in groups if group[0].lapses >= ISOLATE_AFTER_LAPSES]
+    return candidates if len(groups) > 1 else []
 
 
 T = TypeVar("T")
-# Live work may take 70 % of a grant, retries are sure of 20 %, bulk of 10 %; unused places pass on. They are
-# spread, so that a pick cut short by rate limits keeps the shares.
-ROUND = (0, 0, 1, 0, 0, 2, 0, 1, 0, 0)
+# Live deliveries get 70% of the slots, retries 20% and bulk deliveries 10%. Unused slots go to the other
+# priorities. The pattern is interleaved, so that the shares still hold if a rate limit truncates it.
+PRIORITY_PATTERN = (0, 0, 1, 0, 0, 2, 0, 1, 0, 0)
 
 
-def probe_size(endpoints: int) -> int:
-    """Return how many deliveries of one endpoint a lease looks at, when it looks at so many endpoints."""
-    return min(BATCH, max(4, BATCH_IN_ALL // max(1, endpoints)))
+def get_endpoint_read_limit(endpoint_count: int) -> int:
+    """Return how many deliveries to read per endpoint when a lease covers `endpoint_count` endpoints."""
+    return min(MAX_REQUESTS_PER_ENDPOINT, max(4, MAX_LEASE_SIZE // max(1, endpoint_count)))
 
 
-def share(size: int, by_priority: Sequence[Sequence[T]], turn: float) -> list[T]:
-    """Pick at most `size` of the candidates (live, retry, bulk), each priority sure of its share.
+def pick_by_priority(size: int, by_priority: Sequence[Sequence[T]], offset: float) -> list[T]:
+    """Pick at most `size` candidates from the live, retry and bulk lists, giving each its share.
 
-    `turn` in [0, 1) says who gets the places that shares divide: taken at random, even those of an endpoint
-    with a single place go round. Who takes only the first few of what is picked keeps the shares too.
+    `offset` in [0, 1) sets the start in the priority pattern. A random value makes the shares hold over time
+    even for an endpoint with one slot. They also hold for any prefix of the result.
     """
     if sum(map(bool, by_priority)) <= 1:
         return [item for items in by_priority for item in items[:size]]
     queues = [iter(items) for items in by_priority]
-    first = int(turn * len(ROUND))
-    places = cycle((*ROUND[first:], *ROUND[:first]))
-    drawn = chain.from_iterable(islice(queues[priority], 1) for priority in places)
+    first = int(offset * len(PRIORITY_PATTERN))
+    priorities = cycle((*PRIORITY_PATTERN[first:], *PRIORITY_PATTERN[:first]))
+    drawn = chain.from_iterable(islice(queues[priority], 1) for priority in priorities)
     return list(islice(drawn, min(size, sum(map(len, by_priority)))))
 
 
-def take_turns(queues: Sequence[Sequence[T]], size: int) -> list[T]:
-    """Pick at most `size` items, one of each queue in turn, so that no endpoint crowds out another."""
+def pick_round_robin(queues: Sequence[Sequence[T]], size: int) -> list[T]:
+    """Pick at most `size` items round-robin from the queues, so that no queue starves another."""
     picked: list[T] = []
     depth = 0
     longest = max(map(len, queues), default=0)

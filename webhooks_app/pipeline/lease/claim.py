@@ -1,8 +1,8 @@
-"""Step 2 of the path: claim what is due, in one short transaction that locks the endpoints' state rows.
+"""Pipeline step 2: claim due deliveries in one short transaction that locks the endpoints' state rows.
 
-In this order: lock the states, read the gates (a later statement, so that it sees what was committed before
-the locks were had), select candidates, update them by id, set the next alarms. Do not merge the statements:
-the gates would be read before the locks are held, and every limit exceeded.
+The transaction locks the state rows, reads the endpoints, selects candidates, claims them by ID and sets the
+next poll times. Do not merge these statements. The endpoints must be read by a later statement than the lock,
+so that it sees everything committed while it waited. Otherwise limits could be exceeded.
 """
 
 import time
@@ -22,19 +22,20 @@ from ...destinations.policy import resolve
 from ...ids import new_token
 from ...models import EndpointState
 from ...tenancy import UNKNOWN_RETENTION_DAYS, days_of, has_left, is_suspended
-from ..admission import BATCH_IN_ALL, Gate, Owner, Room
+from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
 from ..backoff import Backoff
 from ..limits import Buckets, read_buckets, resolve_rate, save_buckets, shared_limits
 from ..operational_events import write_audit
-from ..scheduling import REST, live_claims, next_look
-from ..states import EPOCH, States, lock_ringing, lock_states
-from ..work import ClaimedDelivery, HealthChange, Lease, Unit
+from ..scheduler_state import SchedulerState, inline_state
+from ..scheduling import BLOCKED_POLL_INTERVAL, get_next_poll_time, live_claims
+from ..states import EPOCH, States, lock_due_states, lock_states
+from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
 from .candidates import Candidates, find_candidates
-from .choice import Choice, choose, depths
-from .objects import AT_ONCE, beyond, fix_members, is_gathering
+from .choice import Choice, choose_groups, get_read_limits
+from .objects import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 
-MARGIN = timedelta(seconds=15)
-LOST_AT = 3
+LEASE_MARGIN = timedelta(seconds=15)
+MAX_LAPSES = 3
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED.value
 
 _ENDPOINTS = """SELECT e.id, e.public_id, e.tenant_id, e.partner_id, t.partner_id, e.chosen_by_partner,
@@ -50,7 +51,7 @@ class _EndpointRow(NamedTuple):
     public_id: str
     tenant_id: str | None
     partner_id: str | None
-    tenants_partner: str | None
+    tenant_partner_id: str | None
     chosen_by: str | None
     deleted: bool
     suspended: bool
@@ -75,11 +76,11 @@ class _Tenancy(NamedTuple):
 
 
 _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
-_tenancy_lookups = Backoff[Owner]("the claiming of deliveries")
+_tenancy_lookups = Backoff[EndpointOwner]("the claiming of deliveries")
 
 
-def read_gates(states: States, *, hold_on_error: bool = False) -> list[Gate]:
-    """Return the gates of endpoints whose state rows are locked, in the order of the rows.
+def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[EndpointSnapshot]:
+    """Return a snapshot of each endpoint whose state row is locked, in the order of the rows.
 
     Exceptions of the TENANCY class propagate, unless `hold_on_error` is set. The owner is then treated as
     suspended, so its deliveries wait without using attempts or their retry window.
@@ -88,36 +89,42 @@ def read_gates(states: States, *, hold_on_error: bool = False) -> list[Gate]:
         return []
     condition, values = states.tx.dialect.among("e.id", list(states.rows))
     states.tx.execute(_ENDPOINTS.format(ids=condition), values)
-    by_owner: dict[Owner, list[_EndpointRow]] = {}
+    by_owner: dict[EndpointOwner, list[_EndpointRow]] = {}
     for row in map(_EndpointRow._make, states.tx.rows()):
         by_owner.setdefault((row.tenant_id, row.partner_id), []).append(row)
 
-    def look_up(owner: Owner) -> _Tenancy:
+    def look_up(owner: EndpointOwner) -> _Tenancy:
         rows = by_owner[owner]
-        left = [row.id for row in rows if has_left(row.tenant_id, row.chosen_by, row.tenants_partner)]
-        return _Tenancy(is_suspended(*owner), days_of(rows[0].tenant_id, rows[0].retention_days), left)
+        partner_changed = [
+            row.id for row in rows if has_left(row.tenant_id, row.chosen_by, row.tenant_partner_id)
+        ]
+        return _Tenancy(
+            is_suspended(*owner), days_of(rows[0].tenant_id, rows[0].retention_days), partner_changed
+        )
 
     if hold_on_error:
         tenancies = _tenancy_lookups.look_up(states.tx.alias, by_owner, look_up)
     else:
         tenancies = {owner: look_up(owner) for owner in by_owner}
-    gates = {
-        row.id: _gate(states.rows[row.id], row, tenancies.get(owner, _UNAVAILABLE), states.now)
+    endpoints = {
+        row.id: _build_snapshot(states.rows[row.id], row, tenancies.get(owner, _UNAVAILABLE), states.now)
         for owner, rows in by_owner.items()
         for row in rows
     }
-    return [gates[key] for key in states.rows if key in gates]
+    return [endpoints[key] for key in states.rows if key in endpoints]
 
 
-def _gate(state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime) -> Gate:
+def _build_snapshot(
+    state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
+) -> EndpointSnapshot:
     claims, live = state.claims or {}, live_claims(state, now)
-    together, gathers = batches_of(row.url)
-    return Gate(
+    max_batch_size, buffer_seconds = batches_of(row.url)
+    return EndpointSnapshot(
         state=state,
         public_id=row.public_id,
         tenant_id=row.tenant_id,
         partner_id=row.partner_id,
-        tenants_partner=row.tenants_partner,
+        tenant_partner_id=row.tenant_partner_id,
         chosen_by_partner=row.chosen_by,
         deleted=bool(row.deleted),
         partner_changed=state.enabled and row.id in tenancy.partner_changed,
@@ -128,10 +135,11 @@ def _gate(state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datet
         policy=resolve(row.policy, row.overrides),
         retention_days=tenancy.retention_days,
         in_flight=sum(count for _, count in live.values()),
-        has_lapsed=len(live) < len(claims),
+        has_expired_claim=len(live) < len(claims),
         wants_receipts=bool(row.receipts),
-        together=together,
-        gathers=gathers,
+        max_batch_size=max_batch_size,
+        buffer_seconds=buffer_seconds,
+        atomic_batches=buffer_seconds is not None,
         rate=None if row.rate is None else resolve_rate(row.rate),
         shared=shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
@@ -139,20 +147,21 @@ def _gate(state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datet
 
 def claim_deliveries(
     alias: str,
-    room: Room,
+    capacity: Capacity,
     now: datetime,
     endpoint_ids: Collection[int] | None = None,
     *,
     since: datetime = EPOCH,
-    most: int = BATCH_IN_ALL,
+    max_endpoints: int = MAX_LEASE_SIZE,
+    scheduler: SchedulerState = inline_state,
 ) -> Lease:
-    """Claim due deliveries of endpoints whose alarm rings by `now`, at most so many endpoints.
+    """Claim the due deliveries of at most `max_endpoints` endpoints whose poll time has come.
 
     Args:
         alias: the delivery database.
-        room: free senders of this process.
-        endpoint_ids: look at these instead, whatever their rows say.
-        since: no alarm is older.
+        capacity: the free request slots of this process.
+        endpoint_ids: poll these endpoints instead, regardless of their poll times.
+        since: a lower bound for the poll times.
     """
 
     def work(tx: Tx) -> Lease:
@@ -160,112 +169,142 @@ def claim_deliveries(
             states = lock_states(tx, endpoint_ids)
             for state in states.rows.values():
                 state.due_at = state.next_at = EPOCH
-            return claim_due(states, room, objects=len(endpoint_ids))
-        return claim_due(lock_ringing(tx, since, now, most), room)
+            return claim_due(states, capacity, max_buffered=len(endpoint_ids), scheduler=scheduler)
+        return claim_due(lock_due_states(tx, since, now, max_endpoints), capacity, scheduler=scheduler)
 
     return run_transaction(alias, work, durable=False)
 
 
-def claim_due(states: States, room: Room, *, objects: int = AT_ONCE) -> Lease:
-    """Claim due deliveries of endpoints whose state rows are locked, and set their next alarms.
+def claim_due(
+    states: States,
+    capacity: Capacity,
+    *,
+    max_buffered: int = MAX_BUFFERS_PER_LEASE,
+    scheduler: SchedulerState = inline_state,
+) -> Lease:
+    """Claim the due deliveries of endpoints whose state rows are locked, and set their next poll times.
 
-    Only so many of those that make `objects` are looked at; the others go on ringing.
+    At most `max_buffered` endpoints that buffer events are read. The others remain due.
     """
     tx, now = states.tx, states.now
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
-    lease = Lease(token=new_token(), claimed_at=now, until=now, mark=time.monotonic())
-    gates = read_gates(states, hold_on_error=True)
-    if not gates:
+    lease = Lease(token=new_token(), claimed_at=now, until=now, mark=time.monotonic(), scheduler=scheduler)
+    endpoints = read_endpoints(states, hold_on_error=True)
+    if not endpoints:
         return lease
-    lease.gates = {gate.endpoint_id: gate for gate in gates}
-    for gate in gates:
-        _note_hold(gate, now)
-    lease.changes = _disable_left(tx, gates, now)
-    turn = lease.token.int % 1000 / 1000  # random in [0, 1)
-    sizes = depths(gates, now, room)
-    later = beyond(objects, [lease.gates[key] for key in sizes], turn)
-    for key in later:
+    lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
+    for endpoint in endpoints:
+        _track_hold(endpoint, now)
+    lease.changes = _disable_partner_changed(tx, endpoints, now)
+    offset = lease.token.int % 1000 / 1000  # A random number in [0, 1).
+    sizes = get_read_limits(endpoints, now, capacity)
+    deferred = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in sizes], offset)
+    for key in deferred:
         del sizes[key]
-    found = find_candidates(tx, sizes, lease.gates, now)
-    found.moved.update(later)
-    buckets = read_buckets(tx, *_wanted(gates, found, sizes), now)
-    choice = choose(found, [lease.gates[key] for key in sizes], buckets, room=room, now=now, turn=turn)
+    candidates = find_candidates(tx, sizes, lease.endpoints, now, scheduler=scheduler)
+    candidates.poll_again.update(deferred)
+    buckets = read_buckets(tx, *_count_demand(endpoints, candidates, sizes), now, scheduler=scheduler)
+    choice = choose_groups(
+        candidates,
+        [lease.endpoints[key] for key in sizes],
+        buckets,
+        capacity=capacity,
+        now=now,
+        offset=offset,
+    )
     save_buckets(tx, buckets.shared)
     lease.limits = frozenset(buckets.shared)
-    lease.ended = tuple(found.ended)
-    _write_claims(tx, lease, choice.units, now)
-    _set_alarms(lease, sizes, found, choice, buckets=buckets)
+    lease.ended = tuple(candidates.ended)
+    _write_claims(tx, lease, choice.groups, now)
+    _schedule_polls(lease, sizes, candidates, choice, buckets=buckets)
     states.save()
     return lease
 
 
-def _note_hold(gate: Gate, now: datetime) -> None:
-    """Note since when a pause or suspension holds something back, and its span once it is over.
+def _track_hold(endpoint: EndpointSnapshot, now: datetime) -> None:
+    """Record when a pause or suspension starts to hold deliveries back, and its span when it is over.
 
-    So whoever begins or ends one notes nothing, and no delivery is touched.
+    This way, the code that pauses or resumes an endpoint does not have to track time or update deliveries.
     """
-    state = gate.state
-    if gate.held:
+    state = endpoint.state
+    if endpoint.held:
         state.held_from = state.held_from or now
     elif state.held_from is not None:
         state.held_spans = with_span(stored.spans(state.held_spans), state.held_from, now)
         state.held_from = None
 
 
-def _disable_left(tx: Tx, gates: Sequence[Gate], now: datetime) -> tuple[HealthChange, ...]:
-    """Disable the endpoints that have `left`: nobody may have told us that their tenants moved."""
-    left = [gate.state for gate in gates if gate.partner_changed]
-    for state in left:
+def _disable_partner_changed(
+    tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime
+) -> tuple[HealthChange, ...]:
+    """Disable endpoints whose tenant has left the partner that chose their URL.
+
+    The project may not have reported the change.
+    """
+    partner_changed = [endpoint.state for endpoint in endpoints if endpoint.partner_changed]
+    for state in partner_changed:
         state.enabled, state.disabled_reason, state.disabled_at = False, PARTNER_CHANGED, now
         state.generation += 1
-    changes = tuple(HealthChange("webhook.disabled", state.endpoint_id, PARTNER_CHANGED) for state in left)
+    changes = tuple(
+        HealthChange("webhook.disabled", state.endpoint_id, PARTNER_CHANGED) for state in partner_changed
+    )
     if changes:
         write_audit(tx, changes, now)
     return changes
 
 
-def _wanted(
-    gates: Sequence[Gate], found: Candidates, sizes: Mapping[int, int]
-) -> tuple[list[Gate], dict[int, int]]:
-    """Return the gates whose rate limits matter, and for how many requests each has deliveries."""
-    open_ = [gate for gate in gates if gate.enabled and gate.endpoint_id in sizes]
-    counts = {gate.endpoint_id: found.count(gate.endpoint_id) for gate in open_ if gate.gathers is None}
-    return open_, {gate.endpoint_id: counts.get(gate.endpoint_id) or 1 for gate in open_}
+def _count_demand(
+    endpoints: Sequence[EndpointSnapshot], candidates: Candidates, sizes: Mapping[int, int]
+) -> tuple[list[EndpointSnapshot], dict[int, int]]:
+    """Return the endpoints whose rate limits apply, and the number of requests that each could send."""
+    active = [endpoint for endpoint in endpoints if endpoint.enabled and endpoint.endpoint_id in sizes]
+    return active, {
+        endpoint.endpoint_id: endpoint.count_requests(candidates.count(endpoint.endpoint_id)) or 1
+        for endpoint in active
+    }
 
 
-def _write_claims(tx: Tx, lease: Lease, units: Sequence[Unit], now: datetime) -> None:
-    """Write the claim of the chosen units into their rows, and fill in the lease."""
-    units = [
-        unit if lease.gates[unit[0].endpoint_id].gathers is None else fix_members(tx, unit, lease.token)
-        for unit in units
+def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: datetime) -> None:
+    """Claim the rows of the chosen send groups, and add the groups to the lease."""
+    groups = [
+        assign_batch(tx, group, lease.token)
+        if lease.endpoints[group[0].endpoint_id].atomic_batches
+        else group
+        for group in groups
     ]
-    longest = max((lease.gates[unit[0].endpoint_id].policy.total_timeout for unit in units), default=0.0)
-    lease.until = now + MARGIN + timedelta(seconds=longest)
-    _mark(
+    max_timeout = max(
+        (lease.endpoints[group[0].endpoint_id].policy.total_timeout for group in groups), default=0.0
+    )
+    lease.until = now + LEASE_MARGIN + timedelta(seconds=max_timeout)
+    _mark_claimed(
         tx,
-        [delivery for unit in units for delivery in unit if not delivery.is_ping],
+        [delivery for group in groups for delivery in group if not delivery.is_ping],
         token=lease.token,
         until=lease.until,
         now=now,
     )
-    lease.lost = tuple(each for unit in units if unit[0].lapses >= LOST_AT for each in unit)
+    lease.lost = tuple(each for group in groups if group[0].lapses >= MAX_LAPSES for each in group)
     for delivery in lease.lost:
-        delivery.trigger = "schedule"  # nothing is sent, so it probes nobody; and it must not go on for ever
-    lease.units = tuple(unit for unit in units if unit[0].lapses < LOST_AT)
-    for unit in lease.units:
-        state, rule = lease.gates[unit[0].endpoint_id].state, lease.gates[unit[0].endpoint_id].policy.breaker
-        if unit[0].trigger == "probe" and rule is not None and state.probe_token != lease.token:
-            # Only the outcome that holds the token moves the breaker; one that never reports lapses.
+        # No request is sent, so this is not a probe. It must use up a retry, or it would repeat forever.
+        delivery.trigger = "schedule"
+    lease.groups = tuple(group for group in groups if group[0].lapses < MAX_LAPSES)
+    for group in lease.groups:
+        state, rule = (
+            lease.endpoints[group[0].endpoint_id].state,
+            lease.endpoints[group[0].endpoint_id].policy.breaker,
+        )
+        if group[0].trigger == "probe" and rule is not None and state.probe_token != lease.token:
+            # Only a result with this token changes the circuit breaker. The token expires with the lease.
             state.circuit = begin_probe(rule, state.circuit, now)
             state.probe_token, state.probe_until = lease.token, lease.until
-        if any(delivery.lane is not None for delivery in unit):
+        if any(delivery.lane is not None for delivery in group):
             state.owner, state.owner_until = node_name(), lease.until
 
 
-def _mark(
+def _mark_claimed(
     tx: Tx, deliveries: Sequence[ClaimedDelivery], *, token: UUID, until: datetime, now: datetime
 ) -> None:
-    """Claim the deliveries: nobody else may until `until`."""
+    """Store the lease token in the deliveries, which reserves them until `until`."""
     if not deliveries:
         return
     condition, ids = tx.dialect.among("id", sorted(delivery.id for delivery in deliveries))
@@ -277,32 +316,32 @@ def _mark(
     )
 
 
-def _set_alarms(
-    lease: Lease, sizes: Mapping[int, int], found: Candidates, choice: Choice, *, buckets: Buckets
+def _schedule_polls(
+    lease: Lease, sizes: Mapping[int, int], candidates: Candidates, choice: Choice, *, buckets: Buckets
 ) -> None:
-    """Note in the state rows what was taken and what is left, and when to look again."""
-    now, taken = lease.claimed_at, {delivery.id for delivery in (*lease.deliveries, *lease.lost)}
-    counts = Counter(unit[0].endpoint_id for unit in choice.units)
-    for key, gate in lease.gates.items():
-        state = gate.state
+    """Update the claims, rate-limit tokens, due time and next poll time in each state row."""
+    now, claimed_ids = lease.claimed_at, {delivery.id for delivery in (*lease.deliveries, *lease.lost)}
+    counts = Counter(group[0].endpoint_id for group in choice.groups)
+    for key, endpoint in lease.endpoints.items():
+        state = endpoint.state
         if key in sizes:
-            state.due_at = found.next_due(key, taken)
+            state.due_at = candidates.next_due(key, claimed_ids)
             live = live_claims(state, now)
             if counts[key]:
                 live[lease.token.hex] = (lease.until.timestamp(), counts[key])
             state.claims = live
-        elif is_gathering(gate, now):
+        elif is_buffering(endpoint, now):
             continue
         if key in buckets.own and buckets.own[key].taken:
             state.tokens, state.tokens_at = (
                 buckets.own[key].tokens - buckets.own[key].taken,
                 buckets.own[key].at,
             )
-        state.next_at = next_look(gate, now)
+        state.next_at = get_next_poll_time(endpoint, now)
         if state.next_at is not None and state.next_at <= now:
-            if key in choice.waits:  # for a token, or beside live work
+            if key in choice.waits:  # The endpoint is rate-limited, throttled or buffering.
                 state.next_at = now + timedelta(seconds=choice.waits[key])
-            elif not counts[key] and key not in found.moved:  # or this worker would look again and again
-                state.next_at = now + REST
+            elif not counts[key] and key not in candidates.poll_again:  # Avoid a busy loop.
+                state.next_at = now + BLOCKED_POLL_INTERVAL
             else:
                 lease.more = True

@@ -1,7 +1,7 @@
-"""Probes of open breakers: whose outcome counts, and the ping that is sent when nothing is due.
+"""Probe endpoints whose circuit breaker is open, with a ping if no delivery is due.
 
-A probe's lease is written into the state row: only the outcome that holds `probe_token` moves the breaker,
-and one that never reports lapses with its claim.
+The state row stores the probe's lease as `probe_token`. Only a result with that token changes the breaker. If
+no result is recorded, the token expires with the lease.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,21 +12,21 @@ from ...core.policies import Policy
 from ...db.transactions import Tx
 from ...ids import new_id
 from ...models import Delivery
-from ..admission import Gate
+from ..admission import EndpointSnapshot
 from ..operational_events import own_body
-from ..scheduling import ring
-from ..work import ClaimedDelivery, Payload, Unit
+from ..scheduling import mark_endpoints_due
+from ..work import ClaimedDelivery, Payload, SendGroup
 
 PING = "webhook.ping"
 
 
-def ping(gate: Gate) -> Unit:
-    """Return the delivery that asks an endpoint with nothing due whether it is well again."""
+def build_ping(endpoint: EndpointSnapshot) -> SendGroup:
+    """Return a send group with a ping, which tests whether an idle endpoint has recovered."""
     return (
         ClaimedDelivery(
-            id=-gate.endpoint_id,
-            endpoint_id=gate.endpoint_id,
-            event_id=-gate.endpoint_id,
+            id=-endpoint.endpoint_id,
+            endpoint_id=endpoint.endpoint_id,
+            event_id=-endpoint.endpoint_id,
             attempts=0,
             step=0,
             deferrals=0,
@@ -35,33 +35,33 @@ def ping(gate: Gate) -> Unit:
             created=0.0,
             started=0.0,
             expires=None,
-            generation=gate.state.generation,
+            generation=endpoint.state.generation,
             trigger="probe",
             state="",
         ),
     )
 
 
-def ping_payloads(
-    deliveries: Iterable[ClaimedDelivery], gates: Mapping[int, Gate], at: datetime
+def build_ping_payloads(
+    deliveries: Iterable[ClaimedDelivery], endpoints: Mapping[int, EndpointSnapshot], at: datetime
 ) -> dict[int, Payload]:
-    """Return what the pings among them send: a signed event that is never fanned out nor replayed."""
+    """Return a payload for each ping. A ping is signed like an event, but is never fanned out or replayed."""
     return {
-        delivery.event_id: _payload(gates[delivery.endpoint_id], at)
+        delivery.event_id: _build_payload(endpoints[delivery.endpoint_id], at)
         for delivery in deliveries
         if delivery.is_ping
     }
 
 
-def _payload(gate: Gate, at: datetime) -> Payload:
-    event_id, data = new_id("evt"), {"webhook_id": gate.public_id}
-    body = own_body(event_id, PING, data, tenant_id=gate.tenant_id, at=at)
+def _build_payload(endpoint: EndpointSnapshot, at: datetime) -> Payload:
+    event_id, data = new_id("evt"), {"webhook_id": endpoint.public_id}
+    body = own_body(event_id, PING, data, tenant_id=endpoint.tenant_id, at=at)
     return Payload(event_id, PING, body)
 
 
-# In the order of the index that finds them: for another one PostgreSQL may walk the whole table by key. Among
-# ordinary retries only a few are looked at; what stands back behind them comes at its own time.
-_STANDING_BACK = """SELECT id FROM (
+# The ORDER BY matches the index. With another order, PostgreSQL may scan the whole table by primary key. Only
+# the earliest retries are examined. A failed probe behind them becomes due at its scheduled time.
+_FAILED_PROBES_SQL = """SELECT id FROM (
 SELECT id, attempts, step, deferrals, lease_token FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND state = 'pending' AND priority = %s AND due_at > %s AND due_at <= %s
 ORDER BY due_at, id LIMIT %s) AS soon WHERE attempts > step + deferrals AND lease_token IS NULL"""
@@ -69,20 +69,18 @@ AT_ONCE = 1_000
 
 
 def bring_back(tx: Tx, policies: Mapping[int, Policy], now: datetime) -> None:
-    """Let deliveries come due that failed as probes and stand back: their endpoints get everything again.
+    """Make deliveries that were postponed after a failed probe due now, because their endpoints recovered.
 
-    `policies` are those under which they were probed, by endpoint.
+    `policies` maps each endpoint ID to the policy under which it was probed.
     """
     for endpoint_id, policy in policies.items():
         rule = policy.breaker
         if rule is not None:
-            moments = tx.dialect.time(now), tx.dialect.time(due_again(rule, now))
-            found: list[int] = []
+            start, end = tx.dialect.time(now), tx.dialect.time(due_again(rule, now))
+            delivery_ids: list[int] = []
             for priority in Delivery.Priority.values:
-                tx.execute(_STANDING_BACK, [endpoint_id, priority, *moments, AT_ONCE])
-                found += [row[0] for row in tx.rows()]
-            condition, values = tx.dialect.among("id", found)
-            ring(tx, [endpoint_id], now)
-            tx.execute(
-                f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}", [moments[0], *values]
-            )
+                tx.execute(_FAILED_PROBES_SQL, [endpoint_id, priority, start, end, AT_ONCE])
+                delivery_ids += [delivery_id for (delivery_id,) in tx.rows()]
+            condition, values = tx.dialect.among("id", delivery_ids)
+            mark_endpoints_due(tx, [endpoint_id], now)
+            tx.execute(f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}", [start, *values])

@@ -1,9 +1,10 @@
 """Store an Attempt row for each request, with what was sent and the response.
 
-A delivery keeps one large reply, that of its first failure; whatever goes wrong later, new events have a
-first failure too. Of others the beginning is kept, and between the first few and the last failure status and
-error are enough: a receiver that fails at length is not to fill the disk. What is kept counts towards its
-owner's storage quota; once that is used up, replies are kept no more.
+To keep a failing receiver from filling the disk, only a failed first attempt stores a large response. Later
+problems still show up in the first attempts of new events. Other attempts store the start of the response.
+Failures after the first few, except the last, store only the status and error.
+
+Responses count toward the owner's storage quota, and are not stored once it is used up.
 """
 
 import json
@@ -18,19 +19,19 @@ from ...db.dialect import Dialect, types_of
 from ...db.transactions import Tx
 from ...models import Attempt
 from .. import statistics
-from ..quotas import ROW, charge, owner_key
+from ..quotas import ROW, charge, get_owner_key
 from ..statistics import DELIVERED, FAILED, RETRIED, Group, add_counts
 from ..work import Lease
-from .outcomes import JudgedAttempt
+from .outcomes import EvaluatedAttempt
 
-# So many bytes are kept of the bodies of other replies.
+# The stored size of a response body, except for a failed first attempt.
 BEGINNING: Final = 1_024
-# After so many attempts further failures keep neither reply nor signature, but for the last.
-FIRST: Final = 3
+# After this many attempts, a failure stores no response or signature unless it is the last attempt.
+DETAILED_ATTEMPTS: Final = 3
 
-# What is kept of a reply: its headers as JSON, and its body.
-Reply = tuple[str, bytes]
-_NOTHING: Final[Reply] = ("[]", b"")
+# The stored part of a response: its headers as JSON, and its body.
+StoredResponse = tuple[str, bytes]
+_NO_RESPONSE: Final[StoredResponse] = ("[]", b"")
 
 _TYPES = types_of(
     Attempt,
@@ -40,84 +41,97 @@ _TYPES = types_of(
 )
 
 
-def insert_attempts(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime) -> set[int]:
-    """Insert a row for each attempt that is kept, and charge the owners for what they have not paid for.
+def insert_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> set[int]:
+    """Insert the attempts, charge their storage, and return the IDs of endpoints that are over quota.
 
-    Without room there is no reply, and of many failures in a row only the first few and the last.
-
-    Returns:
-        The endpoints whose owners have no room.
+    For those endpoints, no response is stored, and only a delivery's first few failures and its last get a
+    row.
     """
-    pairs = [(each, _reply(each)) for each in judged]
+    pairs = [(attempt, _get_stored_response(attempt)) for attempt in evaluated]
     used_up = _charge(tx, lease, pairs, now)
-    full = {each.delivery.endpoint_id for each in judged if _owner(lease, each) in used_up}
+    over_quota = {
+        attempt.delivery.endpoint_id for attempt in evaluated if _get_quota_key(lease, attempt) in used_up
+    }
     rows = [
-        _row(tx.dialect, lease, each, _NOTHING if each.delivery.endpoint_id in full else reply)
-        for each, reply in pairs
-        if not (_is_bare(each) and each.delivery.endpoint_id in full)
+        _build_row(
+            tx.dialect,
+            lease,
+            attempt,
+            _NO_RESPONSE if attempt.delivery.endpoint_id in over_quota else response,
+        )
+        for attempt, response in pairs
+        if not (_is_intermediate_failure(attempt) and attempt.delivery.endpoint_id in over_quota)
     ]
     if rows:
         tx.insert("webhooks_app_attempt", _TYPES, rows)
-    return full
+    return over_quota
 
 
 def _charge(
-    tx: Tx, lease: Lease, pairs: Sequence[tuple[JudgedAttempt, Reply]], now: datetime
+    tx: Tx, lease: Lease, pairs: Sequence[tuple[EvaluatedAttempt, StoredResponse]], now: datetime
 ) -> Collection[str]:
-    """Charge the endpoints' owners; return those who have used up their storage."""
+    """Charge the endpoints' owners, and return the keys of the quotas that are used up."""
     costs: Counter[str] = Counter()
-    for each, reply in pairs:
-        if (cost := _cost(each, reply)) and (owner := _owner(lease, each)):
+    for attempt, response in pairs:
+        if (cost := _get_cost(attempt, response)) and (owner := _get_quota_key(lease, attempt)):
             costs[owner] += cost
     return charge(tx, costs, now)
 
 
-def _owner(lease: Lease, each: JudgedAttempt) -> str | None:
-    gate = lease.gates[each.delivery.endpoint_id]
-    return owner_key(gate.tenant_id, gate.partner_id)
+def _get_quota_key(lease: Lease, attempt: EvaluatedAttempt) -> str | None:
+    endpoint = lease.endpoints[attempt.delivery.endpoint_id]
+    return get_owner_key(endpoint.tenant_id, endpoint.partner_id)
 
 
-def _cost(each: JudgedAttempt, reply: Reply) -> int:
-    """Return the bytes that nobody has paid for yet.
+def _get_cost(attempt: EvaluatedAttempt, response: StoredResponse) -> int:
+    """Return the bytes of an attempt that have not been charged yet.
 
-    The first attempt of a schedule was paid for with its event, or by who asked for it anew; so were as many
-    bytes of its reply as a row has. A delivery that is given up also makes an event of ours.
+    The first attempt of a schedule, with `ROW` bytes of its response, was charged with the event or the
+    replay. A permanent failure costs one more row for its operational event.
     """
-    delivery, size = each.delivery, len(reply[0]) + len(reply[1])
+    delivery, size = attempt.delivery, len(response[0]) + len(response[1])
     is_first = delivery.trigger == "schedule" and not delivery.step and not delivery.deferrals
-    own = max(0, size - ROW) if is_first else size + ROW
-    is_told_of = each.ends and not each.succeeded and not each.done.is_own
-    return own + ROW if is_told_of else own
+    cost = max(0, size - ROW) if is_first else size + ROW
+    creates_event = attempt.ends and not attempt.succeeded and not attempt.done.is_operational
+    return cost + ROW if creates_event else cost
 
 
-def _is_bare(each: JudgedAttempt) -> bool:
-    """Whether it is one of many failures. Nothing is cut later: until a vacuum that would free no room."""
-    is_told = each.succeeded or each.awaits or each.ends
-    return not (is_told or each.delivery.number <= FIRST or each.delivery.trigger == "manual")
+def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
+    """Return whether this is an intermediate failure, which is stored without details.
 
-
-def _reply(each: JudgedAttempt) -> Reply:
-    if _is_bare(each):
-        return _NOTHING
-    # One failure may make an event for each of its owner's endpoints, which fail in their turn.
-    whole = (
-        each.delivery.number == 1
-        and not each.succeeded
-        and not each.delivery.is_ping
-        and not each.done.is_own
+    Removing the details later would free no space until a vacuum.
+    """
+    is_conclusive = attempt.succeeded or attempt.awaits_receipt or attempt.ends
+    return not (
+        is_conclusive or attempt.delivery.number <= DETAILED_ATTEMPTS or attempt.delivery.trigger == "manual"
     )
-    return _as_json(each.result.headers), each.result.body[: None if whole else BEGINNING]
+
+
+def _get_stored_response(attempt: EvaluatedAttempt) -> StoredResponse:
+    if _is_intermediate_failure(attempt):
+        return _NO_RESPONSE
+    # Operational events are excluded: one failure can send one to each of the owner's endpoints, which can
+    # fail too.
+    keep_full_body = (
+        attempt.delivery.number == 1
+        and not attempt.succeeded
+        and not attempt.delivery.is_ping
+        and not attempt.done.is_operational
+    )
+    return _as_json(attempt.result.headers), attempt.result.body[: None if keep_full_body else BEGINNING]
 
 
 @lru_cache(maxsize=256)
 def _as_json(headers: tuple[tuple[str, str], ...]) -> str:
-    """Most answers of a receiver have the same headers within a second."""
+    """Serialize headers. The result is cached, because a receiver's headers rarely change within a second."""
     return json.dumps(headers)
 
 
-def _row(dialect: Dialect, lease: Lease, each: JudgedAttempt, reply: Reply) -> tuple[Any, ...]:
-    delivery, outcome, result = each.delivery, each.outcome, each.result
-    payload, sent = each.done.payload, None if _is_bare(each) else each.done.sent
+def _build_row(
+    dialect: Dialect, lease: Lease, attempt: EvaluatedAttempt, response: StoredResponse
+) -> tuple[Any, ...]:
+    delivery, outcome, result = attempt.delivery, attempt.outcome, attempt.result
+    payload, sent = attempt.done.payload, None if _is_intermediate_failure(attempt) else attempt.done.sent
     return (
         f"{lease.attempt_id(delivery):032x}",
         None if delivery.is_ping else delivery.id,
@@ -131,18 +145,18 @@ def _row(dialect: Dialect, lease: Lease, each: JudgedAttempt, reply: Reply) -> t
         result.detail,
         result.http_status,
         result.duration_ms,
-        each.done.url,
+        attempt.done.url,
         result.target_ip,
         sent.body_sha256 if sent else None,
         sent.signature if sent else "",
-        *reply,
+        *response,
         dialect.time(outcome.due_at),
-        dialect.time(each.done.finished_at),
+        dialect.time(attempt.done.finished_at),
     )
 
 
 def count_attempts(
-    tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime, *, over_quota: Collection[int]
+    tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime, *, over_quota: Collection[int]
 ) -> None:
     """Count attempts, and the final states of the deliveries that they finished.
 
@@ -152,21 +166,21 @@ def count_attempts(
     """
     attempts: Counter[Group] = Counter()
     states: dict[Group, Counter[str]] = defaultdict(Counter)
-    for attempt in judged:
-        if attempt.delivery.is_ping or attempt.awaits:
+    for attempt in evaluated:
+        if attempt.delivery.is_ping or attempt.awaits_receipt:
             continue
-        group = _group_of(attempt)
+        group = _get_group(attempt)
         if group.endpoint_id in over_quota:
             group = group.without_details()
         else:
-            group = statistics.limiter.limit(group, lease.gates[group.endpoint_id].owner, now)
+            group = statistics.limiter.limit(group, lease.endpoints[group.endpoint_id].owner, now)
         attempts[group] += 1
         if attempt.ends:
             states[group][attempt.outcome.state] += 1
     add_counts(tx, attempts, states, now)
 
 
-def _group_of(attempt: JudgedAttempt) -> Group:
+def _get_group(attempt: EvaluatedAttempt) -> Group:
     payload, result = attempt.done.payload, attempt.result
     return Group(
         attempt.delivery.endpoint_id,

@@ -1,6 +1,6 @@
-"""What became of a request, and what follows from it: for its delivery, and for the endpoint's health.
+"""Evaluate the result of a request, and apply it to the delivery and the endpoint's health.
 
-The rules are those of `core.decide`, `core.breaker` and `core.health`, under the endpoint's policy.
+The rules are in `core.decide`, `core.breaker` and `core.health`, and depend on the endpoint's policy.
 """
 
 from collections.abc import Sequence
@@ -25,24 +25,24 @@ from ...core.ids import delivery_id
 from ...core.retry import control_of, jitter_of
 from ...core.states import AttemptResult
 from ...models import EndpointState
-from ..admission import Gate
-from ..work import ClaimedDelivery, Done, HealthChange, leaves_until
+from ..admission import EndpointSnapshot
+from ..work import ClaimedDelivery, HealthChange, SendResult, get_retention_deadline
 
-# A receiver that has taken nothing for so long is not one that takes others.
-TAKES_OTHERS = timedelta(days=1)
-# The last second of the last year; what lies beyond it is no datetime.
-LAST = 253_402_300_799.0
+# A multi-tenant endpoint counts as accepting other events if its last success is more recent than this.
+RECENT_SUCCESS_PERIOD = timedelta(days=1)
+# The last second of the year 9999, the maximum of `datetime`.
+MAX_TIMESTAMP = 253_402_300_799.0
 
 
 @dataclass(slots=True)
-class JudgedAttempt:
-    """A finished delivery with its outcome, ready to be recorded.
+class EvaluatedAttempt:
+    """An attempt with its outcome, ready to be recorded.
 
-    `due_at` is when its delivery is to come due next, None where that stays as it was.
+    `due_at` is the delivery's next due time, or None to leave it unchanged.
     """
 
     delivery: ClaimedDelivery
-    done: Done
+    done: SendResult
     outcome: Outcome
     result: AttemptResult
     pace: Pace
@@ -50,211 +50,233 @@ class JudgedAttempt:
 
     @property
     def ends(self) -> bool:
-        """Whether this failure ended its delivery."""
+        """Whether the attempt made the delivery fail permanently."""
         return self.outcome.attempt_status == "dead"
 
     @property
     def cause(self) -> str:
-        """The attempt's name where it causes something: its event and number."""
+        """The event ID and attempt number, which identify the attempt as the cause of a health change."""
         payload = self.done.payload
         return f"{payload.event_id if payload else ''}:{self.delivery.number}"
 
     @property
     def succeeded(self) -> bool:
-        """Whether the receiver took it."""
+        """Whether the receiver accepted the event."""
         return self.outcome.attempt_status == "succeeded"
 
     @property
-    def awaits(self) -> bool:
-        """Whether the receiver took it, and has not signed for it yet."""
+    def awaits_receipt(self) -> bool:
+        """Whether the receiver accepted the event but has not sent a receipt yet."""
         return self.outcome.attempt_status == "awaiting_receipt"
 
     @property
     def is_probe(self) -> bool:
-        """Whether its outcome may move an open breaker."""
+        """Whether the outcome can change an open circuit breaker."""
         return self.delivery.trigger == "probe"
 
 
-def judge(done: Done, gate: Gate, *, chance: float) -> JudgedAttempt:
-    """Judge one finished delivery under its endpoint's policy; `chance` in [0, 1) is for its jitter."""
+def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: float) -> EvaluatedAttempt:
+    """Evaluate a result under the endpoint's policy. `chance` is a random number in [0, 1) for jitter."""
     if done.sent is None:
-        raise ValueError("a released delivery has no outcome")
-    delivery, result, policy = done.delivery, done.sent.result, gate.policy
-    receipt_within = current().RECEIPT_SECONDS if gate.wants_receipts and not done.is_own else None
+        raise ValueError("A released delivery has no outcome.")
+    delivery, result, policy = done.delivery, done.sent.result, endpoint.policy
+    receipt_within = (
+        current().RECEIPT_SECONDS if endpoint.wants_receipts and not done.is_operational else None
+    )
     if result.ok and receipt_within is None and control_of(result, policy) is None:
         outcome = taken(delivery.step, delivery.deferrals)
-        return JudgedAttempt(delivery, done, outcome, result, pace_of(result))
+        return EvaluatedAttempt(delivery, done, outcome, result, pace_of(result))
     facts = Facts(
         trigger=delivery.trigger,
         step=delivery.step,
         deferrals=delivery.deferrals,
         recorded_at=datetime.fromtimestamp(delivery.started, UTC),
         held=delivery.held,
-        expires_at=None if delivery.expires is None else _moment(delivery.expires),
-        replay_until=_moment(leaves_until(delivery, gate, done.payload)),
+        expires_at=None if delivery.expires is None else _to_datetime(delivery.expires),
+        replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, done.payload)),
         state=delivery.state,
-        takes_others=_takes_others(gate, done.finished_at),
+        takes_others=_accepts_other_events(endpoint, done.finished_at),
         receipt_within=receipt_within,
     )
     jitter = chance
-    if policy.jitter_kind == "delivery" and not (delivery.is_ping or gate.gathers is not None):
+    if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
         name = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
         jitter = jitter_of(policy, delivery=name, step=delivery.step, chance=chance)
     outcome = decide(policy, facts, result, now=done.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
-        due_at = _due_again(done, gate)
-    return JudgedAttempt(delivery, done, outcome, result, pace_of(result), due_at)
+        due_at = _get_probe_retry_time(done, endpoint)
+    return EvaluatedAttempt(delivery, done, outcome, result, pace_of(result), due_at)
 
 
-def _takes_others(gate: Gate, now: datetime) -> bool:
-    last = gate.state.last_success_at
-    return gate.tenant_id is None and last is not None and now - last < TAKES_OTHERS
+def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
+    last = endpoint.state.last_success_at
+    return endpoint.tenant_id is None and last is not None and now - last < RECENT_SUCCESS_PERIOD
 
 
-def _due_again(done: Done, gate: Gate) -> datetime | None:
+def _get_probe_retry_time(done: SendResult, endpoint: EndpointSnapshot) -> datetime | None:
     """Return when a delivery is due again after it failed as a probe."""
-    breaker = gate.policy.breaker
+    breaker = endpoint.policy.breaker
     if done.delivery.trigger != "probe" or breaker is None:
         return None
     return due_again(breaker, done.finished_at)
 
 
-def _moment(seconds: float) -> datetime:
-    """Return the moment so many seconds after 1970; the last microseconds of 9999 round up to none."""
-    return datetime.fromtimestamp(min(seconds, LAST), UTC)
+def _to_datetime(seconds: float) -> datetime:
+    """Convert a Unix timestamp.
+
+    It is capped, because the end of the year 9999 would round up and overflow.
+    """
+    return datetime.fromtimestamp(min(seconds, MAX_TIMESTAMP), UTC)
 
 
 _KINDS = {CLOSED: "webhook.breaker_closed", OPEN: "webhook.breaker_opened"}
 
 
 def apply_outcomes(
-    state: EndpointState, gate: Gate, outcomes: Sequence[JudgedAttempt], *, probing: bool, now: datetime
+    state: EndpointState,
+    endpoint: EndpointSnapshot,
+    outcomes: Sequence[EvaluatedAttempt],
+    *,
+    probing: bool,
+    now: datetime,
 ) -> list[HealthChange]:
-    """Change an endpoint's locked state row as its outcomes say, in the order they came in.
+    """Apply outcomes to the endpoint's locked state row in order, and return the health changes to report.
 
-    `probing`: the lease holds the probe of its breaker. Returns the changes that people hear of.
+    `probing` means that the lease holds the circuit breaker's probe token.
     """
-    # Results of an earlier life (before a disable, an enable, another URL) say nothing about this one.
-    current = [each for each in outcomes if each.delivery.generation == state.generation]
-    health = _Health(state, gate, probing=probing, now=now)
+    # Ignore results from an earlier generation, such as from before the endpoint was enabled or its URL
+    # changed.
+    current = [attempt for attempt in outcomes if attempt.delivery.generation == state.generation]
+    health = _HealthUpdater(state, endpoint, probing=probing, now=now)
     if current:
         health.apply(current)
     return health.changes
 
 
-class _Health:
-    """One endpoint's row, and the changes that come of what is done to it."""
+class _HealthUpdater:
+    """Updates one endpoint's state row and collects the resulting health changes."""
 
-    def __init__(self, state: EndpointState, gate: Gate, *, probing: bool, now: datetime) -> None:
+    def __init__(
+        self, state: EndpointState, endpoint: EndpointSnapshot, *, probing: bool, now: datetime
+    ) -> None:
         self.changes: list[HealthChange] = []
         self._state = state
-        self._gate = gate
-        self._policy = gate.policy
+        self._gate = endpoint
+        self._policy = endpoint.policy
         self._probing = probing
         self._now = now
 
-    def apply(self, outcomes: Sequence[JudgedAttempt]) -> None:
-        """Apply outcomes of the endpoint's present life."""
-        state, life = self._state, self._state.generation
+    def apply(self, outcomes: Sequence[EvaluatedAttempt]) -> None:
+        """Apply outcomes of the endpoint's current generation."""
+        state, generation = self._state, self._state.generation
         state.window = next_window(
-            state.window, worst(each.pace for each in outcomes), self._gate.max_in_flight
+            state.window, worst(attempt.pace for attempt in outcomes), self._gate.max_in_flight
         )
-        asked = next((each for each in outcomes if each.outcome.disable), None)
-        for each in outcomes:
+        disabling = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
+        for attempt in outcomes:
             # Outcomes after a change in this batch belong to the previous generation and are ignored.
-            if state.generation == life:
-                self._move(each)
-                if not self._is_echo(each):
-                    self._move_breaker(each)
-                # Only a failure of the receiver disables: old ones never do together with a fault of ours.
-                failed = each.outcome.health == "failure"
-                if failed and asked is None and should_disable(self._policy, state.health, self._now):
-                    self._disable(each, "failing")
-            until = each.outcome.hold_until
+            if state.generation == generation:
+                self._update_health(attempt)
+                if not self._is_repeated_429(attempt):
+                    self._update_breaker(attempt)
+                # Only a receiver's failure can disable it. An internal error cannot, even after earlier
+                # failures.
+                failed = attempt.outcome.health == "failure"
+                if failed and disabling is None and should_disable(self._policy, state.health, self._now):
+                    self._disable(attempt, "failing")
+            until = attempt.outcome.hold_until
             if until is not None and (state.hold_until is None or state.hold_until < until):
                 state.hold_until = until
-        if asked is not None:
-            self._disable(asked, asked.outcome.disable or "")
+        if disabling is not None:
+            self._disable(disabling, disabling.outcome.disable or "")
 
-    def _is_echo(self, each: JudgedAttempt) -> bool:
-        """Whether this is another 429 while the endpoint is already on hold for one.
+    def _is_repeated_429(self, attempt: EvaluatedAttempt) -> bool:
+        """Return whether this is another 429 response while the endpoint is already on hold.
 
-        Those of one burst count for the breaker as one, or our own backlog would open it again and again.
+        A burst of them counts as one failure. Otherwise sending a backlog would open the breaker repeatedly.
         """
         hold_until = self._state.hold_until
-        on_hold = hold_until is not None and each.done.finished_at < hold_until
-        return on_hold and each.result.http_status == TOO_MANY
+        on_hold = hold_until is not None and attempt.done.finished_at < hold_until
+        return on_hold and attempt.result.http_status == TOO_MANY
 
-    def _move(self, each: JudgedAttempt) -> None:
-        state, health = self._state, each.outcome.health
+    def _update_health(self, attempt: EvaluatedAttempt) -> None:
+        state, health = self._state, attempt.outcome.health
         if health == "none":
             return
         if health == "success":
             if state.warnings:
-                self._tell(each, "webhook.recovered", "delivered")
+                self._add_change(attempt, "webhook.recovered", "delivered")
             state.warnings, state.health_warning = 0, ""
             state.consecutive_failures = 0
             state.first_failure_at = state.failing_from = state.warn_at = None
             return
-        if self._policy.warns_redirect and each.outcome.error == "redirect":
-            self._warn_of_redirects(each)
-        facts = state.health.after(health, each.done.finished_at, self._policy.auto_disable)
+        if self._policy.warns_redirect and attempt.outcome.error == "redirect":
+            self._warn_of_redirects(attempt)
+        facts = state.health.after(health, attempt.done.finished_at, self._policy.auto_disable)
         state.consecutive_failures, state.failing_from = facts.consecutive, facts.failing_from
         state.first_failure_at, state.last_failure_at = facts.first_failure_at, facts.last_failure_at
-        state.last_error = each.outcome.error
+        state.last_error = attempt.outcome.error
         state.warn_at = next_warning(self._policy, facts, state.warnings)
 
-    def _warn_of_redirects(self, each: JudgedAttempt) -> None:
-        """Look at the failure before this one, so it comes before this one is noted."""
+    def _warn_of_redirects(self, attempt: EvaluatedAttempt) -> None:
+        """Warn if the endpoint has started to redirect.
+
+        Call this before the previous failure is overwritten.
+        """
         state = self._state
         begins = begins_redirecting(
             state.health_warning,
             last_error=state.last_error,
             last_failure_at=state.last_failure_at,
-            at=each.done.finished_at,
+            at=attempt.done.finished_at,
         )
         if begins:
-            self._tell(each, "webhook.warned", "redirect")
+            self._add_change(attempt, "webhook.warned", "redirect")
         state.health_warning = "redirect"
 
-    def _move_breaker(self, each: JudgedAttempt) -> None:
+    def _update_breaker(self, attempt: EvaluatedAttempt) -> None:
         state, before = self._state, self._state.circuit
-        moved = after(
+        updated = after(
             self._policy.breaker,
             before,
-            health=each.outcome.health,
-            probe=each.is_probe and self._probing and state.probe_until is not None,
+            health=attempt.outcome.health,
+            probe=attempt.is_probe and self._probing and state.probe_until is not None,
             consecutive=state.consecutive_failures,
-            error=each.outcome.error,
-            at=each.done.finished_at,
+            error=attempt.outcome.error,
+            at=attempt.done.finished_at,
         )
-        state.circuit = moved
-        # A probe of a round that fails leaves it open: it was so all the time, and the others may close it.
-        if moved.state != before.state and moved.at != before.at:
-            self._begin_chapter(moved, each, before)
+        state.circuit = updated
+        # A failed probe does not start a generation. The breaker was open already, and other probes can still
+        # close it.
+        if updated.state != before.state and updated.at != before.at:
+            self._start_generation(updated, attempt, before)
 
-    def _begin_chapter(self, moved: BreakerFacts, each: JudgedAttempt, before: BreakerFacts) -> None:
-        """What was sent before it says nothing more, and the receiver is met with few requests."""
+    def _start_generation(
+        self, updated: BreakerFacts, attempt: EvaluatedAttempt, before: BreakerFacts
+    ) -> None:
+        """Start a generation, which ignores earlier requests and resets the concurrency limit."""
         state = self._state
         state.generation += 1
         state.window = FIRST_WINDOW
         state.probe_token = state.probe_until = None
-        self._tell(each, _KINDS.get(moved.state, "webhook.breaker_half_opened"), moved.error or before.error)
-        told = any(
-            change.kind == "webhook.recovered" and change.cause == each.cause for change in self.changes
+        self._add_change(
+            attempt, _KINDS.get(updated.state, "webhook.breaker_half_opened"), updated.error or before.error
         )
-        if moved.state == CLOSED and not told:
-            self._tell(each, "webhook.recovered", "breaker_closed")
+        already_reported = any(
+            change.kind == "webhook.recovered" and change.cause == attempt.cause for change in self.changes
+        )
+        if updated.state == CLOSED and not already_reported:
+            self._add_change(attempt, "webhook.recovered", "breaker_closed")
 
-    def _disable(self, cause: JudgedAttempt, reason: str) -> None:
+    def _disable(self, cause: EvaluatedAttempt, reason: str) -> None:
         state = self._state
         if state.enabled:
             state.enabled, state.disabled_reason, state.disabled_at = False, reason, self._now
             state.warn_at = None
             state.generation += 1
-            self._tell(cause, "webhook.disabled", reason)
+            self._add_change(cause, "webhook.disabled", reason)
 
-    def _tell(self, each: JudgedAttempt, kind: str, reason: str) -> None:
-        at, key = each.done.finished_at, self._state.endpoint_id
-        self.changes.append(HealthChange(kind, key, reason, cause=each.cause, at=at))
+    def _add_change(self, attempt: EvaluatedAttempt, kind: str, reason: str) -> None:
+        at, key = attempt.done.finished_at, self._state.endpoint_id
+        self.changes.append(HealthChange(kind, key, reason, cause=attempt.cause, at=at))

@@ -1,7 +1,7 @@
-"""What receipts do: a delivery counts once its receiver has signed for it.
+"""Apply signed receipts, which some endpoints must send before a delivery counts as successful.
 
-A quick receiver signs before its response is written down, or while its response is lost. Such a receipt
-waits in a table until an attempt gets a 2xx.
+A receipt can arrive before the response is recorded, or the response can be lost. The receipt is then stored
+until an attempt gets a 2xx response.
 """
 
 from collections.abc import Sequence
@@ -15,13 +15,13 @@ from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
-from ..operational_events import write_given_up
-from ..ordering import promote
-from ..scheduling import ring
+from ..operational_events import write_failure_events
+from ..ordering import promote_heads
+from ..scheduling import mark_endpoints_due
 from ..statistics import count_delivered, count_finished_without_request
 from ..work import Ended, Lease
 from .evidence import append_receipt
-from .outcomes import JudgedAttempt
+from .outcomes import EvaluatedAttempt
 
 MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 
@@ -29,54 +29,66 @@ MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 def take_receipt(
     tx: Tx, receipt: Receipt, now: datetime, *, ended: list[Ended], is_recorded: bool = False
 ) -> Effect:
-    """Do what follows from a signed receipt, which is kept as long as it may count later.
+    """Apply a receipt, or store it if it may apply later. The caller holds the lock on the state row.
 
-    The state row of the delivery's endpoint is locked. A delivery that it ends is added to `ended`.
-    `is_recorded`: the attempt that it waited for has been written down just now, and may have ended the
-    delivery.
+    Args:
+        ended: the delivery is appended to this list if the receipt makes it fail.
+        is_recorded: the receipt is already stored, and its attempt has just been recorded. That attempt may
+            have finished the delivery.
     """
     delivery = Delivery.objects.using(tx.alias).get(pk=receipt.delivery_id)
     effect: Effect = "waits"
     if delivery.lease_token is None:
         attempts = Attempt.objects.using(tx.alias).filter(delivery=delivery)
         digests = {bytes(each) for each in attempts.values_list("body_sha256", flat=True) if each is not None}
-        taken = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
+        accepted = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
         effect = effect_of(
             state=delivery.state,
-            is_taken=taken is not None,
-            # Of an event that was erased since, nobody knows any more what it said.
+            is_taken=accepted is not None,
+            # An erased event has no digests to compare with.
             is_same=not digests or bytes(receipt.body_sha256) in digests,
-            by_hand=taken is not None and (is_recorded or taken.trigger == "manual"),
+            by_hand=accepted is not None and (is_recorded or accepted.trigger == "manual"),
         )
         if effect in ("delivers", "ends"):
-            last = taken or attempts.order_by("-number").first()
-            if last is not None and (effect == "ends" or last.error == MISSING):  # else it is repeated
+            last = accepted or attempts.order_by("-number").first()
+            # Otherwise the receipt is a duplicate.
+            if last is not None and (effect == "ends" or last.error == MISSING):
                 last.delivery = delivery
-                _settle(tx, last, receipt, now, ended=ended if effect == "ends" else None)
+                _finish_delivery(tx, last, receipt, now, ended=ended if effect == "ends" else None)
     if effect == "waits" and not is_recorded:
         receipt.received_at = now
         receipt.save(using=tx.alias)
     return effect
 
 
-def take_waiting(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt], now: datetime) -> list[Ended]:
-    """Take the receipts that came before these attempts were written down; return what they ended."""
-    wanting, ended = [each.delivery.id for each in _wanting(lease, judged)], list[Ended]()
-    for receipt in Receipt.objects.using(tx.alias).filter(delivery_id__in=wanting) if wanting else ():
+def apply_stored_receipts(
+    tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime
+) -> list[Ended]:
+    """Apply the receipts that arrived before these attempts were recorded.
+
+    Return the deliveries that failed.
+    """
+    delivery_ids, ended = (
+        [each.delivery.id for each in _filter_needing_receipts(lease, evaluated)],
+        list[Ended](),
+    )
+    for receipt in (
+        Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
+    ):
         if take_receipt(tx, receipt, now, ended=ended, is_recorded=True) != "waits":
             receipt.delete(using=tx.alias)
     return ended
 
 
-def end_waiting(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt]) -> None:
-    """Close the earlier attempts of deliveries that were sent again because no receipt came."""
-    again = [
+def fail_unconfirmed_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt]) -> None:
+    """Mark earlier attempts as failed for deliveries that were retried because no receipt arrived."""
+    retried_ids = [
         each.delivery.id
-        for each in _wanting(lease, judged)
+        for each in _filter_needing_receipts(lease, evaluated)
         if each.delivery.number > 1 and each.delivery.trigger != "manual"
     ]
-    if again:
-        condition, ids = tx.dialect.among("delivery_id", again)
+    if retried_ids:
+        condition, ids = tx.dialect.among("delivery_id", retried_ids)
         tx.execute(
             f"""UPDATE webhooks_app_attempt SET status = 'failed'
             WHERE {condition} AND status = 'awaiting_receipt'""",
@@ -84,16 +96,18 @@ def end_waiting(tx: Tx, lease: Lease, judged: Sequence[JudgedAttempt]) -> None:
         )
 
 
-def _wanting(lease: Lease, judged: Sequence[JudgedAttempt]) -> list[JudgedAttempt]:
+def _filter_needing_receipts(lease: Lease, evaluated: Sequence[EvaluatedAttempt]) -> list[EvaluatedAttempt]:
     return [
         each
-        for each in judged
-        if lease.gates[each.delivery.endpoint_id].wants_receipts and not each.delivery.is_ping
+        for each in evaluated
+        if lease.endpoints[each.delivery.endpoint_id].wants_receipts and not each.delivery.is_ping
     ]
 
 
-def _settle(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended: list[Ended] | None) -> None:
-    """Write down that a receipt delivered a delivery, or that it ended it (`ended`)."""
+def _finish_delivery(
+    tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended: list[Ended] | None
+) -> None:
+    """Mark the delivery as delivered or, if `ended` is a list, as failed with a mismatched receipt."""
     delivery = cast(Delivery, attempt.delivery)
     rows = Delivery.objects.using(tx.alias).filter(pk=delivery.pk)
     state = EndpointState.objects.using(tx.alias).filter(pk=delivery.endpoint_id)
@@ -116,10 +130,10 @@ def _settle(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended:
         times = delivery.occurred_at.timestamp(), delivery.created_at.timestamp()
         ended.append(Ended(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
         count_finished_without_request(tx, ended[-1:])
-        write_given_up(tx, ended[-1:], now)
+        write_failure_events(tx, ended[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)
     Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)
     append_receipt(tx, attempt, receipt, now)
     if delivery.lane is not None:
-        ring(tx, promote(tx, {(delivery.endpoint_id, delivery.lane)}, now), now)
+        mark_endpoints_due(tx, promote_heads(tx, {(delivery.endpoint_id, delivery.lane)}, now), now)
     publisher.wake_on_commit(tx.alias)

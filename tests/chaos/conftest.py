@@ -10,7 +10,7 @@ __all__ = ["make_stage", "stage"]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark what is in this folder."""
+    """Mark all tests in this directory."""
     here = Path(__file__).parent
     for item in items:
         if here in item.path.parents:

@@ -1,4 +1,4 @@
-"""Breaks things at random and remembers what and when."""
+"""Inject random failures and record their times."""
 
 import os
 import random
@@ -18,7 +18,7 @@ from tests.e2e.settings import ALIAS
 
 @dataclass(slots=True)
 class Monkey:
-    """One act after another. `workers` are supervised, so what it kills comes back."""
+    """Injects one failure at a time. `workers` are supervised, so they restart after being killed."""
 
     chance: random.Random
     workers: list[Process]
@@ -30,7 +30,7 @@ class Monkey:
     spans: list[tuple[float, float]] = field(default_factory=list)
 
     def act(self) -> None:
-        """Do one thing and wait a moment."""
+        """Inject one failure and wait briefly."""
         names, weights = zip(*self.weights.items(), strict=True)
         name = self.chance.choices(names, weights)[0]
         started = time.monotonic()
@@ -62,11 +62,11 @@ class Monkey:
         self.chance.choice(self.workers).terminate()
 
     def nap(self) -> None:
-        """Freeze a worker for less than a claim lasts."""
+        """Freeze a worker for less than the lease duration."""
         self._freeze(self.chance.uniform(0.2, 1.5))
 
     def sleep(self) -> None:
-        """Freeze a worker until its claims have lapsed."""
+        """Freeze a worker until its leases have expired."""
         self._freeze(self.chance.uniform(3.5, 6.0))
 
     def _freeze(self, seconds: float) -> None:
@@ -127,5 +127,5 @@ WEIGHTS = {
     "restart_redis": 1,
     "crash_postgres": 1,
 }
-# For a run of seconds: what is over quickly.
+# Brief failures, for runs that last only seconds.
 BRIEF = {"kill_child": 3, "kill_main": 1, "nap": 2, "kill_emitter": 1, "flush_redis": 1, "restart_redis": 1}

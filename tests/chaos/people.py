@@ -1,4 +1,4 @@
-"""People at work beside the path: each function repeats one thing until `stopped`, in a thread of its own."""
+"""Operator actions that run alongside deliveries. Each function loops in its own thread until `stopped`."""
 
 import random
 import threading
@@ -36,13 +36,13 @@ def _any_endpoint() -> Endpoint:
 
 @_again
 def prune_often(stage: Stage) -> None:
-    """Run the retention."""
+    """Prune expired data."""
     prune(max_seconds=1.0)
 
 
 @_again
 def cancel_some(stage: Stage) -> None:
-    """End a few open deliveries, as a bulk action does."""
+    """Cancel a few pending deliveries, as a bulk action does."""
     found = rows(
         """SELECT endpoint_id, array_agg(id) FROM webhooks_app_delivery
         WHERE state = 'pending' AND id %% 17 = 0 GROUP BY endpoint_id"""
@@ -53,7 +53,7 @@ def cancel_some(stage: Stage) -> None:
 
 @_again
 def pause_and_resume(stage: Stage) -> None:
-    """Hold an endpoint for a moment."""
+    """Pause an endpoint briefly."""
     endpoint = _any_endpoint()
     pause(stage.actor, endpoint)
     resume(stage.actor, endpoint)

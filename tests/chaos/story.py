@@ -1,4 +1,4 @@
-"""The random suite: web processes emit, workers deliver, a monkey breaks things, then all is checked."""
+"""Emit and deliver events while random failures are injected, then check the invariants."""
 
 import os
 import random
@@ -16,7 +16,7 @@ from tests.e2e.processes import Process
 from tests.e2e.receiver import Post, Reply
 from tests.e2e.stage import QUICK, Stage
 
-# A claim of the stage lasts three seconds; a process may be late by a few more on a busy machine.
+# A test lease lasts three seconds. A process can be a few seconds late on a busy machine.
 EXPLAINS_SECONDS = 8.0
 RATE, BURST = 200, 50
 
@@ -30,17 +30,17 @@ class Emitter(Process):
         return [sys.executable, "-m", "tests.e2e.emitter", "0.1"]
 
     def confirmed(self) -> set[str]:
-        """Return the ids of the events whose commit the process saw; a line may be cut off by its death."""
+        """Return the IDs of events with a confirmed commit. A killed process can leave a partial line."""
         return {word for line in self.text().splitlines() for word in line.split() if len(word) == 30}
 
 
 def seed() -> int:
-    """Return CHAOS_SEED, or a new one: it repeats the order of acts, though not their timing."""
+    """Return CHAOS_SEED or a new seed. A seed reproduces the order of failures but not their timing."""
     return int(os.environ.get("CHAOS_SEED") or random.SystemRandom().randrange(10**6))
 
 
 def scripts_for(chance: random.Random) -> dict[str, Callable[[Post], Reply]]:
-    """Return how the receivers behave: quick, slow, failing, hanging, hanging up, and asking for silence."""
+    """Return the receiver behaviors: fast, slow, failing, hanging, disconnecting and throttling."""
     requests = count()
     return {
         "quick": lambda post: Reply(),
@@ -140,7 +140,10 @@ def _judge(stage: Stage, monkey: Monkey, confirmed: set[str], endpoints: int) ->
 
 
 def _check_rate(moments: Sequence[float], monkey: Monkey) -> None:
-    """Over any ten seconds; tokens are taken with the claim, so what is frozen after it comes late."""
+    """Check the rate over every ten seconds.
+
+    Tokens are taken at lease time, so a frozen worker sends late.
+    """
     late = BURST * (1 + monkey.acts["sleep"] + monkey.acts["nap"])
     for start, at in enumerate(moments):
         within = bisect_right(moments, at + 10.0) - start
@@ -148,7 +151,7 @@ def _check_rate(moments: Sequence[float], monkey: Monkey) -> None:
 
 
 def _check_sequences() -> None:
-    """Rolled back events leave no gap in their owner's numbers."""
+    """Check that rolled-back events leave no gaps in their owner's sequence."""
     wrong = rows(
         """SELECT owner_id, count(*), max(sequence) FROM webhooks_app_outboxentry WHERE owner_id IS NOT NULL
         GROUP BY owner_id HAVING count(*) <> max(sequence) OR min(sequence) <> 1"""
@@ -157,5 +160,5 @@ def _check_sequences() -> None:
 
 
 def _explained(moment: float, spans: list[tuple[float, float]]) -> bool:
-    """Whether something broke while the claim of a request made at this moment lasted."""
+    """Return whether a failure was injected during the lease of a request sent at this time."""
     return any(start - 1 <= moment + EXPLAINS_SECONDS and moment - 1 <= end for start, end in spans)

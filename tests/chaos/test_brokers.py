@@ -1,4 +1,4 @@
-"""Brokers that hand out messages again, or close channels of those who wait too long (B001, B003)."""
+"""Retry delays can exceed the Redis visibility timeout and the RabbitMQ consumer timeout."""
 
 from itertools import pairwise
 
@@ -43,7 +43,7 @@ def attempts_on_time(stage, waits, events):
 
 
 @pytest.mark.parametrize("delay", [4, 30])
-def test_redis_hands_out_waiting_messages_again(make_stage, redis_url, delay):
+def test_retry_delay_exceeds_redis_visibility_timeout(make_stage, redis_url, delay):
     """visibility_timeout is shorter than the retry delay; two workers, an endpoint that always fails."""
     waits = [delay] * (6 if delay == 4 else 1)
     stage = make_stage(redis_broker(redis_url, visibility_timeout=2))
@@ -59,7 +59,7 @@ def test_redis_hands_out_waiting_messages_again(make_stage, redis_url, delay):
     attempts_on_time(stage, waits, events)
 
 
-def test_rabbitmq_closes_channels_of_those_who_wait(make_stage, impatient_rabbitmq):
+def test_retry_delay_exceeds_rabbitmq_consumer_timeout(make_stage, impatient_rabbitmq):
     """consumer_timeout is shorter than the retry delay: no message is kept unacknowledged that long."""
     waits = [4, 25, 4]
     stage = make_stage(rabbitmq_broker(impatient_rabbitmq.url))
@@ -76,8 +76,8 @@ def test_rabbitmq_closes_channels_of_those_who_wait(make_stage, impatient_rabbit
         assert not worker.said("Connection to broker lost")
 
 
-def test_that_node_does_close_channels(impatient_rabbitmq):
-    """The test above could not fail otherwise: a consumer that keeps a message loses its channel."""
+def test_rabbitmq_fixture_enforces_consumer_timeout(impatient_rabbitmq):
+    """Check the previous test's setup: a consumer that holds a message does lose its channel."""
     from amqp.exceptions import PreconditionFailed
     from kombu import Connection
 

@@ -31,14 +31,14 @@ def server(case: Conformance) -> Iterator[Server]:
 
 
 def until(status: str, count: int) -> None:
-    """Wait for so many attempts that have ended so."""
+    """Wait for a number of attempts with the given result."""
     assert wait_until(lambda: Attempt.objects.filter(status=status).count() >= count, seconds=90)
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("ordering", "transport"), [("none", "requests"), ("subject", "auto")])
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.kind)
-def test_frozen_and_killed_in_the_middle(
+def test_destination_is_frozen_and_killed_during_delivery(
     case: Conformance,
     server: Server,
     worker: Callable[[], Worker],

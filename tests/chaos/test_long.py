@@ -1,4 +1,4 @@
-"""What takes its real time: hanging requests at a deploy, real lock limits, real neighbours, long runs."""
+"""Slow tests that use production timeouts and large volumes."""
 
 import os
 import signal
@@ -21,7 +21,7 @@ LONG = {"waits": [60], "jitter": 0.1, "connect_timeout": 5.0, "total_timeout": 1
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_deploy_while_requests_hang_fourteen_seconds(stage, pool):
-    """The worker leaves when its last request has ended; container runtimes must give it that time."""
+    """The worker exits after its last request finishes, so containers need a long enough grace period."""
     stage.choice.constants.clear()
     for name in ("a", "b"):
         stage.receiver.on(name, Reply(delay=14.0))
@@ -57,7 +57,7 @@ def test_worker_frozen_inside_a_lease_with_the_real_limits(stage):
 
 
 def test_a_tenant_with_five_thousand_events_for_a_dead_endpoint(stage):
-    """Another tenant's ten events arrive within seconds, on four worker slots (B122)."""
+    """Another tenant's ten events arrive within seconds, on four worker slots."""
     stage.choice.constants.clear()
     stage.receiver.on("dead", Reply(delay=15.0))
     stage.endpoint("dead", tenant="bad", policy_overrides=LONG)
@@ -77,8 +77,8 @@ def test_a_tenant_with_five_thousand_events_for_a_dead_endpoint(stage):
     assert stage.receiver.peak["/dead"] <= 4
 
 
-def test_eight_workers_mixed_results_and_people_at_work(stage):
-    """Two thousand deliveries, retention and cancelling beside them: no deadlock, nothing lost (B133)."""
+def test_eight_workers_with_mixed_results_and_operator_actions(stage):
+    """Two thousand deliveries run alongside pruning and cancellation without deadlocks or losses."""
     names = [f"n{number}" for number in range(10)]
     for place, name in enumerate(names):
         stage.receiver.on(
@@ -108,7 +108,7 @@ def test_eight_workers_mixed_results_and_people_at_work(stage):
 
 @pytest.mark.parametrize("debug", [False, True], ids=["", "DEBUG"])
 def test_memory_over_twenty_thousand_deliveries(make_stage, redis_url, debug):
-    """One worker process, replies of 8 kB (B162). DEBUG makes Django keep queries, but only the newest."""
+    """Memory is stable in one worker process with 8 kB responses, even though DEBUG logs recent queries."""
     stage = make_stage(redis_broker(redis_url))
     stage.choice.debug = debug
     stage.receiver.on("a", Reply(body=b"x" * 8192))

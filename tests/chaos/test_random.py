@@ -1,7 +1,7 @@
-"""Everything breaks at random under load; afterwards nothing is lost, invented or numbered twice.
+"""Random failures under load cause no lost events, spurious events or duplicate sequence numbers.
 
 CHAOS_SECONDS   how long to break things (default 60)
-CHAOS_SEED      repeats the order of acts of an earlier run, though not its timing
+CHAOS_SEED      repeats the order of failures of an earlier run, though not its timing
 """
 
 import os
@@ -10,7 +10,7 @@ from tests.chaos.story import tell
 from tests.e2e.broker import Broker
 
 
-def test_everything_breaks(make_stage, own_redis, own_postgres, capsys):
+def test_invariants_hold_under_random_failures(make_stage, own_redis, own_postgres, capsys):
     stage = make_stage(Broker(own_redis.url), postgres=own_postgres.url)
     seconds = float(os.environ.get("CHAOS_SECONDS") or 60)
     with capsys.disabled():

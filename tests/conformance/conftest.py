@@ -1,4 +1,4 @@
-"""A whole product with a consumer at the other end of a real TLS connection, and a clock to move."""
+"""Fixtures that run the whole app against a real TLS receiver with a simulated clock."""
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
@@ -19,7 +19,7 @@ from webhooks_app.pipeline import publisher
 
 
 class Still(Clock):
-    """Stands still between its moves: what a busy machine takes is no part of a schedule."""
+    """A clock that moves only when advanced, so that machine load does not affect schedules."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class Still(Clock):
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    """Move the path's clock."""
+    """Control the delivery pipeline's clock."""
     moved = Still()
     monkeypatch.setattr(path_clock, "translate", moved)
     return moved
@@ -40,7 +40,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """The authority that the product trusts."""
+    """The certificate authority that the app trusts."""
     return Authority(tmp_path_factory.mktemp("ca"))
 
 
@@ -52,7 +52,7 @@ def certificate(authority: Authority) -> Any:
 
 @pytest.fixture
 def consumer(certificate: Any) -> Iterator[Consumer]:
-    """A consumer that says 200 unless told otherwise."""
+    """A receiver that responds with 200 by default."""
     made = Consumer(Server, certificate)
     yield made
     made.server.close()
@@ -60,7 +60,7 @@ def consumer(certificate: Any) -> Iterator[Consumer]:
 
 @pytest.fixture(autouse=True)
 def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator[Callable[..., None]]:
-    """Let the path run at once, in the test's thread; call it to change further settings of the app."""
+    """Run the pipeline inline in the test's thread. Call the result to override more settings."""
 
     def change(**values: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
@@ -73,7 +73,7 @@ def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator
         STATIC_HOSTS={"*.customer.com": ["127.0.0.1"]},
         EXTRA_PORTS=[consumer.server.port],
         CA_BUNDLE=str(authority.bundle),
-        # The policies alone: most of these receivers fail, again and again, from the beginning.
+        # Test the policies in isolation, because most of these receivers fail repeatedly from the start.
         UNPROVEN_RATE_LIMIT=None,
     )
     yield change
@@ -84,13 +84,13 @@ def product(settings: Any, authority: Authority, consumer: Consumer) -> Iterator
 
 @pytest.fixture
 def endpoint(db: None, product: Any, consumer: Consumer) -> Endpoint:
-    """The consumer's endpoint, of the tenant acme; it wants everything."""
+    """An endpoint of the tenant acme that subscribes to all events."""
     return make_endpoint(url=consumer.url, secret=SECRET)
 
 
 @pytest.fixture
 def emit(django_capture_on_commit_callbacks: Any) -> Callable[..., str]:
-    """Return a function that commits an event and lets the path run; it returns the event's id."""
+    """Return a function that commits an event, runs the pipeline and returns the event's ID."""
 
     def commit(data: Any = None, **values: Any) -> str:
         with django_capture_on_commit_callbacks(execute=True):
@@ -103,5 +103,5 @@ def emit(django_capture_on_commit_callbacks: Any) -> Callable[..., str]:
 def walk(
     db: None, product: Any, consumer: Consumer, clock: Clock, django_capture_on_commit_callbacks: Any
 ) -> Walk:
-    """Go along a policy with this consumer and the movable clock."""
+    """Return a driver that steps through a policy with the simulated clock."""
     return Walk(consumer, clock, django_capture_on_commit_callbacks)

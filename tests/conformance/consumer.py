@@ -1,4 +1,4 @@
-"""The other end: a consumer's HTTPS server on loopback that answers by script and keeps the raw bytes."""
+"""An HTTPS receiver on loopback that sends scripted responses and records raw requests."""
 
 from collections import deque
 from dataclasses import dataclass
@@ -22,20 +22,20 @@ class Request:
 
     @property
     def rows(self) -> list[tuple[str, str]]:
-        """The header rows in their order, names as spelt."""
+        """The headers in their original order and case."""
         lines = self.head.decode("ascii").split("\r\n")[1:]
         return [(name, value) for name, _, value in (line.partition(": ") for line in lines)]
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers by name in lower case; a name that came twice is a failure."""
+        """The headers by lowercase name. A duplicate name fails the test."""
         headers = {name.lower(): value for name, value in self.rows}
         assert len(headers) == len(self.rows), "a header came twice"
         return headers
 
 
 class Consumer:
-    """Answers each request with the next scripted reply, then always with the same one."""
+    """Sends the scripted responses in order, and then a default response."""
 
     def __init__(self, server: type[Server], context: object, *, always: bytes = OK) -> None:
         self.always = always
@@ -49,11 +49,11 @@ class Consumer:
 
     @property
     def requests(self) -> list[Request]:
-        """What came so far, oldest first."""
+        """The requests received so far, oldest first."""
         return [Request(head, body) for head, body in self.server.requests]
 
     def answer(self, *replies: bytes, close: bool = False) -> None:
-        """Give these replies to the next requests, one each; `close` the connection after each."""
+        """Queue one response for each of the next requests. `close` closes the connection after each."""
         self.script.extend((reply, close) for reply in replies)
 
     def _behave(self, connection: Connection) -> None:

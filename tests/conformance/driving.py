@@ -1,4 +1,4 @@
-"""Steps of the tests: an event, the next moment of a schedule, what the books say."""
+"""Helpers that emit events, advance the clock and read delivery records."""
 
 import base64
 from datetime import datetime, timedelta
@@ -22,7 +22,7 @@ def emit_event(data: Any = None, *, type: str = "order.paid", **values: Any) -> 
 
 
 def now() -> datetime:
-    """The path's present moment."""
+    """Return the pipeline's current time."""
     return path_clock.db_now("default")
 
 
@@ -37,7 +37,7 @@ def attempts() -> list[Attempt]:
 
 
 def let_due(clock: Clock) -> None:
-    """Move the clock to the moment the delivery is due, unless that has passed already, and tick."""
+    """Advance the clock until the delivery is due, and run the periodic sweep."""
     due_at = delivery().due_at
     assert due_at is not None, "the delivery has ended"
     clock.ahead += max(due_at - now(), timedelta()) + timedelta(seconds=0.05)

@@ -1,4 +1,4 @@
-"""Everything that the product keeps or tells, as bytes to search in."""
+"""Collect all stored data and log output, so that tests can search it for secrets."""
 
 import base64
 import logging
@@ -34,7 +34,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def spellings(secret: str | bytes) -> Iterator[bytes]:
-    """Yield the forms in which a secret could hide."""
+    """Yield the encodings in which a secret could appear."""
     raw = secret.encode() if isinstance(secret, str) else secret
     plain = base64.b64encode(raw)
     yield from (raw, plain, plain.rstrip(b"="), base64.urlsafe_b64encode(raw).rstrip(b"="))
@@ -43,5 +43,5 @@ def spellings(secret: str | bytes) -> Iterator[bytes]:
 
 
 def holds(text: bytes, secret: str | bytes) -> bool:
-    """Whether a text holds a secret in any of its spellings."""
+    """Return whether the text contains the secret in any encoding."""
     return any(form in text for form in spellings(secret))

@@ -1,4 +1,4 @@
-"""Push notifications of A2A 1.0: what a client asks for, what it is answered, and what reaches it."""
+"""A2A 1.0 push notifications: configuration requests and deliveries."""
 
 import json
 from collections.abc import Callable
@@ -27,7 +27,7 @@ Notify = Callable[..., None]
 
 @pytest.fixture
 def notify(db: None, django_capture_on_commit_callbacks: Any) -> Notify:
-    """Return a function that commits an update of a task and lets the path run."""
+    """Return a function that commits a task update and runs the pipeline."""
 
     def commit(update: Any, owner: str = "acme") -> None:
         with django_capture_on_commit_callbacks(execute=True), transaction.atomic():
@@ -37,7 +37,7 @@ def notify(db: None, django_capture_on_commit_callbacks: Any) -> Notify:
 
 
 def ask(name: str, actor: Any = CLIENT, **params: Any) -> Any:
-    """The answer to a request: its result, or its error."""
+    """Return the result or the error of a request."""
     method = f"{name}TaskPushNotificationConfig"
     request = {"jsonrpc": "2.0", "id": 7, "method": method, "params": params}
     answer = a2a.answer(actor, request, lambda task_id: True)
@@ -55,8 +55,8 @@ def states(consumer: Consumer) -> list[str]:
     return [each["statusUpdate"]["status"]["state"].removeprefix("TASK_STATE_") for each in bodies]
 
 
-def test_an_update_byte_by_byte(consumer: Consumer, notify: Notify):
-    """As the official SDK sends it."""
+def test_update_request_bytes(consumer: Consumer, notify: Notify):
+    """The request matches what the official SDK sends."""
     ask("Create", url=consumer.url, **VECTOR["config"])
     notify(json.loads(VECTOR["body"]))
     (request,) = consumer.requests
@@ -65,7 +65,7 @@ def test_an_update_byte_by_byte(consumer: Consumer, notify: Notify):
 
 
 def test_updates_keep_their_order(consumer: Consumer, notify: Notify, clock: Clock):
-    """Also while the client is away; nobody else's task is among them."""
+    """The order survives a client outage, and updates of other tasks are not sent."""
     ask("Create", url=consumer.url, taskId=TASK)
     consumer.answer(reply("503 Away"))
     for state in ("SUBMITTED", "WORKING", "COMPLETED"):
@@ -78,7 +78,7 @@ def test_updates_keep_their_order(consumer: Consumer, notify: Notify, clock: Clo
     assert states(consumer) == ["SUBMITTED", "SUBMITTED", "WORKING", "COMPLETED"]
 
 
-def test_the_life_of_a_configuration(consumer: Consumer, notify: Notify):
+def test_configuration_lifecycle(consumer: Consumer, notify: Notify):
     made = ask("Create", url=consumer.url, **VECTOR["config"])
     shown = {"taskId": TASK, "id": "c", "url": consumer.url, "authentication": {"scheme": "Bearer"}}
     assert made == shown, "without what is secret"
@@ -97,7 +97,7 @@ def test_the_life_of_a_configuration(consumer: Consumer, notify: Notify):
     assert "authorization" not in request.headers
 
 
-def test_nobody_finds_the_configurations_of_others(consumer: Consumer, db: None):
+def test_configurations_are_isolated_between_clients(consumer: Consumer, db: None):
     ask("Create", url=consumer.url, **VECTOR["config"])
     other = tenant("other")
     assert ask("Get", other, taskId=TASK, id="c")["code"] == -32001
@@ -124,15 +124,15 @@ def test_nobody_finds_the_configurations_of_others(consumer: Consumer, db: None)
         ({"token": "a", "authentication": {"scheme": "Bearer", "credentials": "é"}}, "authentication"),
     ],
 )
-def test_what_is_refused(db: None, consumer: Consumer, values: dict[str, Any], field: str):
+def test_invalid_requests_are_rejected(db: None, consumer: Consumer, values: dict[str, Any], field: str):
     error = ask("Create", **{"url": consumer.url, "taskId": TASK, **values})
     assert error["code"] == -32602
     assert [each["field"] for each in error["data"][0]["fieldViolations"]] == [field]
     assert not Endpoint.objects.exists()
 
 
-def test_it_ends_with_its_task(product: Any, consumer: Consumer, notify: Notify, clock: Clock):
-    """Not before the client knows: till then there is no room for another."""
+def test_configuration_ends_with_task(product: Any, consumer: Consumer, notify: Notify, clock: Clock):
+    """The configuration counts toward the limit until the client has received the final update."""
     product(MAX_ENDPOINTS=2)
     own = make_endpoint(events=a2a.EVENTS, identity_ids=[])
     ask("Create", url=consumer.url, taskId=TASK)
@@ -147,7 +147,7 @@ def test_it_ends_with_its_task(product: Any, consumer: Consumer, notify: Notify,
     assert Endpoint.objects.filter(pk=own.pk, deleted_at=None).exists()
 
 
-def test_it_expires_unless_it_is_renewed(product: Any, consumer: Consumer, notify: Notify, clock: Clock):
+def test_configuration_expires_unless_renewed(product: Any, consumer: Consumer, notify: Notify, clock: Clock):
     product(MAX_ENDPOINTS=1)
     params = {"url": consumer.url, "taskId": TASK, "id": "c"}
     for state in ("SUBMITTED", "WORKING"):
@@ -174,8 +174,8 @@ def test_without_a_task(db: None, consumer: Consumer, name: str):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_several_requests_for_the_same_at_once(product: Any, consumer: Consumer):
-    """One is left, or the client would get everything twice."""
+def test_concurrent_identical_requests(product: Any, consumer: Consumer):
+    """Only one configuration remains, so that the client does not receive duplicates."""
     product(MAX_WAITING_REQUESTS=100)
     params = {"url": consumer.url, "taskId": TASK, "id": "c"}
     found = together(*[lambda: a2a.create(CLIENT, params)] * 4)
@@ -183,7 +183,7 @@ def test_several_requests_for_the_same_at_once(product: Any, consumer: Consumer)
     assert a2a.list_all(CLIENT, {"taskId": TASK}) == {"configs": [params]}
 
 
-def test_where_urls_have_to_prove_themselves(product: Any, consumer: Consumer, db: None):
+def test_with_url_verification_required(product: Any, consumer: Consumer, db: None):
     product(URL_PROOF="challenge")
     assert ask("Create", url=consumer.url, taskId=TASK)["code"] == -32003
 
@@ -199,6 +199,6 @@ def test_where_urls_have_to_prove_themselves(product: Any, consumer: Consumer, d
         {"task": {"id": TASK}, "message": {"taskId": TASK}},
     ],
 )
-def test_what_is_no_update(db: None, update: Any):
+def test_invalid_update_is_rejected(db: None, update: Any):
     with pytest.raises(InvalidEvent), transaction.atomic():
         a2a.notify(update, tenant="acme")

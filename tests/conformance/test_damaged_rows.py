@@ -1,4 +1,4 @@
-"""Rows that no action would write fail with a code of their own and hold up nobody else (B073, B065)."""
+"""Corrupt rows fail with a specific error code and do not block other deliveries."""
 
 from collections.abc import Callable
 from typing import Any
@@ -33,7 +33,7 @@ SEALED_ELSEWHERE = {"name": "X-Key", "secret": True, "sealed": "whs1.0.0.0"}
     ],
     ids=str,
 )
-def test_a_row_that_cannot_be_sent_with(
+def test_corrupt_endpoint_fails_with_error_code(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any], error: str
 ):
     damaged = make_endpoint(url=consumer.url)
@@ -49,7 +49,7 @@ def test_a_row_that_cannot_be_sent_with(
     "changes",
     [{"policy": "of a later version"}, {"policy_overrides": {"waits": "x"}}, {"policy_overrides": []}],
 )
-def test_a_policy_that_is_none_falls_back(
+def test_invalid_policy_falls_back(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any]
 ):
     Endpoint.objects.update(**changes)
@@ -58,7 +58,7 @@ def test_a_policy_that_is_none_falls_back(
 
 
 @pytest.mark.parametrize("changes", [{"events": 7}, {"events": [7]}, {"identity_ids": "x"}], ids=str)
-def test_filters_that_are_none_let_nothing_pass_and_hold_up_nobody(
+def test_invalid_filters_match_nothing_and_do_not_block_others(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any]
 ):
     damaged = make_endpoint(url=consumer.url)
@@ -69,7 +69,7 @@ def test_filters_that_are_none_let_nothing_pass_and_hold_up_nobody(
 
 
 @pytest.mark.parametrize("changes", [{"scheme": "v9"}, {"sealed": "whs1.not"}])
-def test_a_key_that_is_none_signs_nothing(
+def test_invalid_key_signs_nothing(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, changes: dict[str, Any]
 ):
     EndpointSecret.objects.update(**changes)

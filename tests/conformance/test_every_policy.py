@@ -1,7 +1,4 @@
-"""What holds under every policy, or differs by a figure only: limits, Retry-After, the consumer's say, ends.
-
-Each docstring says in our own words which rule it checks.
-"""
+"""Behavior that all policies share: request limits, Retry-After, control headers and expiry."""
 
 import json
 import time
@@ -58,13 +55,13 @@ def plain(walk: Walk, policy: str, **overrides: Any) -> None:
     walk.subscribe(policy, given, ordering="none", max_in_flight=100)
 
 
-def test_there_are_vectors(policy: str):
-    """Retry-After: the known forms are all there, and all of the same moment."""
+def test_retry_after_vectors_are_complete(policy: str):
+    """The vectors cover all known Retry-After formats and use the same reference time."""
     assert len(KNOWN) == 15
     assert {each["now"] for each in KNOWN} == {MOMENT.timestamp()}
 
 
-def test_a_retry_after_in_every_form(walk: Walk, policy: str):
+def test_retry_after_formats(walk: Walk, policy: str):
     """Retry-After: digits and HTTP's three dates count, up to the policy's bound; all else is ignored."""
     plain(walk, policy)
     for value, seconds in ASKED:
@@ -74,14 +71,14 @@ def test_a_retry_after_in_every_form(walk: Walk, policy: str):
         (delivery,) = walk.emit()
         expected = max(FIRST_WAIT[policy], min(seconds or 0, LONGEST[policy]))
         if policy == "exponential" and expected >= LONGEST[policy]:
-            expected -= 60  # a last try, a minute before its time is over
+            expected -= 60  # The last attempt is a minute before the deadline.
         (wait,) = planned(attempts_of(delivery))
         assert wait == pytest.approx(expected, abs=1.5), value
     assert walk.requests == len(ASKED)
 
 
-def test_two_headers_that_disagree_are_ignored(walk: Walk, policy: str):
-    """Retry-After: sent twice with different values nobody knows which is meant; twice the same is once."""
+def test_conflicting_retry_after_headers_are_ignored(walk: Walk, policy: str):
+    """Conflicting Retry-After headers are ignored. Identical ones count as one."""
     plain(walk, policy)
     for values, expected in ((("60", "90"), FIRST_WAIT[policy]), (("60", "60"), 60)):
         EndpointState.objects.update(hold_until=None)
@@ -89,10 +86,10 @@ def test_two_headers_that_disagree_are_ignored(walk: Walk, policy: str):
         assert planned(attempts_of(walk.emit()[0])) == [expected]
 
 
-def test_it_holds_the_others_as_well(walk: Walk, policy: str):
-    """Retry-After: with 429 and 503 the endpoint's other deliveries wait too, and use no attempt.
+def test_retry_after_holds_other_deliveries(walk: Walk, policy: str):
+    """After a 429 or 503, the endpoint's other deliveries also wait, without using an attempt.
 
-    For at most the longest wait of its schedule: one answer to one message does not silence it for days.
+    The hold is capped at the longest retry delay, so one response cannot block the endpoint for days.
     """
     plain(walk, policy)
     walk.consumer.answer(busy(503, "80000"))
@@ -106,8 +103,8 @@ def test_it_holds_the_others_as_well(walk: Walk, policy: str):
     assert states([asked]) == ["pending" if silence < 80_000 else "delivered"]
 
 
-def test_a_resume_ends_the_silence(walk: Walk, policy: str):
-    """Retry-After: whoever runs the endpoint may let the others go; the one that was asked to wait waits."""
+def test_resume_clears_retry_after_hold(walk: Walk, policy: str):
+    """Resuming releases the other deliveries. The delivery that received Retry-After still waits."""
     plain(walk, policy)
     walk.consumer.answer(busy(503, "600"))
     (asked,) = walk.emit()
@@ -119,8 +116,8 @@ def test_a_resume_ends_the_silence(walk: Walk, policy: str):
 
 
 @pytest.mark.parametrize("status", [100, 199, 999])
-def test_what_is_no_final_status_is_no_answer(walk: Walk, policy: str, status: int):
-    """Answers: a 1xx is not final, and what is no status of HTTP no answer: tried again everywhere."""
+def test_interim_or_invalid_status_is_retried(walk: Walk, policy: str, status: int):
+    """A 1xx or invalid status is retried under every policy."""
     plain(walk, policy, total_timeout=0.5, connect_timeout=0.5)
     walk.consumer.answer(reply(f"{status} Odd", b""), close=True)
     (delivery,) = walk.emit()
@@ -129,7 +126,7 @@ def test_what_is_no_final_status_is_no_answer(walk: Walk, policy: str, status: i
 
 
 def test_no_redirect_is_followed(walk: Walk, product, certificate, policy: str):
-    """Answers: a redirect is a failure, wherever it points to; nobody goes there."""
+    """A redirect is a failure regardless of its target."""
     canary = Server(answers(OK), context=certificate)
     try:
         product(EXTRA_PORTS=[walk.consumer.server.port, canary.port])
@@ -143,14 +140,14 @@ def test_no_redirect_is_followed(walk: Walk, product, certificate, policy: str):
 
 
 def test_a_broken_body_after_a_2xx_changes_nothing(walk: Walk, policy: str):
-    """Answers: a 2xx within the deadline is success, whatever becomes of its body."""
+    """A 2xx status within the timeout is a success, even if reading the body fails."""
     plain(walk, policy)
     walk.consumer.answer(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\nshort", close=True)
     assert walk.emit()[0].state == "delivered"
 
 
 def test_the_limits_of_a_request(walk: Walk, policy: str, monkeypatch: pytest.MonkeyPatch):
-    """Limits: so long for connecting, so long for all of it, so much of the answer."""
+    """Each policy sets the connect timeout, the total timeout and the response size limit."""
     plain(walk, policy)
     walk.consumer.answer(OK)
     seen = []
@@ -171,8 +168,8 @@ def test_the_limits_of_a_request(walk: Walk, policy: str, monkeypatch: pytest.Mo
     ],
     ids=["silence", "status", "headers"],
 )
-def test_the_whole_time_is_never_stretched(walk: Walk, policy: str, behaviour):
-    """Limits: neither silence nor dripping makes a request last longer than its total time."""
+def test_total_timeout_is_enforced(walk: Walk, policy: str, behaviour):
+    """Neither a stalled nor a slowly streamed response extends the total timeout."""
     plain(walk, policy, total_timeout=0.4, connect_timeout=0.4)
     walk.consumer.server.behaviour = behaviour
     started = time.monotonic()
@@ -181,8 +178,8 @@ def test_the_whole_time_is_never_stretched(walk: Walk, policy: str, behaviour):
     assert (delivery.last_error, delivery.state) == ("timeout", "pending")
 
 
-def test_a_connection_that_never_opens(walk: Walk, product, policy: str):
-    """Limits: connecting has a limit of its own, long before that of the whole request."""
+def test_connect_timeout_is_enforced(walk: Walk, product, policy: str):
+    """The connect timeout applies well before the total timeout."""
     plain(walk, policy, total_timeout=30, connect_timeout=0.3)
     with black_holes(["127.0.0.9"]) as port:
         product(STATIC_HOSTS={"*.customer.com": ["127.0.0.9"]}, EXTRA_PORTS=[port])
@@ -196,8 +193,8 @@ def test_a_connection_that_never_opens(walk: Walk, product, policy: str):
     assert attempt.detail.endswith("timeout")
 
 
-def test_of_an_endless_answer_only_the_beginning_is_read(walk: Walk, consumer: Consumer, policy: str):
-    """Limits: so many bytes of the answer are read and kept, whatever else would come."""
+def test_endless_response_is_truncated(walk: Walk, consumer: Consumer, policy: str):
+    """Only the configured number of response bytes is read and stored."""
     plain(walk, policy)
     consumer.server.behaviour = pours(b"HTTP/1.1 503 Busy\r\nContent-Length: 99999999\r\n\r\n", b"x" * 65_536)
     (delivery,) = walk.emit()
@@ -216,13 +213,8 @@ def test_of_an_endless_answer_only_the_beginning_is_read(walk: Walk, consumer: C
         ("500 Oops", "stop", "pending", None),
     ],
 )
-def test_the_consumer_has_a_say(
-    walk: Walk, policy: str, answer: str, asked: str, state: str, reason: str | None
-):
-    """Control header: abort-message ends a failed message, disable the endpoint; not under `quick`.
-
-    As docs/howto/receive.md tells consumers.
-    """
+def test_control_header(walk: Walk, policy: str, answer: str, asked: str, state: str, reason: str | None):
+    """`abort-message` stops retries and `disable` disables the endpoint, except under `quick`."""
     plain(walk, policy)
     walk.consumer.answer(reply(answer, b"", f"webhook-delivery: {asked}"))
     (delivery,) = walk.emit()
@@ -231,8 +223,8 @@ def test_the_consumer_has_a_say(
     assert (delivery.state, walk.state.disabled_reason) == (state, reason)
 
 
-def test_an_event_that_is_worth_nothing_any_more(walk: Walk, policy: str, caplog: pytest.LogCaptureFixture):
-    """Expiry: nothing is sent after an event's own end, however it was held; it is logged once."""
+def test_expired_event_is_not_sent(walk: Walk, policy: str, caplog: pytest.LogCaptureFixture):
+    """An expired event is not sent, regardless of why it was held. The expiry is logged once."""
     plain(walk, policy)
     walk.act(lambda: pause(OPERATOR, walk.endpoint))
     (late,) = walk.emit(expires_at=now() + timedelta(seconds=50))
@@ -244,8 +236,8 @@ def test_an_event_that_is_worth_nothing_any_more(walk: Walk, policy: str, caplog
     assert "ended as expired after 0 attempts" in line
 
 
-def test_a_retry_that_would_come_too_late_is_not_waited_for(walk: Walk, policy: str):
-    """Expiry: when the next attempt would start after the event's end, the delivery ends at once."""
+def test_delivery_finishes_if_retry_would_miss_expiry(walk: Walk, policy: str):
+    """The delivery finishes immediately if no further attempt fits before the event expires."""
     plain(walk, policy)
     walk.consumer.answer(OOPS, OOPS)
     (too_late,) = walk.emit(expires_at=now() + timedelta(seconds=0.9))
@@ -254,8 +246,8 @@ def test_a_retry_that_would_come_too_late_is_not_waited_for(walk: Walk, policy: 
     assert in_time.state == "pending"
 
 
-def test_an_endpoints_own_time_to_live(walk: Walk, policy: str):
-    """Expiry: a time to live counts from the recording, for every event of the endpoint."""
+def test_time_to_live_override(walk: Walk, policy: str):
+    """The time to live starts when each event is recorded."""
     plain(walk, policy, time_to_live=100)
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -264,8 +256,8 @@ def test_an_endpoints_own_time_to_live(walk: Walk, policy: str):
     assert (attempts_of(delivery)[-1].created_at - delivery.created_at).total_seconds() < 100
 
 
-def test_an_endpoints_own_breaker(walk: Walk, policy: str):
-    """Breaker: any policy may be given one; what it holds arrives when the receiver is well again."""
+def test_breaker_override(walk: Walk, policy: str):
+    """Any policy can have a circuit breaker. Held deliveries are sent when the receiver recovers."""
     own = {"failures": 5, "open_seconds": 10, "probe_seconds": 10, "probes": 1, "probes_to_half_open": 0}
     plain(walk, policy, breaker=own, waits=[3600])
     walk.consumer.always = OOPS
@@ -279,8 +271,8 @@ def test_an_endpoints_own_breaker(walk: Walk, policy: str):
     assert (walk.breaker, states(held)) == ("closed", ["delivered"] * 6)
 
 
-def test_an_endpoints_own_disabling(walk: Walk, policy: str):
-    """Auto-disable: any policy may be given a rule, with warnings at shares of the way."""
+def test_auto_disable_override(walk: Walk, policy: str):
+    """Any policy can have an automatic disabling rule with warning thresholds."""
     rule = {"failures": 4, "span": 100, "start_within": None, "start_span": 0, "warnings": [0.5]}
     plain(walk, policy, waits=[], auto_disable=rule)
     walk.consumer.always = OOPS
@@ -295,8 +287,8 @@ def test_an_endpoints_own_disabling(walk: Walk, policy: str):
 
 
 @pytest.mark.parametrize("status", ["200 OK", "500 Oops", "410 Gone"])
-def test_a_test_by_hand_moves_nothing(walk: Walk, policy: str, status: str):
-    """Tests: one attempt, never retried; state, counters and schedule stay as they are."""
+def test_test_delivery_has_no_side_effects(walk: Walk, policy: str, status: str):
+    """A test delivery is attempted once and does not change the state, counters or schedule."""
     walk.subscribe(policy)
     before = EndpointState.objects.values().get()
     walk.consumer.answer(reply(status, b"", "Retry-After: 60", "webhook-delivery: disable"))

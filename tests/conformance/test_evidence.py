@@ -1,4 +1,4 @@
-"""The chain of evidence: it tells of every change, survives erasure, and gives nothing away then."""
+"""The evidence chain detects tampering and survives erasure without revealing erased data."""
 
 import json
 import re
@@ -29,7 +29,7 @@ Emit = Callable[..., str]
 
 @pytest.fixture
 def exported(product: Any, db: None, consumer: Consumer, emit: Emit, clock: Clock) -> dict[str, Any]:
-    """An event at two webhooks; one had to be tried three times."""
+    """The evidence of an event for two endpoints, one of which needed three attempts."""
     product(EVIDENCE=True)
     make_endpoint(url=consumer.url, secret=SECRET)
     consumer.answer(reply("500 Oops"), reply("500 Oops"))
@@ -41,7 +41,7 @@ def exported(product: Any, db: None, consumer: Consumer, emit: Emit, clock: Cloc
     return evidence_of(OPERATOR, Event.objects.get())
 
 
-def test_it_tells_every_attempt(exported: dict[str, Any]):
+def test_evidence_records_every_attempt(exported: dict[str, Any]):
     assert [hop["entry"]["status"] for hop in exported["hops"]] == [
         "failed",
         "failed",
@@ -64,8 +64,8 @@ def test_it_tells_every_attempt(exported: dict[str, Any]):
         (lambda hops: hops.reverse(), "entry 1 of .* is missing"),
     ],
 )
-def test_no_change_goes_unnoticed(exported: dict[str, Any], tmp_path: Path, change: Any, said: str):
-    """By the command, and by the script of the documentation."""
+def test_tampering_is_detected(exported: dict[str, Any], tmp_path: Path, change: Any, said: str):
+    """Both the command and the documented script detect the change."""
     page = (Path(__file__).parents[2] / "docs" / "reference" / "evidence.md").read_text("utf-8")
     scope: dict[str, Any] = {"__name__": "sample"}
     exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0], scope)
@@ -80,7 +80,7 @@ def test_no_change_goes_unnoticed(exported: dict[str, Any], tmp_path: Path, chan
     assert scope["check"](exported)
 
 
-def test_it_survives_erasure_and_gives_nothing_away(exported: dict[str, Any]):
+def test_evidence_survives_erasure_without_leaking_data(exported: dict[str, Any]):
     erase(OPERATOR, identity_id="ann")
     inline.run_jobs()
     Attempt.objects.all().delete()
@@ -91,7 +91,7 @@ def test_it_survives_erasure_and_gives_nothing_away(exported: dict[str, Any]):
     assert not Evidence.objects.exclude(salt=None).exists()
 
 
-def test_it_may_be_switched_on_while_events_are_sent(
+def test_evidence_can_be_enabled_during_delivery(
     product: Any, db: None, consumer: Consumer, emit: Emit, clock: Clock
 ):
     make_endpoint(url=consumer.url, secret=SECRET)
@@ -104,7 +104,7 @@ def test_it_may_be_switched_on_while_events_are_sent(
     assert list(faults_in(found)) == []
 
 
-def test_what_is_sent_during_an_erasure_is_forgotten_too(
+def test_erasure_covers_attempts_in_flight(
     product: Any, db: None, consumer: Consumer, emit: Emit, monkeypatch: pytest.MonkeyPatch
 ):
     product(EVIDENCE=True)
@@ -122,18 +122,18 @@ def test_what_is_sent_during_an_erasure_is_forgotten_too(
     assert (Evidence.objects.get().salt, attempts()[0].body_sha256) == (None, None)
 
 
-def test_others_see_nothing_of_it(exported: dict[str, Any]):
+def test_evidence_is_hidden_from_other_tenants(exported: dict[str, Any]):
     other = Actor("key", "k", "tenant", scope_id="other", permissions=frozenset({"webhooks:read"}))
     assert evidence_of(other, Event.objects.get())["hops"] == []
 
 
-def test_it_is_kept_only_where_it_is_wanted(db: None, consumer: Consumer, emit: Emit):
+def test_evidence_is_stored_only_if_enabled(db: None, consumer: Consumer, emit: Emit):
     make_endpoint(url=consumer.url)
     emit()
     assert not Evidence.objects.exists()
 
 
-def test_what_is_no_evidence_is_refused(tmp_path: Path):
+def test_invalid_evidence_is_rejected(tmp_path: Path):
     nothing = '{"scheme":"whe.v1","event_id":"x","hops":[]}'
     for text in (nothing, "", "{}", "[]", '{"scheme":"whe.v1","event_id":"x","hops":[1]}'):
         (tmp_path / "x").write_text(text)

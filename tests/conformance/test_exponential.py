@@ -1,7 +1,4 @@
-"""The policy `exponential`, line by line: its schedule, its answers, its breaker.
-
-Each docstring says in our own words which rule it checks.
-"""
+"""The retry schedule, response handling and circuit breaker of the `exponential` policy."""
 
 import re
 from datetime import timedelta
@@ -36,8 +33,8 @@ WAITS = [30.0 * 2**doubling for doubling in range(13)]
 RETRIED = {408, 429, *range(300, 400), *range(500, 600)}
 
 
-def test_the_waits_double_until_three_days_are_over(walk: Walk):
-    """Schedule: 30 s, doubling; no retry later than three days after the event was recorded."""
+def test_delays_double_for_three_days(walk: Walk):
+    """Delays start at 30 seconds and double. Retries stop three days after the event was recorded."""
     walk.subscribe("exponential", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -48,8 +45,8 @@ def test_the_waits_double_until_three_days_are_over(walk: Walk):
     assert (delivery.state, delivery.last_error, made[-1].status) == ("exhausted", "status_5xx", "dead")
 
 
-def test_jitter_spreads_each_wait_by_three_tenths(walk: Walk):
-    """Schedule: each wait times a random factor from 0.7 to 1.3."""
+def test_jitter_is_thirty_percent(walk: Walk):
+    """Each delay is multiplied by a random factor from 0.7 to 1.3."""
     walk.subscribe("exponential", {"breaker": False})
     walk.consumer.always = OOPS
     several = [planned(attempts_of(each)) for each in walk.emit(20)]
@@ -63,7 +60,7 @@ def test_jitter_spreads_each_wait_by_three_tenths(walk: Walk):
 
 
 def test_time_before_the_first_attempt_counts(walk: Walk):
-    """Schedule: the three days run from the recording; an event that waited has less of them left."""
+    """The three days start when the event is recorded, even if the first attempt is delayed."""
     walk.subscribe("exponential", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     walk.limit(days=2, hours=23)
@@ -77,8 +74,8 @@ def test_time_before_the_first_attempt_counts(walk: Walk):
     assert (too_late.state, too_late.attempts) == ("window_exceeded", 0)
 
 
-def test_what_each_status_leads_to(walk: Walk):
-    """Answers: 2xx ends it delivered; 408, 429, 5xx and redirects retry; any other 4xx stops at once."""
+def test_outcome_by_status(walk: Walk):
+    """A 2xx succeeds. Redirects, 408, 429 and 5xx are retried. Any other 4xx fails permanently."""
     walk.subscribe("exponential", ALONE, max_in_flight=1000)
     found = {status: state for status, (state, _) in walk.answers(STATUSES).items()}
     assert {status for status, state in found.items() if state == "delivered"} == set(range(200, 300))
@@ -88,8 +85,8 @@ def test_what_each_status_leads_to(walk: Walk):
     )
 
 
-def test_410_is_a_4xx_like_others(walk: Walk):
-    """Answers: a 410 is final for its message, and disables nobody."""
+def test_410_does_not_disable_endpoint(walk: Walk):
+    """A 410 fails the delivery permanently but does not disable the endpoint."""
     walk.subscribe("exponential")
     walk.consumer.answer(reply("410 Gone", b""))
     (delivery,) = walk.emit()
@@ -98,8 +95,8 @@ def test_410_is_a_4xx_like_others(walk: Walk):
 
 
 @pytest.mark.parametrize("kind", ["connect", "dns", "tls", "timeout", "reset", "invalid_response"])
-def test_every_kind_of_no_answer_is_retried(walk: Walk, product, monkeypatch: pytest.MonkeyPatch, kind: str):
-    """Failure kinds: name, handshake, connection, reading, no recognisable answer: recorded and retried."""
+def test_network_errors_are_retried(walk: Walk, product, monkeypatch: pytest.MonkeyPatch, kind: str):
+    """DNS, TLS, connection and read errors and invalid responses are recorded and retried."""
     endpoint = walk.subscribe("exponential")
     getattr(Trouble(endpoint, walk.consumer, product, monkeypatch), kind)()
     (delivery,) = walk.emit()
@@ -107,8 +104,7 @@ def test_every_kind_of_no_answer_is_retried(walk: Walk, product, monkeypatch: py
     assert (attempt.error, delivery.state, delivery.last_error) == (kind, "pending", kind)
 
 
-def test_a_refused_address_is_final_and_nothing_is_sent(walk: Walk, product):
-    """Failure kinds: an address that the policy of destinations refuses stops the delivery at once."""
+def test_blocked_address_fails_permanently_without_request(walk: Walk, product):
     walk.subscribe("exponential")
     product(ALLOW_NETWORKS=[])
     (delivery,) = walk.emit()
@@ -117,15 +113,15 @@ def test_a_refused_address_is_final_and_nothing_is_sent(walk: Walk, product):
 
 
 @pytest.mark.parametrize("status", [429, 503, 500, 408, 302])
-def test_a_retry_after_raises_the_next_wait(walk: Walk, status: int):
-    """Retry-After: on any failed reply it raises the wait to at least as much; each costs its step."""
+def test_retry_after_extends_delay(walk: Walk, status: int):
+    """Retry-After sets the minimum delay on any failed response, and the attempt uses a step."""
     walk.subscribe("exponential", {"jitter_kind": "none"})
     walk.consumer.answer(busy(status, "10"), busy(status, "500"), busy(status, str(2 * DAY)), OOPS)
     assert planned(walk.play(walk.emit()[0])) == [30, 500, 2 * DAY, 240]
 
 
-def test_a_retry_after_counts_only_within_the_time_left(walk: Walk):
-    """Retry-After: within the time left; one that leads past the three days means a last try at their end."""
+def test_retry_after_is_limited_by_window(walk: Walk):
+    """A Retry-After beyond the three days schedules a last attempt just before the deadline."""
     walk.subscribe("exponential", {"waits": [30, 30], "jitter_kind": "none"})
     walk.consumer.answer(busy(503, "259300"), busy(503, "600"))
     (delivery,) = walk.emit()
@@ -133,8 +129,8 @@ def test_a_retry_after_counts_only_within_the_time_left(walk: Walk):
     assert (delivery.state, delivery.attempts) == ("window_exceeded", 2)
 
 
-def test_giving_up_is_logged_as_a_warning(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Evidence: the end is a warning with attempt number, kind of failure and age; never the URL's query."""
+def test_permanent_failure_logs_warning(walk: Walk, caplog: pytest.LogCaptureFixture):
+    """The warning includes the attempt number, the error and the age, but not the URL's query."""
     walk.subscribe("exponential", {"waits": [30]}, url=f"{walk.consumer.url}?token=S3CRET")
     walk.consumer.answer(OOPS, busy(503, "0"))
     (delivery,) = walk.emit()
@@ -146,8 +142,8 @@ def test_giving_up_is_logged_as_a_warning(walk: Walk, caplog: pytest.LogCaptureF
     assert "S3CRET" not in caplog.text
 
 
-def test_every_attempt_leaves_a_row(walk: Walk):
-    """Evidence: number, status, headers and first part of the body, the kind of failure: of each attempt."""
+def test_every_attempt_is_recorded(walk: Walk):
+    """Each record has the number, status, headers, start of the body and error code."""
     walk.subscribe("exponential")
     walk.consumer.answer(reply("503 Busy", b"b" * 9000, "X-Why: tired"), reply("200 OK", b"thanks"))
     (delivery,) = walk.emit()
@@ -159,7 +155,7 @@ def test_every_attempt_leaves_a_row(walk: Walk):
 
 
 def test_each_attempt_has_an_id_of_its_own(walk: Walk):
-    """Headers: a retry repeats the message's id; that of the attempt changes; the endpoint's is named."""
+    """A retry keeps the message ID, has a new attempt ID, and includes the endpoint ID."""
     endpoint = walk.subscribe("exponential")
     walk.consumer.answer(OOPS)
     walk.play(walk.emit()[0])
@@ -169,8 +165,8 @@ def test_each_attempt_has_an_id_of_its_own(walk: Walk):
     assert first["webhook-endpoint-id"] == second["webhook-endpoint-id"] == endpoint.public_id
 
 
-def test_each_attempt_goes_where_the_endpoint_points_then(walk: Walk):
-    """Changing the URL: a made attempt keeps its target, the next one goes to the new one."""
+def test_each_attempt_uses_current_url(walk: Walk):
+    """After a URL change, past attempts keep their recorded URL and the next one uses the new URL."""
     endpoint = walk.subscribe("exponential")
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()
@@ -180,8 +176,7 @@ def test_each_attempt_goes_where_the_endpoint_points_then(walk: Walk):
     assert (first.url, second.url) == (walk.consumer.url, walk.consumer.url + "/new")
 
 
-def test_only_a_success_notes_the_use_of_its_secret(walk: Walk):
-    """Secrets: a successful delivery updates when the secret that signed it was last used."""
+def test_only_success_updates_secret_last_used_time(walk: Walk):
     endpoint = walk.subscribe("exponential")
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()
@@ -191,7 +186,7 @@ def test_only_a_success_notes_the_use_of_its_secret(walk: Walk):
 
 
 def open_breaker(walk: Walk) -> list[Delivery]:
-    """Let thirty deliveries fail in a row, whose retries are far away; return them."""
+    """Return thirty deliveries that have failed in a row and are not due again soon."""
     walk.subscribe("exponential", {"waits": [86_000], "jitter": 0.0})
     walk.consumer.always = OOPS
     failed = walk.emit(29)
@@ -201,8 +196,8 @@ def open_breaker(walk: Walk) -> list[Delivery]:
     return failed
 
 
-def test_thirty_failures_in_a_row_open_it_and_live_sends_pause(walk: Walk):
-    """Breaker: the thirtieth failure in a row opens it; nothing is lost and no attempt used meanwhile."""
+def test_thirty_consecutive_failures_open_breaker(walk: Walk):
+    """While the breaker is open, deliveries wait without using attempts."""
     open_breaker(walk)
     held = walk.emit(3)
     for _ in range(5):
@@ -211,8 +206,8 @@ def test_thirty_failures_in_a_row_open_it_and_live_sends_pause(walk: Walk):
     assert [(each.state, each.attempts) for each in held] == [("pending", 0)] * 3
 
 
-def test_it_is_probed_at_most_once_a_minute(walk: Walk):
-    """Breaker: one probe at a time, not sooner than a minute after the one before; the oldest first."""
+def test_breaker_probes_at_most_once_a_minute(walk: Walk):
+    """Probes are sent one at a time, at least a minute apart, starting with the oldest delivery."""
     open_breaker(walk)
     held = walk.emit(3)
     for _ in range(60):
@@ -220,7 +215,7 @@ def test_it_is_probed_at_most_once_a_minute(walk: Walk):
     probes = list(Attempt.objects.filter(trigger="probe").order_by("created_at"))
     asked = [each.delivery_id for each in probes]
     assert asked[:3] == [each.pk for each in held]
-    # What has failed stands back, so that a ping can ask in its stead.
+    # A delivery that failed as a probe is delayed, so a ping is sent instead.
     assert None in asked[3:5]
     assert held[0].pk in asked[3:]
     assert 8 <= len(probes) <= 10
@@ -231,8 +226,8 @@ def test_it_is_probed_at_most_once_a_minute(walk: Walk):
     }
 
 
-def test_two_good_probes_half_open_it_and_one_success_closes_it(walk: Walk):
-    """Breaker: two good probes in a row, then live deliveries resume; one more success closes it."""
+def test_breaker_closes_after_two_probes_and_one_delivery(walk: Walk):
+    """Regular deliveries resume after two successful probes, and one more success closes the breaker."""
     open_breaker(walk)
     held = walk.emit(6)
     walk.consumer.always = OK
@@ -246,7 +241,7 @@ def test_two_good_probes_half_open_it_and_one_success_closes_it(walk: Walk):
 
 
 def test_half_open_waits_for_a_live_delivery(walk: Walk):
-    """Breaker: with nothing to send it becomes half-open by pings, and only a live delivery closes it."""
+    """Pings can make the breaker half-open, but only a regular delivery closes it."""
     open_breaker(walk)
     walk.consumer.always = OK
     walk.wait(seconds=61)
@@ -257,8 +252,8 @@ def test_half_open_waits_for_a_live_delivery(walk: Walk):
     assert walk.breaker == "closed"
 
 
-def test_one_live_failure_opens_a_half_open_one_again(walk: Walk):
-    """Breaker: half-open, one failed live delivery opens it again; that one cost an attempt."""
+def test_failed_delivery_reopens_half_open_breaker(walk: Walk):
+    """The delivery that reopens the breaker uses an attempt."""
     open_breaker(walk)
     walk.consumer.always = OK
     walk.wait(seconds=61)
@@ -271,8 +266,8 @@ def test_one_live_failure_opens_a_half_open_one_again(walk: Walk):
     assert walk.requests == 33
 
 
-def test_a_bad_probe_starts_the_row_anew(walk: Walk):
-    """Breaker: the two good probes must follow one another."""
+def test_failed_probe_resets_success_count(walk: Walk):
+    """The two successful probes must be consecutive."""
     open_breaker(walk)
     walk.consumer.answer(OK, OOPS, OK, OK)
     for expected in ("open", "open", "open", "half_open"):
@@ -280,8 +275,8 @@ def test_a_bad_probe_starts_the_row_anew(walk: Walk):
         assert walk.breaker == expected
 
 
-def test_a_test_by_hand_moves_nothing(walk: Walk):
-    """Breaker: a test never opens, advances or closes it, and neither replaces nor hastens a probe."""
+def test_test_delivery_does_not_affect_breaker(walk: Walk):
+    """A test delivery does not change the breaker's state or the time of the next probe."""
     endpoint = open_breaker(walk)[0].endpoint
     before = EndpointState.objects.values().get()
     walk.consumer.answer(OK, OOPS, OK)
@@ -290,8 +285,7 @@ def test_a_test_by_hand_moves_nothing(walk: Walk):
     assert {**EndpointState.objects.values().get(), "tested_at": None} == before
 
 
-def test_nothing_disables_it(walk: Walk):
-    """Health: however long it fails, nobody switches it off; it recovers by itself."""
+def test_endpoint_is_never_disabled_automatically(walk: Walk):
     open_breaker(walk)
     for _ in range(40):
         walk.wait(hours=6)

@@ -1,4 +1,4 @@
-"""Every scheme with every format, as they reach a receiver, and what stays when a webhook changes."""
+"""Every combination of signature scheme and format, and the effect of changing them."""
 
 import base64
 import hashlib
@@ -72,7 +72,7 @@ class Jwks(foreign.HTTPSignatureKeyResolver):
 
 
 def check(scheme: str, endpoint: Endpoint, secret: str, request: Request) -> None:
-    """Verify a request as a receiver does that knows one scheme, with foreign code; raises REFUSED."""
+    """Verify one scheme with third-party code, as a receiver would. Raises one of REFUSED on failure."""
     headers = request.headers
     if scheme == "v1":
         standardwebhooks.Webhook(secret).verify(request.body, headers)
@@ -102,7 +102,7 @@ class _Received:
 
 
 def data_of(request: Request) -> Any:
-    """The data of an event in whatever form it came."""
+    """Return the event's data from a request in any format."""
     found = json.loads(request.body)
     return found.get("data", found)
 
@@ -128,8 +128,8 @@ def test_every_scheme_with_every_format(db: None, consumer: Consumer, emit: Emit
     assert attempt.signature.splitlines()[0].rpartition(": ")[2].rstrip("…") in request.head.decode()
 
 
-def test_all_at_once(db: None, consumer: Consumer, emit: Emit):
-    """SW-16, SW-31: one header line each; whoever knows one scheme needs no other."""
+def test_all_schemes_together(db: None, consumer: Consumer, emit: Emit):
+    """Each header appears once, and each scheme can be verified independently."""
     made = register_endpoint(
         OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=list(SCHEMES)
     )
@@ -141,8 +141,8 @@ def test_all_at_once(db: None, consumer: Consumer, emit: Emit):
     assert [part[:3] for part in request.headers["webhook-signature"].split(" ")] == ["v1,", "v1a"]
 
 
-def test_a_webhook_changes_over_to_another_scheme(endpoint: Endpoint, consumer: Consumer, emit: Emit):
-    """SW-17: until the overlap ends, receivers of the old scheme verify too."""
+def test_endpoint_switches_scheme(endpoint: Endpoint, consumer: Consumer, emit: Emit):
+    """Until the overlap ends, receivers of the old scheme verify too."""
     rotated = rotate_secret(OPERATOR, endpoint, signing=["v1a"])
     assert (rotated.secret, len(rotated.keys.public_keys)) == ("", 1)
     emit(DATA)
@@ -157,8 +157,8 @@ def test_a_webhook_changes_over_to_another_scheme(endpoint: Endpoint, consumer: 
     assert entry.details["signing"] == ["v1a"]
 
 
-def test_an_open_delivery_keeps_its_form(endpoint: Endpoint, consumer: Consumer, emit: Emit, clock: Clock):
-    """The same bytes on every attempt and replay, whatever the webhook is changed to meanwhile."""
+def test_pending_delivery_keeps_format(endpoint: Endpoint, consumer: Consumer, emit: Emit, clock: Clock):
+    """Retries and replays have the same body even if the endpoint's format has changed."""
     consumer.answer(reply("500 Oops"))
     event_id = emit(DATA)
     update_endpoint(OPERATOR, endpoint, {"format": "cloudevents", "source": "/orders"})
@@ -174,7 +174,7 @@ def test_an_open_delivery_keeps_its_form(endpoint: Endpoint, consumer: Consumer,
     assert json.loads(consumer.requests[-1].body) == DATA
 
 
-def test_a_test_has_the_form_of_new_events(db: None, consumer: Consumer):
+def test_test_delivery_uses_current_format(db: None, consumer: Consumer):
     endpoint = make_endpoint(url=consumer.url, format="cloudevents", source="https://shop.example/a%20b")
     assert send_test(OPERATOR, endpoint).status == "succeeded"
     event = json.loads(consumer.requests[0].body)
@@ -199,14 +199,14 @@ def test_a_test_has_the_form_of_new_events(db: None, consumer: Consumer):
         ({"signing": ["rfc9421-es256"], "secret": SECRET}, "secret"),
     ],
 )
-def test_what_cannot_be_is_refused(db: None, values: dict[str, Any], path: str):
+def test_invalid_options_are_rejected(db: None, values: dict[str, Any], path: str):
     with pytest.raises(InvalidRequest) as caught:
         make_endpoint(**values)
     assert [each for each, _ in caught.value.errors] == [path]
     assert not Endpoint.objects.exists()
 
 
-def test_a_receiver_finds_no_keys_where_there_are_none(endpoint: Endpoint):
+def test_no_keys_are_published_without_key_pair(endpoint: Endpoint):
     assert public_keys(endpoint) == {}
     for path in ("public-key", "jwks.json"):
         assert Client().get(f"/webhooks/v1/webhooks/whk_01JZ8QK3T7V9X2B4D6F8H0J2M5/{path}").status_code == 404
@@ -215,8 +215,8 @@ def test_a_receiver_finds_no_keys_where_there_are_none(endpoint: Endpoint):
 
 
 @pytest.mark.parametrize("format", ["cloudevents", "cloudevents-binary"])
-def test_the_sdk_for_javascript_reads_it_too(db: None, consumer: Consumer, emit: Emit, format: str):
-    """HB-3, HB-15: it compares whole media types."""
+def test_javascript_sdk_parses_events(db: None, consumer: Consumer, emit: Emit, format: str):
+    """The JavaScript SDK compares media types exactly."""
     node = shutil.which("node")
     if node is None or not (NODE / "node_modules" / "cloudevents").exists():
         pytest.skip("not run, optional: checks by the npm libraries (packages nodejs and npm)")
@@ -234,15 +234,15 @@ def test_the_sdk_for_javascript_reads_it_too(db: None, consumer: Consumer, emit:
     }
 
 
-def test_brackets_in_a_query_are_signed_around(db: None, consumer: Consumer, emit: Emit):
+def test_url_with_brackets_in_query_can_be_signed(db: None, consumer: Consumer, emit: Emit):
     make_endpoint(url=f"{consumer.url}?a[]=1", signing=["rfc9421"])
     emit(DATA)
     assert consumer.requests[0].line == "POST /in?a[]=1 HTTP/1.1"
 
 
 @pytest.mark.parametrize("new", ["rfc9421", "rfc9421-es256", "sha256", "v1a"])
-def test_receivers_change_over_when_they_like(endpoint: Endpoint, consumer: Consumer, emit: Emit, new: str):
-    """Until the overlap ends, whoever knows any of the keys can verify; also after several rotations."""
+def test_all_keys_verify_during_overlap(endpoint: Endpoint, consumer: Consumer, emit: Emit, new: str):
+    """Every key verifies until its overlap ends, even after several rotations."""
     known = [(SECRET, "v1")]
     for _ in range(3):
         made = rotate_secret(OPERATOR, endpoint, signing=[new])
@@ -250,12 +250,12 @@ def test_receivers_change_over_when_they_like(endpoint: Endpoint, consumer: Cons
     emit(DATA)
     (request,) = consumer.requests
     url = f"https://{request.headers['host']}{request.line.split()[1]}"
-    # The header of `sha256` has room for two.
+    # The `sha256` scheme supports only two keys.
     for key, scheme in known if new != "sha256" else (known[0], *known[2:]):
         assert verify(request.body, request.headers, key, schemes=SEEN, url=url).scheme == scheme
 
 
-def test_a_new_version_of_a_type_changes_no_event(
+def test_new_type_version_does_not_change_existing_events(
     product: Any, db: None, consumer: Consumer, emit: Emit, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     product(SITE_URL="https://www.example.com")

@@ -1,4 +1,4 @@
-"""The webhook mode of MCP Events: who subscribes, what the URL is asked, and what reaches it."""
+"""MCP Events in webhook mode: subscriptions, URL verification and deliveries."""
 
 import json
 from collections.abc import Callable
@@ -33,7 +33,7 @@ Emit = Callable[..., str]
 
 @pytest.fixture(autouse=True)
 def server(db: None, product: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An MCP server with one event type, and a nonce that one can guess."""
+    """An MCP server with one event type and a predictable nonce."""
     product(MCP_EVENTS=True)
     monkeypatch.setattr(event_types, "_types", {})
     monkeypatch.setattr(proof, "new_challenge", lambda: NONCE)
@@ -41,7 +41,7 @@ def server(db: None, product: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def ask(method: str, actor: Any = CLIENT, **params: Any) -> Any:
-    """The answer to a request: its result, or its error."""
+    """Return the result or the error of a request."""
     answer = mcp.answer(actor, {"jsonrpc": "2.0", "id": 7, "method": f"events/{method}", "params": params})
     assert (answer.pop("jsonrpc"), answer.pop("id")) == ("2.0", 7)
     (found,) = answer.values()
@@ -53,14 +53,14 @@ def subscribe(consumer: Consumer, actor: Any = CLIENT, secret: str = SECRET, **p
     return ask("subscribe", actor, **{"name": "order.paid", "delivery": delivery, **params})
 
 
-def test_what_there_is_to_subscribe_to():
+def test_list_event_types():
     (found,) = ask("list")["events"]
     assert (found["name"], found["delivery"]) == ("order.paid", ["webhook"])
     assert found["payloadSchema"] == {"type": "object"}
 
 
-def test_a_subscription(consumer: Consumer, emit: Emit):
-    """First the nonce, then events, all signed by the secret that the client has chosen."""
+def test_subscribe_and_receive_events(consumer: Consumer, emit: Emit):
+    """The nonce is sent before any events. All requests are signed with the client's secret."""
     consumer.answer(YES)
     made = subscribe(consumer, arguments={"identityIds": ["42"]})
     assert (made["resultType"], made["truncated"]) == ("complete", False)
@@ -84,8 +84,8 @@ def test_a_subscription(consumer: Consumer, emit: Emit):
         Webhook(SECRET).verify(request.body, request.headers)
 
 
-def test_each_subscription_has_messages_of_its_own(consumer: Consumer, emit: Emit, clock: Clock):
-    """Receivers in front of many drop what comes by the same id again; a retry keeps it."""
+def test_message_ids_differ_between_subscriptions(consumer: Consumer, emit: Emit, clock: Clock):
+    """A receiver that serves several subscriptions deduplicates by message ID. Retries keep the ID."""
     consumer.answer(YES)
     ids = {subscribe(consumer, arguments=each)["id"] for each in ({}, {"identityIds": ["42"]})}
     assert (len(ids), len(consumer.requests)) == (2, 1), "the URL has confirmed once"
@@ -112,7 +112,7 @@ def test_each_subscription_has_messages_of_its_own(consumer: Consumer, emit: Emi
         (reply("503 Away"), "http_5xx"),
     ],
 )
-def test_a_url_that_does_not_confirm(consumer: Consumer, emit: Emit, answer: bytes, reason: str):
+def test_url_verification_failure(consumer: Consumer, emit: Emit, answer: bytes, reason: str):
     consumer.answer(answer)
     error = subscribe(consumer)
     assert (error["code"], error["data"]) == (-32027, {"reason": reason})
@@ -121,14 +121,14 @@ def test_a_url_that_does_not_confirm(consumer: Consumer, emit: Emit, answer: byt
     assert not Endpoint.objects.filter(deleted_at=None).exists()
 
 
-def test_another_client_has_to_ask_the_url_again(consumer: Consumer):
+def test_each_client_verifies_url_separately(consumer: Consumer):
     consumer.answer(YES, YES)
     one, two = subscribe(consumer), subscribe(consumer, tenant("other"))
     assert one["id"] != two["id"]
     assert len(consumer.requests) == 2
 
 
-def test_it_lasts_while_it_is_refreshed(consumer: Consumer, emit: Emit, clock: Clock):
+def test_refresh_extends_subscription(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.answer(YES)
     made = subscribe(consumer, ttlMs=3_600_000)
     assert datetime.fromisoformat(made["refreshBefore"]) <= now() + timedelta(hours=1)
@@ -148,7 +148,7 @@ def test_it_lasts_while_it_is_refreshed(consumer: Consumer, emit: Emit, clock: C
 
 
 def later(clock: Clock, **amount: float) -> None:
-    """Let time pass, and the worker do what there is to do."""
+    """Advance the clock and run the pending work."""
     clock.advance(**amount)
     inline.run_jobs()
     tick()
@@ -160,8 +160,8 @@ def numbers(consumer: Consumer) -> list[int]:
     return [each["data"]["n"] for each in bodies if "data" in each]
 
 
-def test_with_its_cursor_a_client_gets_what_it_has_missed(consumer: Consumer, emit: Emit, clock: Clock):
-    """And neither what was before the subscription, nor what it has taken or declined."""
+def test_cursor_recovers_missed_events(consumer: Consumer, emit: Emit, clock: Clock):
+    """Events that predate the subscription, or that the client accepted or declined, are not sent."""
     emit({"n": 0})
     later(clock, seconds=1)
     consumer.answer(YES, YES, reply("410 Gone"), reply("500 Oops"))
@@ -193,7 +193,7 @@ def test_with_its_cursor_a_client_gets_what_it_has_missed(consumer: Consumer, em
     ],
     ids=["too old", "unknown cursor", "too many", "away for too long"],
 )
-def test_a_client_is_told_when_events_are_skipped(
+def test_client_is_notified_of_skipped_events(
     consumer: Consumer,
     emit: Emit,
     clock: Clock,
@@ -219,7 +219,7 @@ def test_a_client_is_told_when_events_are_skipped(
     assert not subscribe(consumer, cursor=again["cursor"])["truncated"]
 
 
-def test_a_crash_does_not_resume_without_what_was_missed(
+def test_crash_during_resume_does_not_lose_missed_events(
     consumer: Consumer, emit: Emit, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     consumer.always = YES
@@ -235,7 +235,7 @@ def test_a_crash_does_not_resume_without_what_was_missed(
     assert numbers(consumer) == [1]
 
 
-def test_lapsed_subscriptions_stay_until_their_room_is_needed(product: Any, consumer: Consumer, clock: Clock):
+def test_expired_subscriptions_are_evicted_only_at_limit(product: Any, consumer: Consumer, clock: Clock):
     product(MAX_ENDPOINTS=2)
     consumer.always = YES
     one, two, three = ({"identityIds": [each]} for each in "123")
@@ -247,8 +247,8 @@ def test_lapsed_subscriptions_stay_until_their_room_is_needed(product: Any, cons
     assert not subscribe(consumer, arguments=two, cursor=cursor)["truncated"]
 
 
-def test_an_event_that_is_given_up_is_a_gap(consumer: Consumer, emit: Emit, clock: Clock):
-    """It is signed and retried like an event, and one that is given up makes no further one."""
+def test_permanent_failure_sends_gap(consumer: Consumer, emit: Emit, clock: Clock):
+    """A gap is signed and retried like an event. A failed gap does not create another gap."""
     too_large = reply("413 Too Large")
     consumer.answer(YES, too_large, reply("500 Oops"), too_large)
     made = subscribe(consumer)
@@ -262,9 +262,7 @@ def test_an_event_that_is_given_up_is_a_gap(consumer: Consumer, emit: Emit, cloc
     assert Webhook(SECRET).verify(first.body, first.headers) == {"type": "gap", "cursor": made["cursor"]}
 
 
-def test_a_gap_that_never_arrived_is_told_once_at_the_next_refresh(
-    consumer: Consumer, emit: Emit, clock: Clock
-):
+def test_undelivered_gap_is_reported_once_on_refresh(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.answer(YES, reply("413 Too Large"), reply("503 Away"), YES)
     cursor = subscribe(consumer)["cursor"]
     emit({"n": 1})
@@ -272,7 +270,7 @@ def test_a_gap_that_never_arrived_is_told_once_at_the_next_refresh(
     assert [subscribe(consumer, cursor=cursor)["truncated"] for _ in range(2)] == [True, False]
 
 
-def test_what_was_skipped_does_not_come_with_the_next_lapse(consumer: Consumer, emit: Emit, clock: Clock):
+def test_skipped_events_are_not_sent_after_next_expiry(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.always = YES
     cursor = subscribe(consumer)["cursor"]
     later(clock, days=2)
@@ -285,7 +283,7 @@ def test_what_was_skipped_does_not_come_with_the_next_lapse(consumer: Consumer, 
     assert numbers(consumer) == []
 
 
-def test_what_expires_while_a_client_catches_up_is_a_gap(consumer: Consumer, emit: Emit, clock: Clock):
+def test_expiry_during_catch_up_sends_gap(consumer: Consumer, emit: Emit, clock: Clock):
     consumer.always = YES
     cursor = subscribe(consumer)["cursor"]
     later(clock, days=2)
@@ -308,13 +306,13 @@ def test_events_that_expire_unsent_are_one_gap(consumer: Consumer, emit: Emit, c
 
 
 @pytest.mark.parametrize(("asked", "hours"), [(1, 1), (7_200_000, 2), (None, 24), (10**12, 24)])
-def test_how_long_is_granted(consumer: Consumer, clock: Clock, asked: int | None, hours: int):
+def test_granted_lifetime(consumer: Consumer, clock: Clock, asked: int | None, hours: int):
     consumer.answer(YES)
     until = datetime.fromisoformat(subscribe(consumer, ttlMs=asked)["refreshBefore"])
     assert timedelta() <= now() + timedelta(hours=hours) - until < timedelta(seconds=1)
 
 
-def test_a_new_secret_signs_beside_the_old_one(consumer: Consumer, emit: Emit):
+def test_old_and_new_secrets_both_sign(consumer: Consumer, emit: Emit):
     consumer.answer(YES)
     subscribe(consumer)
     for _ in range(2):
@@ -326,7 +324,7 @@ def test_a_new_secret_signs_beside_the_old_one(consumer: Consumer, emit: Emit):
     assert len(request.headers["webhook-signature"].split()) == 2
 
 
-def test_its_end(consumer: Consumer, emit: Emit):
+def test_unsubscribe(consumer: Consumer, emit: Emit):
     consumer.answer(YES, YES)
     subscribe(consumer)
     where = {"name": "order.paid", "delivery": {"url": consumer.url}}
@@ -346,8 +344,8 @@ def test_its_end(consumer: Consumer, emit: Emit):
     assert list(Endpoint.objects.filter(deleted_at=None)) == [own]
 
 
-def test_a_refusal_is_about_one_event(consumer: Consumer, emit: Emit):
-    """410 neither repeats it nor ends the subscription; what a person has stopped stays so."""
+def test_rejection_affects_only_one_event(consumer: Consumer, emit: Emit):
+    """A 410 is not retried and does not end the subscription. A manually stopped one stays stopped."""
     consumer.answer(YES, reply("410 Gone"))
     subscribe(consumer)
     emit({"n": 1})
@@ -376,14 +374,14 @@ def test_a_refusal_is_about_one_event(consumer: Consumer, emit: Emit):
         ({"delivery": {"secret": SECRET}}, -32602),
     ],
 )
-def test_what_is_refused(consumer: Consumer, params: dict[str, Any], code: int):
+def test_invalid_requests_are_rejected(consumer: Consumer, params: dict[str, Any], code: int):
     consumer.answer(YES)
     assert subscribe(consumer, **params)["code"] == code
     assert not Endpoint.objects.filter(deleted_at=None).exists()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_several_requests_for_the_same_at_once(product: Any, consumer: Consumer):
+def test_concurrent_identical_requests(product: Any, consumer: Consumer):
     product(MAX_WAITING_REQUESTS=100)
     consumer.always = YES
     found = together(*[lambda: subscribe(consumer)] * 4)
@@ -391,8 +389,8 @@ def test_several_requests_for_the_same_at_once(product: Any, consumer: Consumer)
     assert Endpoint.objects.get(deleted_at=None).events == ["order.paid"]
 
 
-def test_where_all_urls_have_to_prove_themselves(product: Any, consumer: Consumer, emit: Emit):
-    """This protocol has a proof of its own."""
+def test_with_url_verification_required(product: Any, consumer: Consumer, emit: Emit):
+    """MCP has its own URL verification."""
     product(URL_PROOF="challenge")
     consumer.answer(YES)
     subscribe(consumer)
@@ -400,19 +398,19 @@ def test_where_all_urls_have_to_prove_themselves(product: Any, consumer: Consume
     assert len(consumer.requests) == 2
 
 
-def test_events_that_take_a_permission(consumer: Consumer):
+def test_event_types_requiring_permission(consumer: Consumer):
     event_types.event_type("salary.paid", permission="salaries:read")
     assert subscribe(consumer, name="salary.paid")["code"] == -32024
     assert not consumer.requests
 
 
-def test_there_is_room_for_so_many(product: Any, consumer: Consumer):
+def test_subscription_limit(product: Any, consumer: Consumer):
     product(MAX_ENDPOINTS=1)
     make_endpoint()
     error = subscribe(consumer)
     assert (error["code"], error["data"]) == (-32025, {"limit": "subscriptions"})
 
 
-def test_it_is_off_by_default(product: Any):
+def test_mcp_is_disabled_by_default(product: Any):
     product(MCP_EVENTS=False)
     assert ask("list")["code"] == -32601

@@ -1,4 +1,4 @@
-"""A worker that runs for weeks keeps nothing of what it did, with DEBUG as well (B162)."""
+"""A long-running worker does not accumulate memory, even with DEBUG enabled."""
 
 from collections.abc import Callable
 from typing import Any
@@ -18,7 +18,7 @@ __all__ = ["until", "worker"]
 
 @committed
 @pytest.mark.parametrize("debug", [False, True])
-def test_the_worker_forgets_its_statements(
+def test_worker_clears_query_log(
     endpoint: Endpoint,
     consumer: Consumer,
     worker: Any,
@@ -26,7 +26,7 @@ def test_the_worker_forgets_its_statements(
     settings: Any,
     debug: bool,
 ):
-    """Django keeps the last 9,000 statements with DEBUG; one record may hold half a megabyte of replies."""
+    """With DEBUG, Django keeps the last 9,000 queries, and one can contain half a megabyte of responses."""
     settings.DEBUG = debug
     consumer.always = reply("500 Oops", b"x" * 4096)
     connections: list[Any] = []

@@ -1,4 +1,4 @@
-"""What consumers get is verified by the official libraries, in Python and JavaScript, as they come."""
+"""The unmodified official Python and JavaScript libraries verify our requests."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -24,7 +24,7 @@ Emit = Callable[..., str]
 PYTHON = {"standardwebhooks": standardwebhooks.Webhook, "svix": svix.webhooks.Webhook}
 REFUSED = (standardwebhooks.WebhookVerificationError, svix.webhooks.WebhookVerificationError)
 
-# B067, B051: what re-serialising receivers stumble over, and what JSON allows but people forget.
+# Unusual but valid JSON, which breaks receivers that serialize the body again before verifying it.
 BODIES = [
     {"text": "😊 done", "lines": "a\u2028b\u2029c", "escape": "\u001b[0m", "quotes": '"\\/\t\n'},
     {"é": "ü", "empty": "", "nested": [{}, [], [[1, 2.5, -0.0, 1e22]], None, True]},
@@ -33,7 +33,7 @@ BODIES = [
 
 
 def verdicts(secret: str, request: Request) -> dict[str, bool]:
-    """Return what each Python library says of a request."""
+    """Return each Python library's verification result."""
     found = {}
     for name, library in PYTHON.items():
         try:
@@ -63,7 +63,7 @@ def signatures(request: Request) -> list[str]:
 
 
 @pytest.mark.parametrize("data", BODIES)
-def test_the_first_delivery(endpoint: Endpoint, emit: Emit, consumer: Consumer, data: Any):
+def test_first_attempt_verifies(endpoint: Endpoint, emit: Emit, consumer: Consumer, data: Any):
     event_id = emit(data)
     (request,) = consumer.requests
     assert verified(SECRET, request)
@@ -78,10 +78,10 @@ def test_another_body_or_secret_does_not_verify(endpoint: Endpoint, emit: Emit, 
     assert not verified("whsec_" + "A" * 43 + "=", request)
 
 
-def test_a_retry_is_signed_anew(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
-    """B046: two and a half hours after the first attempt only a fresh timestamp verifies."""
+def test_retry_has_fresh_signature(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+    """Two and a half hours after the first attempt only a fresh timestamp verifies."""
     consumer.answer(reply("500 Oops"), reply("500 Oops"), reply("500 Oops"))
-    # The path lives in the past until its last attempt: the libraries know the real present only.
+    # Start the clock in the past, because the libraries check the last attempt against the real time.
     clock.advance(hours=-2.5)
     emit()
     let_due(clock)
@@ -103,7 +103,7 @@ def _seconds(request: Request) -> int:
 
 
 def test_each_secret_of_a_rotation_verifies_alone(endpoint: Endpoint, emit: Emit, consumer: Consumer):
-    """SW-16, SW-17: one header, one space, the new one first."""
+    """Both signatures are in one header, separated by a space, with the new one first."""
     rotated = rotate_secret(OPERATOR, endpoint, overlap_hours=24)
     emit(BODIES[0])
     (request,) = consumer.requests
@@ -112,10 +112,8 @@ def test_each_secret_of_a_rotation_verifies_alone(endpoint: Endpoint, emit: Emit
     assert signatures(request) == [signature_of(rotated.secret, request), signature_of(SECRET, request)]
 
 
-def test_a_retry_is_signed_with_the_keys_of_its_own_moment(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
-):
-    """B035: the attempt before the rotation, one within the overlap, one after it."""
+def test_retry_uses_current_keys(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+    """Check attempts before the rotation, during the overlap and after it."""
     consumer.always = reply("500 Oops")
     clock.advance(hours=-25)
     emit()
@@ -132,9 +130,7 @@ def test_a_retry_is_signed_with_the_keys_of_its_own_moment(
     assert not verified(SECRET, after)
 
 
-def test_without_an_overlap_the_old_secret_is_gone_at_once(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer
-):
+def test_rotation_without_overlap_revokes_old_secret(endpoint: Endpoint, emit: Emit, consumer: Consumer):
     rotated = rotate_secret(OPERATOR, endpoint, overlap_hours=0)
     emit()
     (request,) = consumer.requests
@@ -145,7 +141,7 @@ def test_without_an_overlap_the_old_secret_is_gone_at_once(
 def test_a_replay_is_the_same_message_signed_now(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, django_capture_on_commit_callbacks: Any
 ):
-    """SW-8: the same id and bytes, a day later."""
+    """A replay one day later has the same ID and body."""
     clock.advance(days=-1)
     event_id = emit(BODIES[0])
     clock.ahead = timedelta()
@@ -164,7 +160,7 @@ def test_a_test_delivery_verifies_too(endpoint: Endpoint, consumer: Consumer):
 
 
 def test_two_endpoints_do_not_share_a_secret(endpoint: Endpoint, emit: Emit, consumer: Consumer):
-    """SW-18, B037: one URL may be registered twice; each delivery names its endpoint and has its key."""
+    """One URL may be registered twice; each delivery names its endpoint and has its key."""
     other = make_endpoint(url=consumer.url)
     emit()
     by_endpoint = {request.headers["webhook-endpoint-id"]: request for request in consumer.requests}
@@ -173,10 +169,10 @@ def test_two_endpoints_do_not_share_a_secret(endpoint: Endpoint, emit: Emit, con
     assert not verified(SECRET, by_endpoint[other.public_id])
 
 
-def test_the_libraries_of_javascript_agree(
+def test_javascript_libraries_verify(
     node_verify: NodeVerify, endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
-    """First delivery, a retry of hours later, and both secrets of a rotation, by npm's libraries."""
+    """The npm libraries verify a first attempt, a late retry and both secrets of a rotation."""
     consumer.answer(reply("500 Oops"))
     clock.advance(hours=-2.5)
     emit(BODIES[0])
@@ -196,10 +192,10 @@ def test_the_libraries_of_javascript_agree(
         assert "ok" not in refused.values()
 
 
-def test_a_secret_that_comes_back_signs_again(
+def test_delivery_resumes_when_master_key_is_restored(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, product: Any, settings: Any
 ):
-    """Without its master key nothing is sent; when the key is back the same delivery goes out."""
+    """Nothing is sent while the master key is missing. The delivery succeeds once it is restored."""
     keys = settings.WEBHOOKS["MASTER_KEYS"]
     product(MASTER_KEYS=["b3RoZXIga2V5IG9mIHRoZSB0ZXN0czogMzIgYnl0ZXM="])
     emit()

@@ -1,4 +1,4 @@
-"""URLs that have to prove themselves before anything leaves, and webhooks that end by themselves."""
+"""URL ownership verification and endpoint expiry."""
 
 import json
 from collections.abc import Callable
@@ -32,10 +32,10 @@ def reason() -> str | None:
     return state.disabled_reason
 
 
-def test_a_url_repeats_a_challenge(
+def test_url_must_echo_challenge(
     product: Any, db: None, consumer: Consumer, emit: Emit, monkeypatch: pytest.MonkeyPatch
 ):
-    """Whoever answers 2xx to everything has not asked for anything."""
+    """A 2xx response without the challenge does not prove consent."""
     product(URL_PROOF="challenge")
     endpoint = make_endpoint(url=consumer.url)
     assert reason() == "unverified"
@@ -63,7 +63,7 @@ def test_a_url_repeats_a_challenge(
 def test_a_url_consents_in_the_handshake(
     product: Any, db: None, consumer: Consumer, emit: Emit, allowed: str
 ):
-    """WH-7, WH-8, WH-10, WH-11: asked at the exact URL; the status says nothing."""
+    """The handshake goes to the exact URL, and its status code does not indicate consent."""
     product(URL_PROOF="handshake", SITE_URL="https://www.example.com")
     endpoint = make_endpoint(url=f"{consumer.url}?x=1")
     consumer.answer(reply("200 OK"))
@@ -78,20 +78,20 @@ def test_a_url_consents_in_the_handshake(
     assert Endpoint.objects.get().rate_limit == {"per_second": 2.0, "burst": 2.0}
 
 
-def test_the_handshake_needs_a_name(product: Any, db: None, consumer: Consumer):
+def test_handshake_requires_origin_name(product: Any, db: None, consumer: Consumer):
     product(URL_PROOF="handshake", SITE_URL=None)
     assert "webhooks_app.E016" in {each.id for each in run_checks(tags=["webhooks"])}
     assert send_test(OPERATOR, make_endpoint(url=consumer.url)).detail == "no_consent"
 
 
-def test_a_receiver_may_allow_more_than_we_ever_send(product: Any, db: None, consumer: Consumer):
+def test_allowed_rate_can_exceed_maximum(product: Any, db: None, consumer: Consumer):
     product(URL_PROOF="handshake", SITE_URL="https://www.example.com")
     endpoint = make_endpoint(url=consumer.url)
     consumer.answer(reply("200 OK", b"", "WebHook-Allowed-Origin: *\r\nWebHook-Allowed-Rate: 999999999"))
     assert (send_test(OPERATOR, endpoint).status, reason()) == ("succeeded", None)
 
 
-def test_a_challenge_is_read_where_no_replies_are_kept(
+def test_challenge_works_without_response_storage(
     product: Any, db: None, consumer: Consumer, monkeypatch: pytest.MonkeyPatch
 ):
     product(URL_PROOF="challenge")
@@ -102,7 +102,7 @@ def test_a_challenge_is_read_where_no_replies_are_kept(
     assert (attempt.status, bytes(attempt.reply_body), reason()) == ("succeeded", b"", None)
 
 
-def test_another_url_has_to_prove_itself_again(product: Any, db: None, consumer: Consumer):
+def test_changed_url_is_verified_again(product: Any, db: None, consumer: Consumer):
     endpoint = make_endpoint(url=consumer.url)
     product(URL_PROOF="challenge")
     update_endpoint(OPERATOR, endpoint, {"url": consumer.url + "/other"})
@@ -110,7 +110,7 @@ def test_another_url_has_to_prove_itself_again(product: Any, db: None, consumer:
     assert send_test(OPERATOR, endpoint).detail == "no_challenge"
 
 
-def test_a_webhook_ends_and_is_renewed(db: None, consumer: Consumer, emit: Emit, clock: Clock):
+def test_endpoint_expires_and_is_renewed(db: None, consumer: Consumer, emit: Emit, clock: Clock):
     endpoint = make_endpoint(url=consumer.url, expires_at=now() + timedelta(hours=1))
     tick("default")
     assert reason() is None
@@ -132,7 +132,7 @@ def test_a_webhook_ends_and_is_renewed(db: None, consumer: Consumer, emit: Emit,
             update_endpoint(OPERATOR, endpoint, {"expires_at": wrong})
 
 
-def test_one_that_is_renewed_at_the_last_moment_goes_on(
+def test_last_moment_renewal_prevents_expiry(
     db: None, consumer: Consumer, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     make_endpoint(url=consumer.url, expires_at=now() + timedelta(hours=1))

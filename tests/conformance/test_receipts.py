@@ -1,4 +1,4 @@
-"""Counter-signed receipts: delivered only with a 2xx, and a signature for the same bytes in time."""
+"""With receipts, a delivery needs both a 2xx response and a timely signature over the same body."""
 
 import json
 import re
@@ -50,7 +50,7 @@ def signed(request: Request, secret: str = SECRET, **changes: Any) -> dict[str, 
 
 
 def meanwhile(act: Callable[[Any], object]) -> Callable[[Any], Any]:
-    """Return what sends a request, and does something else before it is written down."""
+    """Return a send function that runs a callback before the attempt is recorded."""
     post = https.transport().post
 
     def posting(request: Any) -> Any:
@@ -61,7 +61,7 @@ def meanwhile(act: Callable[[Any], object]) -> Callable[[Any], Any]:
     return posting
 
 
-def test_a_receipt_delivers(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipt_completes_delivery(wanting: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     assert (delivery().state, attempts()[0].status) == ("pending", "awaiting_receipt")
     assert not Statistic.objects.exists()
@@ -73,7 +73,7 @@ def test_a_receipt_delivers(wanting: Endpoint, emit: Emit, consumer: Consumer):
     assert (EndpointState.objects.get().delivered, Statistic.objects.get().outcome) == (1, "delivered")
 
 
-def test_without_one_it_is_sent_again(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+def test_missing_receipt_causes_retry(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
     emit()
     clock.ahead += timedelta(seconds=299)
     tick()
@@ -87,7 +87,7 @@ def test_without_one_it_is_sent_again(wanting: Endpoint, emit: Emit, consumer: C
     assert delivery().state == "delivered"
 
 
-def test_who_never_signs_gets_the_whole_schedule(db: None, emit: Emit, consumer: Consumer, clock: Clock):
+def test_missing_receipts_use_whole_schedule(db: None, emit: Emit, consumer: Consumer, clock: Clock):
     make_endpoint(url=consumer.url, secret=SECRET, receipts=True, policy_overrides={"waits": [30]})
     emit()
     let_due(clock)
@@ -99,7 +99,7 @@ def test_who_never_signs_gets_the_whole_schedule(db: None, emit: Emit, consumer:
     assert Event.objects.filter(type="webhook.attempt_exhausted").exists()
 
 
-def test_another_body_ends_it(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_body_mismatch_fails_delivery(wanting: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     request = consumer.requests[0]
     receipt = signed(Request(request.head, request.body + b" "))
@@ -113,7 +113,7 @@ def test_another_body_ends_it(wanting: Endpoint, emit: Emit, consumer: Consumer)
 def test_a_receipt_may_come_before_the_attempt_is_recorded(
     wanting: Endpoint, emit: Emit, consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_same: bool
 ):
-    """A quick receiver signs before it answers."""
+    """A fast receiver can submit its receipt before it responds."""
     answers = []
 
     def sign(request: Any) -> None:
@@ -127,7 +127,7 @@ def test_a_receipt_may_come_before_the_attempt_is_recorded(
     assert not Receipt.objects.exists()
 
 
-def test_strangers_change_nothing(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_unauthenticated_receipts_have_no_effect(wanting: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     (request,) = consumer.requests
     other = make_endpoint(url=consumer.url)
@@ -148,7 +148,9 @@ def test_strangers_change_nothing(wanting: Endpoint, emit: Emit, consumer: Consu
     assert delivery().state == "pending"
 
 
-def test_it_takes_both_in_whatever_order(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+def test_receipt_and_success_can_arrive_in_either_order(
+    wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
+):
     """A receiver that knows the event already may not sign again."""
     consumer.answer(reply("504 Gateway Timeout"))
     emit()
@@ -159,7 +161,7 @@ def test_it_takes_both_in_whatever_order(wanting: Endpoint, emit: Emit, consumer
     assert not Receipt.objects.exists()
 
 
-def test_one_that_comes_during_the_next_attempt_counts(
+def test_receipt_during_next_attempt_counts(
     wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     update_endpoint(OPERATOR, wanting, {"policy_overrides": {"waits": [30]}})
@@ -173,8 +175,8 @@ def test_one_that_comes_during_the_next_attempt_counts(
     assert (delivery().state, delivery().last_error) == ("delivered", "")
 
 
-def test_it_counts_after_many_failures(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
-    """Of the later ones little is kept."""
+def test_receipt_counts_after_many_failures(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+    """Later attempts are stored with less detail."""
     update_endpoint(OPERATOR, wanting, {"policy_overrides": {"waits": [30] * 8}})
     consumer.answer(*[reply("500 Oops")] * 4)
     emit()
@@ -185,7 +187,7 @@ def test_it_counts_after_many_failures(wanting: Endpoint, emit: Emit, consumer: 
 
 
 @pytest.mark.parametrize("is_same", [True, False])
-def test_a_delivery_that_has_ended_stays_so(
+def test_receipt_does_not_change_finished_delivery(
     wanting: Endpoint, emit: Emit, consumer: Consumer, *, is_same: bool
 ):
     emit()
@@ -196,7 +198,7 @@ def test_a_delivery_that_has_ended_stays_so(
     assert delivery().state == "cancelled"
 
 
-def test_after_an_erasure_it_changes_nothing(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_receipt_after_erasure_has_no_effect(wanting: Endpoint, emit: Emit, consumer: Consumer):
     emit(identity="ann")
     erase(OPERATOR, identity_id="ann")
     inline.run_jobs()
@@ -205,7 +207,7 @@ def test_after_an_erasure_it_changes_nothing(wanting: Endpoint, emit: Emit, cons
     assert EndpointState.objects.values().get() == before
 
 
-def test_a_resend_needs_one_too_and_undoes_nothing(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_resend_requires_receipt_and_keeps_earlier_result(wanting: Endpoint, emit: Emit, consumer: Consumer):
     emit()
     assert sent(signed(consumer.requests[0])) == (200, "")
     resend(OPERATOR, delivery())
@@ -244,9 +246,7 @@ def test_receipts_are_evidence(product: Any, wanting: Endpoint, emit: Emit, cons
     assert told == {name: receipt[name] for name in ("delivery_id", "timestamp", "signature")}
 
 
-def test_one_that_nobody_waits_for_is_deleted(
-    wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
-):
+def test_unneeded_receipt_is_deleted(wanting: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
     consumer.answer(reply("500 Oops"))
     emit()
     assert sent(signed(consumer.requests[0])) == (200, "")
@@ -256,7 +256,7 @@ def test_one_that_nobody_waits_for_is_deleted(
     assert not Receipt.objects.exists()
 
 
-def test_it_takes_a_secret_to_sign_with(wanting: Endpoint):
+def test_receipts_require_shared_secret(wanting: Endpoint):
     with pytest.raises(InvalidRequest, match="shared secret"):
         make_endpoint(signing=["v1a"], receipts=True)
     with pytest.raises(InvalidRequest, match="shared secret"):
@@ -267,7 +267,7 @@ def test_it_takes_a_secret_to_sign_with(wanting: Endpoint):
     update_endpoint(OPERATOR, wanting, {"receipts": False})
 
 
-def test_the_next_in_line_waits_for_the_receipt(db: None, emit: Emit, consumer: Consumer):
+def test_next_ordered_event_waits_for_receipt(db: None, emit: Emit, consumer: Consumer):
     endpoint = make_endpoint(url=consumer.url, secret=SECRET, receipts=True, ordering="fifo")
     pause(OPERATOR, endpoint)
     emit({"n": 1})
@@ -280,7 +280,7 @@ def test_the_next_in_line_waits_for_the_receipt(db: None, emit: Emit, consumer: 
     assert [json.loads(each.body)["data"]["n"] for each in consumer.requests] == [1, 2]
 
 
-def test_the_documented_code_signs_the_same(wanting: Endpoint, emit: Emit, consumer: Consumer):
+def test_documented_sample_produces_same_signature(wanting: Endpoint, emit: Emit, consumer: Consumer):
     page = (Path(__file__).parents[2] / "docs" / "reference" / "receipts.md").read_text("utf-8")
     scope: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1], scope)

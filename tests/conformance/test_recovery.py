@@ -1,7 +1,4 @@
-"""What people do about deliveries, under every policy: replay, resend, recover, cancel.
-
-Each docstring says in our own words which rule it checks.
-"""
+"""Replay, resend, recovery and cancellation under every policy."""
 
 import json
 from datetime import timedelta
@@ -27,21 +24,21 @@ NEW_ID = {"standard": False, "strict": False, "exponential": True, "quick": Fals
 
 
 def plain(walk: Walk, policy: str, **overrides: Any) -> None:
-    """Subscribe an endpoint without jitter, order and breaker, with the form and signature of most."""
+    """Create an endpoint without jitter, ordering or a breaker, using the standard format and signature."""
     given = {"jitter_kind": "none", "breaker": False, "auto_disable": False, **overrides}
     form = {"signing": ["v1"], "format": "envelope"}
     walk.subscribe(policy, given, ordering="none", max_in_flight=100, **form)
 
 
 def again(walk: Walk, delivery: Delivery, **values: Any) -> int:
-    """Replay the event of a delivery, and let the path follow."""
+    """Replay a delivery's event and run the pipeline."""
     event_id = delivery.event.public_id
     return walk.act(lambda: replay(OPERATOR, walk.endpoint, event_ids=[event_id], **values)).queued
 
 
 @EVERY_POLICY
 def test_the_id_of_a_replay(walk: Walk, policy: str):
-    """Replay: the same message id, so that receivers know it; or a new one, marked as a replay."""
+    """Depending on the policy, a replay keeps the message ID or gets a new one and is marked as a replay."""
     plain(walk, policy)
     (delivery,) = walk.emit()
     assert again(walk, delivery) == 1
@@ -57,8 +54,8 @@ def test_the_id_of_a_replay(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_replay_starts_the_schedule_anew(walk: Walk, policy: str):
-    """Replay: the full schedule restarts, counted from the replay; numbers of attempts go on."""
+def test_replay_restarts_schedule(walk: Walk, policy: str):
+    """The retry schedule restarts at the time of the replay. Attempt numbers continue."""
     plain(walk, policy, waits=[10, 20])
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -75,8 +72,8 @@ def test_a_replay_starts_the_schedule_anew(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_replay_ends_with_the_retention(walk: Walk, policy: str):
-    """Replay: within 30 days of the event's time, never of when it died."""
+def test_replay_is_limited_by_retention(walk: Walk, policy: str):
+    """The 30-day replay window starts at the event's time, not at the failure."""
     plain(walk, policy)
     (delivery,) = walk.emit()
     walk.clock.advance(days=29, hours=23)
@@ -87,8 +84,7 @@ def test_a_replay_ends_with_the_retention(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_replay_to_a_disabled_endpoint_is_refused(walk: Walk, policy: str):
-    """Replay: refused while the endpoint is switched off."""
+def test_a_replay_to_a_disabled_endpoint_is_rejected(walk: Walk, policy: str):
     plain(walk, policy)
     (delivery,) = walk.emit()
     walk.act(lambda: disable(OPERATOR, walk.endpoint))
@@ -99,7 +95,7 @@ def test_a_replay_to_a_disabled_endpoint_is_refused(walk: Walk, policy: str):
 
 @pytest.mark.parametrize(("policy", "refused"), [("strict", False), ("exponential", True)])
 def test_a_replay_while_the_breaker_is_open(walk: Walk, policy: str, refused: bool):
-    """Replay: refused by the policy that says so; under the other it is held like everything else."""
+    """Depending on the policy, the replay is rejected or held like any other delivery."""
     walk.subscribe(policy)
     (delivery,) = walk.emit()
     walk.consumer.always = OOPS
@@ -117,7 +113,7 @@ def test_a_replay_while_the_breaker_is_open(walk: Walk, policy: str, refused: bo
 
 @EVERY_POLICY
 def test_a_resend_that_succeeds_ends_the_schedule(walk: Walk, policy: str):
-    """Resend: one attempt at once; when it succeeds, what was scheduled is no longer made."""
+    """A resend is one immediate attempt. Its success cancels the scheduled retries."""
     plain(walk, policy)
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()
@@ -129,8 +125,8 @@ def test_a_resend_that_succeeds_ends_the_schedule(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_resend_that_fails_leaves_the_schedule(walk: Walk, policy: str):
-    """Resend: when it fails the schedule goes on unchanged, and the attempt does not count for it."""
+def test_failed_resend_keeps_schedule(walk: Walk, policy: str):
+    """A failed resend does not use a step of the retry schedule."""
     plain(walk, policy, waits=[100, 200])
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -143,8 +139,8 @@ def test_a_resend_that_fails_leaves_the_schedule(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_resend_of_an_ended_one(walk: Walk, policy: str):
-    """Resend: a failure leaves the end as it was; a success delivers."""
+def test_resend_of_finished_delivery(walk: Walk, policy: str):
+    """A failure keeps the final state, and a success marks the delivery as delivered."""
     plain(walk, policy, waits=[])
     walk.consumer.answer(OOPS, OOPS)
     (delivery,) = walk.emit()
@@ -155,8 +151,8 @@ def test_a_resend_of_an_ended_one(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_a_resend_passes_an_open_breaker_and_leaves_it(walk: Walk, policy: str):
-    """Resend: a person's attempt is no probe."""
+def test_resend_bypasses_open_breaker_without_changing_it(walk: Walk, policy: str):
+    """A manual attempt does not count as a probe."""
     walk.subscribe(policy, ordering="none", max_in_flight=100)
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()
@@ -168,8 +164,8 @@ def test_a_resend_passes_an_open_breaker_and_leaves_it(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_recovering_what_was_missed(walk: Walk, policy: str):
-    """Recover: what died and what occurred while the endpoint was disabled; each begins its schedule anew."""
+def test_recover_missed_events(walk: Walk, policy: str):
+    """Failed events and events from while the endpoint was disabled each get a new retry schedule."""
     plain(walk, policy, waits=[])
     walk.consumer.answer(OOPS, OK)
     since = now() - timedelta(minutes=1)
@@ -187,8 +183,8 @@ def test_recovering_what_was_missed(walk: Walk, policy: str):
 
 
 @EVERY_POLICY
-def test_cancelling_what_is_scheduled(walk: Walk, policy: str):
-    """Cancel: pending attempts are not made; the delivery ends as `cancelled`, and may be replayed."""
+def test_cancel_pending_delivery(walk: Walk, policy: str):
+    """The delivery becomes `cancelled`, is not attempted again, and can be replayed."""
     plain(walk, policy)
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()

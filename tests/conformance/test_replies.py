@@ -1,4 +1,4 @@
-"""What receivers answer: trouble in the body changes no verdict, and their text stays text."""
+"""Errors in a response body do not change the result, and response text is always escaped."""
 
 import json
 from collections.abc import Callable
@@ -31,7 +31,7 @@ IMAGE, BREAKOUT = "<img src=x onerror=alert(1)>", '"><script>alert(2)</script>'
         (reply("200 OK", b"x" * 50_000), "", b"x" * 1024),
     ],
 )
-def test_a_broken_body_after_a_2xx_is_a_success(  # B097, B099, CL-4, CL-10
+def test_a_broken_body_after_a_2xx_is_a_success(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, answer: bytes, detail: str, kept: bytes
 ):
     consumer.answer(answer, close=True)
@@ -52,7 +52,7 @@ def test_a_broken_body_after_a_2xx_is_a_success(  # B097, B099, CL-4, CL-10
         (b"", "reset"),
     ],
 )
-def test_what_is_no_answer_is_tried_again(  # B075, B101, B102, CL-7
+def test_invalid_response_is_retried(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, answer: bytes, error: str
 ):
     consumer.answer(answer, close=True)
@@ -62,10 +62,8 @@ def test_what_is_no_answer_is_tried_again(  # B075, B101, B102, CL-7
     assert (delivery().state, len(consumer.requests)) == ("pending", 1)
 
 
-def test_an_answer_before_the_body_was_read(  # CL-8
-    endpoint: Endpoint, emit: Emit, consumer: Consumer
-):
-    """Seen as a 413 or as a broken connection: either way it is tried again."""
+def test_response_before_request_body_is_read(endpoint: Endpoint, emit: Emit, consumer: Consumer):
+    """The sender sees either a 413 or a broken connection, and retries in both cases."""
 
     def refuse(connection: Connection) -> None:
         connection.socket.recv(100)
@@ -80,13 +78,13 @@ def test_an_answer_before_the_body_was_read(  # CL-8
 
 @pytest.fixture
 def hostile(endpoint: Endpoint, emit: Emit, consumer: Consumer) -> str:
-    """An attempt whose reply is full of markup; returns its key."""
+    """The primary key of an attempt whose response contains markup."""
     consumer.always = reply("500 Oops", IMAGE.encode(), f"X-Odd: {BREAKOUT}", "Content-Type: text/html")
     emit()
     return str(attempts()[0].pk)
 
 
-def test_the_api_gives_it_as_text_of_json(hostile: str, endpoint: Endpoint):  # B105
+def test_api_returns_response_as_json_string(hostile: str, endpoint: Endpoint):
     key = create_api_key(
         operator("command", "tests"), scope="tenant", scope_id="acme", permissions=["webhooks:read"]
     )
@@ -99,7 +97,7 @@ def test_the_api_gives_it_as_text_of_json(hostile: str, endpoint: Endpoint):  # 
     assert {"name": "X-Odd", "value": BREAKOUT} in shown["headers"]
 
 
-def test_the_admin_shows_it_escaped(hostile: str, admin_client: Client):  # B105
+def test_admin_escapes_response(hostile: str, admin_client: Client):
     page = reverse("admin:webhooks_app_attempt_change", args=[hostile])
     html = admin_client.get(page).content.decode()
     assert "&lt;img src=x onerror=alert(1)&gt;" in html
@@ -107,7 +105,7 @@ def test_the_admin_shows_it_escaped(hostile: str, admin_client: Client):  # B105
     assert "<script>alert" not in html
 
 
-def test_odd_bytes_break_no_page_and_no_list(  # CL-10
+def test_invalid_bytes_do_not_break_pages_or_lists(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, admin_client: Client, settings: Any
 ):
     consumer.always = reply("500 Oops", b"a\x00\xff\x1b[31m\xe2\x80\xaetxt", "X-Latin: \xff\xfe")

@@ -1,4 +1,4 @@
-"""Retry-After, through the whole path: how long the delivery waits, and who else waits with it (B106)."""
+"""The effect of Retry-After on a delivery and on the endpoint's other deliveries."""
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -26,7 +26,7 @@ DATES = {
 
 
 def busy(status: int, value: str | bytes) -> bytes:
-    """Return an answer with Retry-After, its bytes as given."""
+    """Return a response with these exact bytes as its Retry-After header."""
     raw = value.encode() if isinstance(value, str) else value
     return reply(f"{status} Busy", b"", "Retry-After: @").replace(b"@", raw)
 
@@ -53,7 +53,7 @@ def wait() -> float:
         (429, "1.5", *SCHEDULE),
         (429, "abc", *SCHEDULE),
         (429, "120, 240", *SCHEDULE),
-        (429, b"\xff\xfe", *SCHEDULE),  # B075
+        (429, b"\xff\xfe", *SCHEDULE),
         (429, "9999999999", DAY, DAY),
         (429, "9" * 300, DAY, DAY),
         (429, "9" * 900, *SCHEDULE),
@@ -63,10 +63,10 @@ def wait() -> float:
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_it_makes_the_wait_longer_and_never_shorter(
+def test_retry_after_only_extends_delay(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, status: int, value: Any, least: float, most: float
 ):
-    """B106, RA-1, RA-3, RA-4, RA-5, RA-7: the longer of both waits, at most a day; nonsense is ignored."""
+    """The longer of the two delays applies, up to a day. Invalid values are ignored."""
     consumer.answer(busy(status, value))
     emit()
     if status == 204:
@@ -78,19 +78,19 @@ def test_it_makes_the_wait_longer_and_never_shorter(
 
 @pytest.mark.parametrize("form", DATES)
 def test_a_date_ten_minutes_ahead(endpoint: Endpoint, emit: Emit, consumer: Consumer, form: str):
-    """RA-2, RA-8: each of the three forms of HTTP."""
+    """All three HTTP date formats are supported."""
     consumer.answer(busy(429, http_date(now() + timedelta(minutes=10), form)))
     emit()
     assert 598 <= wait() <= 600
 
 
 def http_date(moment: datetime, form: str) -> str:
-    """Write a moment in one of HTTP's three ways."""
+    """Format a time in one of the three HTTP date formats."""
     return moment.strftime(DATES[form])
 
 
-def test_it_is_kept_to_the_second(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
-    """No request before its time, one request at its time."""
+def test_retry_after_is_exact_to_second(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+    """The retry is sent at the requested time and not earlier."""
     consumer.answer(busy(503, "600"))
     emit()
     clock.advance(seconds=598)
@@ -102,10 +102,10 @@ def test_it_is_kept_to_the_second(endpoint: Endpoint, emit: Emit, consumer: Cons
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_a_receiver_that_is_busy_is_left_alone(
+def test_busy_receiver_holds_other_deliveries(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, status: int
 ):
-    """SW-26, SW-27, WH-4: the endpoint's other deliveries wait as well, and use no attempt."""
+    """The endpoint's other deliveries wait as well, and use no attempt."""
     consumer.answer(busy(status, "120"))
     emit()
     emit()
@@ -131,16 +131,16 @@ def test_other_failures_delay_their_own_message_only(
     assert EndpointState.objects.get().hold_until is None
 
 
-def test_two_that_disagree_are_ignored(endpoint: Endpoint, emit: Emit, consumer: Consumer):
+def test_conflicting_headers_are_ignored(endpoint: Endpoint, emit: Emit, consumer: Consumer):
     consumer.answer(reply("429 Busy", b"", "Retry-After: 120", "retry-after: 240"))
     emit()
     assert SCHEDULE[0] <= wait() <= SCHEDULE[1]
 
 
-def test_every_answer_may_ask_again_and_the_schedule_still_ends(
+def test_schedule_ends_despite_repeated_retry_after(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
-    """A receiver that is busy for ever does not keep a delivery alive for ever."""
+    """A receiver that is always busy cannot keep a delivery pending forever."""
     consumer.always = busy(429, "3600")
     emit()
     while delivery().state == "pending":

@@ -1,4 +1,4 @@
-"""A secret is in the answer that made it, and then in nothing that is stored, sent, shown or logged."""
+"""A secret appears only in the response that creates it, never in storage, requests, pages or logs."""
 
 import contextlib
 import logging
@@ -37,14 +37,14 @@ READS = (
 
 
 class Told:
-    """The secrets that were told, and everything else that was said or sent since."""
+    """Collects the revealed secrets and all other output."""
 
     def __init__(self) -> None:
         self.secrets: list[str] = []
         self.texts: list[bytes] = []
 
     def once(self, answer: Any) -> Any:
-        """Take the secret out of an answer that shows one, and nothing beside."""
+        """Extract the secret from a response that is allowed to reveal it."""
         assert answer.status_code in (200, 201), answer.content
         assert "no-store" in answer["Cache-Control"]
         secret = answer.json()["secret"]
@@ -53,15 +53,13 @@ class Told:
         return answer.json()
 
     def keep(self, *answers: Any) -> None:
-        """Keep what answers say, their headers and cookies included."""
+        """Record responses, including their headers and cookies."""
         for answer in answers:
             self.texts.append(f"{answer.headers} {answer.cookies}".encode() + answer.content)
 
 
 @pytest.mark.parametrize("status", ["200 OK", "500 Oops"])
-def test_a_receiver_that_repeats_its_request_puts_no_secret_into_the_evidence(
-    db: None, emit: Emit, consumer: Consumer, status: str
-):
+def test_echoed_secret_is_not_stored(db: None, emit: Emit, consumer: Consumer, status: str):
     make_endpoint(url=consumer.url, headers=[{"name": "X-Token", "value": HEADER, "secret": True}])
     consumer.answer(reply(status, f'{{"x-token": "{HEADER}"}}'.encode(), f"X-Echo: {HEADER}"))
     emit()
@@ -70,8 +68,8 @@ def test_a_receiver_that_repeats_its_request_puts_no_secret_into_the_evidence(
     assert HEADER not in str(attempt.reply_headers)
 
 
-def test_nor_does_the_end_of_a_reply_tell_how_a_secret_begins(db: None, emit: Emit, consumer: Consumer):
-    """Who chooses where it is cut would read the value letter by letter: by what is left, or is hidden."""
+def test_truncated_response_does_not_leak_secret_prefix(db: None, emit: Emit, consumer: Consumer):
+    """An attacker who controls the truncation point could otherwise read a secret one character at a time."""
     value = "Bearer Tk9-x7Qz81"
     make_endpoint(
         url=consumer.url,
@@ -90,7 +88,7 @@ def key(db: None) -> str:
     return create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
 
 
-def test_over_the_whole_life_of_an_endpoint(
+def test_no_leaks_during_endpoint_lifecycle(
     key: str,
     emit: Emit,
     consumer: Consumer,
@@ -101,7 +99,7 @@ def test_over_the_whole_life_of_an_endpoint(
     django_capture_on_commit_callbacks: Any,
     monkeypatch: pytest.MonkeyPatch,
 ):
-    """B071: register, send, fail, rotate, retry, test, replay, look at every page, prune, reseal, delete."""
+    """Register, send, fail, rotate, retry, test, replay, view every page, prune, re-encrypt and delete."""
     monkeypatch.setattr(guard, "look_up", lambda host, timeout: ("127.0.0.1",))
     client, told = Client(HTTP_AUTHORIZATION=f"Bearer {key}", content_type="application/json"), Told()
 
@@ -141,7 +139,7 @@ def test_over_the_whole_life_of_an_endpoint(
 
 
 def check_heads(consumer: Consumer, secrets: list[str]) -> None:
-    """The head of a request holds its own secret header once, and no key of ours."""
+    """Check that the request headers contain the secret header once and no signing key."""
     for request in consumer.requests:
         assert request.headers["x-key"] == HEADER
         for secret in secrets:
@@ -166,8 +164,8 @@ def run(command: str) -> None:
         call_command(command)
 
 
-def test_the_search_would_find_them(db: None):
-    """The test above can fail: a key in any spelling is found in tables and lines."""
+def test_leak_search_detects_secrets(db: None):
+    """Check the search itself: it finds a key in any encoding, in tables and in logs."""
     make_endpoint(description="x" + parse_key(SECRET).raw.hex())
     assert any(holds(text, parse_key(SECRET).raw) for text in tables().values())
     assert len(set(spellings(parse_key(SECRET).raw))) >= 7
@@ -176,10 +174,10 @@ def test_the_search_would_find_them(db: None):
 
 
 @pytest.mark.parametrize("damage", ["swapped", "empty", "whsec_", "cut"])
-def test_a_secret_that_is_not_this_rows_signs_nothing(
+def test_corrupt_secret_signs_nothing(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, damage: str
 ):
-    """B065, B072: a row that was copied, emptied or cut fails loudly, and nothing leaves."""
+    """A copied, empty or truncated ciphertext causes an error, and no request is sent."""
     other = EndpointSecret.objects.get(endpoint=make_endpoint(url=consumer.url, tenant_id="other"))
     mine = EndpointSecret.objects.get(endpoint=endpoint)
     sealed = {
@@ -197,10 +195,10 @@ def test_a_secret_that_is_not_this_rows_signs_nothing(
 
 
 @pytest.mark.parametrize("hours", [0, 24])
-def test_a_rotation_heals_a_secret_that_does_not_open(
+def test_rotation_replaces_undecryptable_secret(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, hours: int
 ):
-    """Also with an overlap: the old key is lost, the new one signs alone."""
+    """Even with an overlap, only the new key signs, because the old key is lost."""
     EndpointSecret.objects.update(sealed="whs1.broken")
     emit()
     rotated = rotate_secret(OPERATOR, endpoint, overlap_hours=hours)

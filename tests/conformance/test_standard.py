@@ -1,7 +1,4 @@
-"""The policy `standard`, line by line: its schedule, what it retries, and when it gives up on an endpoint.
-
-Each docstring says in our own words which rule it checks.
-"""
+"""The retry schedule, response handling and automatic disabling of the `standard` policy."""
 
 import json
 import logging
@@ -36,8 +33,8 @@ OFFSETS = [0, 30, 150, 750, 2550, 6150, 13_350, 27_750, 56_550, 99_750, 142_950,
 HOUR = 3600
 
 
-def test_the_waits_are_exactly_these(walk: Walk):
-    """Schedule: after attempt 1 wait 30 s, then 2, 10, 30 min, 1, 2, 4, 8, 12, 12, 12, 19 h; none is 14th."""
+def test_retry_delays(walk: Walk):
+    """The delays are 30 seconds, then 2, 10 and 30 minutes, then 1, 2, 4, 8, 12, 12, 12 and 19 hours."""
     walk.subscribe("standard", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -48,8 +45,8 @@ def test_the_waits_are_exactly_these(walk: Walk):
     assert (delivery.state, delivery.attempts, delivery.step) == ("exhausted", 13, 12)
 
 
-def test_the_last_attempt_is_dead_and_those_before_it_failed(walk: Walk):
-    """Schedule: the 13th attempt is the last; failing it, the delivery is dead, and says when no more."""
+def test_only_last_attempt_is_marked_dead(walk: Walk):
+    """After the 13th failed attempt, the delivery is finished and has no next attempt time."""
     walk.subscribe("standard")
     walk.consumer.always = OOPS
     made = walk.play(walk.emit()[0])
@@ -57,8 +54,8 @@ def test_the_last_attempt_is_dead_and_those_before_it_failed(walk: Walk):
     assert [each.next_attempt_at is None for each in made] == [False] * 12 + [True]
 
 
-def test_jitter_spreads_each_wait_by_a_tenth(walk: Walk):
-    """Schedule: each wait times a random factor from 0.9 to 1.1, in whole seconds, a day at most."""
+def test_jitter_is_ten_percent(walk: Walk):
+    """Each delay is multiplied by 0.9 to 1.1, rounded to seconds and capped at a day."""
     walk.subscribe("standard")
     walk.consumer.always = OOPS
     several = [planned(walk.play(each)) for each in walk.emit(3)]
@@ -70,8 +67,8 @@ def test_jitter_spreads_each_wait_by_a_tenth(walk: Walk):
     assert len({tuple(waits) for waits in several}) == 3
 
 
-def test_a_retry_is_the_same_message_signed_afresh(walk: Walk):
-    """Signing: the id and the bytes stay, the time is the attempt's, and a library accepts each."""
+def test_retry_has_same_message_and_fresh_signature(walk: Walk):
+    """The ID and body stay the same, the timestamp changes, and a library verifies each attempt."""
     walk.subscribe("standard")
     walk.consumer.answer(OOPS, OOPS)
     (delivery,) = walk.emit()
@@ -85,16 +82,16 @@ def test_a_retry_is_the_same_message_signed_afresh(walk: Walk):
     standardwebhooks.Webhook(SECRET).verify(first.body, first.headers)
 
 
-def test_what_each_status_leads_to(walk: Walk):
-    """Outcome: any 2xx is success; every redirect, client and server error is a failure and is retried."""
+def test_outcome_by_status(walk: Walk):
+    """Any 2xx succeeds. Redirects, client errors and server errors are retried."""
     walk.subscribe("standard", ALONE, max_in_flight=1000)
     found = walk.answers(STATUSES)
     kinds = {2: ("delivered", ""), 3: ("pending", "redirect"), 4: ("pending", "status_4xx")}
     assert found == {status: kinds.get(status // 100, ("pending", "status_5xx")) for status in STATUSES}
 
 
-def test_a_refused_address_is_a_failed_attempt_that_is_retried(walk: Walk, product):
-    """Addresses: checked again before every attempt; a refused one is `ssrf_blocked`, and tried again."""
+def test_blocked_address_is_retried(walk: Walk, product):
+    """The address is checked before every attempt. A blocked one fails with `ssrf_blocked`."""
     walk.subscribe("standard")
     product(ALLOW_NETWORKS=[])
     (delivery,) = walk.emit()
@@ -106,8 +103,8 @@ def test_a_refused_address_is_a_failed_attempt_that_is_retried(walk: Walk, produ
     assert delivery.state == "delivered"
 
 
-def test_a_secret_that_does_not_open_is_retried_and_counts_for_nobody(walk: Walk):
-    """Secrets: one that does not open fails the attempt as `secret_unavailable`."""
+def test_undecryptable_secret_is_retried_without_affecting_health(walk: Walk):
+    """The attempt fails with `secret_unavailable`."""
     endpoint = walk.subscribe("standard")
     endpoint.secrets.update(sealed="whs1.0000000000000000.AAAAAAAAAAAAAAAA.AAAA")
     (delivery,) = walk.emit()
@@ -116,8 +113,8 @@ def test_a_secret_that_does_not_open_is_retried_and_counts_for_nobody(walk: Walk
     assert walk.state.consecutive_failures == 0
 
 
-def test_a_payload_that_is_gone_ends_its_delivery(walk: Walk):
-    """Payload: erased or pruned, it cannot be sent; the delivery is dead as `event_unavailable`."""
+def test_missing_payload_fails_delivery(walk: Walk):
+    """An erased or pruned payload fails the delivery with `event_unavailable`."""
     walk.subscribe("standard")
     walk.consumer.answer(OOPS)
     (delivery,) = walk.emit()
@@ -126,8 +123,8 @@ def test_a_payload_that_is_gone_ends_its_delivery(walk: Walk):
     assert (delivery.state, delivery.last_error, walk.requests) == ("dead_lettered", "event_unavailable", 1)
 
 
-def test_410_disables_at_once(walk: Walk):
-    """Gone: a 410 ends the delivery and disables the endpoint; one event says so, with `gone`."""
+def test_410_disables_endpoint_immediately(walk: Walk):
+    """A 410 finishes the delivery, disables the endpoint and emits one event with the reason `gone`."""
     endpoint = walk.subscribe("standard")
     walk.consumer.answer(reply("410 Gone", b""))
     (delivery,) = walk.emit()
@@ -138,14 +135,14 @@ def test_410_disables_at_once(walk: Walk):
 
 
 def fail(walk: Walk, count: int) -> None:
-    """Let so many attempts fail now, whose retries stay away."""
+    """Fail a number of attempts now, without running their retries."""
     walk.consumer.always = OOPS
     walk.emit(count)
     Delivery.objects.filter(state="pending").update(due_at=now() + timedelta(days=20))
 
 
 def test_a_hundred_failures_over_a_day_disable(walk: Walk):
-    """Lasting failure: 100 in a row, the first at least 24 h ago. Neither alone is enough."""
+    """Disabling requires both 100 consecutive failures and 24 hours since the first one."""
     walk.subscribe("standard")
     fail(walk, 99)
     walk.clock.advance(hours=25)
@@ -157,8 +154,8 @@ def test_a_hundred_failures_over_a_day_disable(walk: Walk):
     assert audited("webhook.disabled") == [("webhook.disabled", "failing")]
 
 
-def test_a_fault_of_ours_never_disables(walk: Walk):
-    """Lasting failure: counted are answers of the receiver; old ones disable with its next, not with ours."""
+def test_internal_error_never_disables_endpoint(walk: Walk):
+    """Even past both thresholds, only another receiver failure disables the endpoint."""
     endpoint = walk.subscribe("standard")
     fail(walk, 120)
     walk.clock.advance(hours=25)
@@ -171,8 +168,7 @@ def test_a_fault_of_ours_never_disables(walk: Walk):
     assert not walk.state.enabled
 
 
-def test_a_hundred_failures_within_a_day_do_not(walk: Walk):
-    """Lasting failure: a hundred, or three hundred, within 24 h disable nobody."""
+def test_hundred_failures_within_a_day_do_not_disable(walk: Walk):
     walk.subscribe("standard")
     fail(walk, 150)
     walk.clock.advance(hours=23, minutes=58)
@@ -183,8 +179,8 @@ def test_a_hundred_failures_within_a_day_do_not(walk: Walk):
     assert not walk.state.enabled
 
 
-def test_a_success_forgets_every_failure(walk: Walk):
-    """Lasting failure: only those since the last success count, in number and in time."""
+def test_success_resets_failures(walk: Walk):
+    """A success resets both the failure count and the failure period."""
     walk.subscribe("standard")
     fail(walk, 99)
     walk.clock.advance(hours=25)
@@ -194,8 +190,8 @@ def test_a_success_forgets_every_failure(walk: Walk):
     assert (walk.state.enabled, walk.state.consecutive_failures) == (True, 100)
 
 
-def test_enabling_forgets_every_failure(walk: Walk):
-    """Lasting failure: enabled again, failures and reason are reset; it takes another hundred and a day."""
+def test_enabling_resets_failures(walk: Walk):
+    """Enabling clears the failures and the reason, so both thresholds must be reached again."""
     endpoint = walk.subscribe("standard")
     fail(walk, 99)
     walk.clock.advance(hours=25)
@@ -210,8 +206,8 @@ def test_enabling_forgets_every_failure(walk: Walk):
     assert len(told("webhook.disabled")) == 2
 
 
-def test_warnings_on_the_way_by_the_endpoints_own_wish(walk: Walk):
-    """Warnings: none by default; asked for at 50, 70 and 90 % each comes in its time, then the disabling."""
+def test_configured_warnings_precede_disabling(walk: Walk):
+    """There are no warnings by default. If configured, they are sent at 50%, 70% and 90%."""
     walk.subscribe("standard", {"auto_disable": {"warnings": [0.5, 0.7, 0.9]}})
     fail(walk, 100)
     seen = []
@@ -225,8 +221,8 @@ def test_warnings_on_the_way_by_the_endpoints_own_wish(walk: Walk):
     assert not walk.state.enabled
 
 
-def test_the_event_of_a_disabling_is_named_after_its_cause(walk: Walk):
-    """Platform events: the id follows from endpoint, event and attempt, so a repeat rewrites the same one."""
+def test_disabled_event_id_is_deterministic(walk: Walk):
+    """The ID is derived from the endpoint, the event and the attempt, so the event is never duplicated."""
     endpoint = walk.subscribe("standard")
     walk.consumer.answer(OOPS, reply("410 Gone", b""))
     (delivery,) = walk.emit()
@@ -235,8 +231,8 @@ def test_the_event_of_a_disabling_is_named_after_its_cause(walk: Walk):
     assert told("webhook.disabled")[0].public_id == system_event_id(at=cause.created_at, seed=seed)
 
 
-def test_who_hears_of_a_disabling(walk: Walk):
-    """Platform events: the platform's and the partner's others; no tenant's endpoint, never its subject."""
+def test_disabled_event_recipients(walk: Walk):
+    """Platform and partner endpoints receive the event. Tenant endpoints and the disabled one do not."""
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=partner)
     subject = walk.subscribe("standard", events=["order.paid"])
@@ -252,16 +248,16 @@ def test_who_hears_of_a_disabling(walk: Walk):
     assert json.loads(walk.consumer.requests[-1].body)["data"]["webhook_id"] == subject.public_id
 
 
-def test_disabling_by_hand_is_no_event(walk: Walk):
-    """Switching off by hand has the reason `manual` and makes no event."""
+def test_manual_disabling_emits_no_event(walk: Walk):
+    """The recorded reason is `manual`."""
     endpoint = walk.subscribe("standard")
     walk.act(lambda: disable(OPERATOR, endpoint))
     assert walk.state.disabled_reason == "manual"
     assert not Event.objects.filter(type="webhook.disabled").exists()
 
 
-def test_what_is_queued_at_a_disabled_endpoint_is_recorded_dead(walk: Walk):
-    """Disabled: new events are not queued; queued ones end as `endpoint_disabled`, without a request."""
+def test_disabled_endpoint_dead_letters_pending_deliveries(walk: Walk):
+    """New events are not queued. Pending ones fail with `endpoint_disabled` without a request."""
     endpoint = walk.subscribe("standard")
     walk.consumer.answer(OOPS)
     (queued,) = walk.emit()
@@ -274,7 +270,7 @@ def test_what_is_queued_at_a_disabled_endpoint_is_recorded_dead(walk: Walk):
 
 @pytest.mark.parametrize("owner", ["partner", "tenant"])
 def test_a_suspended_partner_holds_without_using_attempts(walk: Walk, owner: str):
-    """Suspended partner: its and its tenants' endpoints wait and count nothing; the platform's do not."""
+    """The endpoints of the partner and its tenants are held. Platform endpoints are not."""
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=partner)
     walk.subscribe("standard", **({} if owner == "tenant" else {"partner_id": "umbrella"}))
@@ -291,8 +287,8 @@ def test_a_suspended_partner_holds_without_using_attempts(walk: Walk, owner: str
     assert (held.state, held.attempts) == ("delivered", 1)
 
 
-def test_held_beyond_the_replay_window_it_is_dead(walk: Walk):
-    """Suspended partner: what is still held when its event is 30 days old ends as `event_unavailable`."""
+def test_delivery_held_past_replay_window_fails(walk: Walk):
+    """A delivery that is still held when its event is 30 days old fails with `event_unavailable`."""
     partner = Partner.objects.create(id="umbrella", suspended_at=now())
     Tenant.objects.create(id="acme", partner=partner)
     walk.subscribe("standard")
@@ -304,8 +300,8 @@ def test_held_beyond_the_replay_window_it_is_dead(walk: Walk):
     assert walk.requests == 0
 
 
-def test_what_expires_while_it_is_held_says_so_and_its_attempts_what_went_wrong(walk: Walk):
-    """States: `expired`, error `event_unavailable`; why it had not arrived by then is in its evidence."""
+def test_expiry_on_hold_preserves_attempt_errors(walk: Walk):
+    """The delivery is `expired` with `event_unavailable`, and its attempts keep their own errors."""
     walk.subscribe("standard", {"waits": [60]})
     walk.consumer.always = OOPS
     (held,) = walk.emit(expires_at=now() + timedelta(hours=1))
@@ -320,8 +316,7 @@ def test_what_expires_while_it_is_held_says_so_and_its_attempts_what_went_wrong(
     assert [(each.error, each.http_status) for each in attempts_of(held)] == [("status_5xx", 500)]
 
 
-def test_an_endpoint_gets_nothing_from_before_its_time(walk: Walk):
-    """Filters: an endpoint made after an event does not get it."""
+def test_endpoint_does_not_receive_earlier_events(walk: Walk):
     walk.subscribe("standard", events=[])
     walk.emit()
     walk.subscribe("standard")
@@ -331,15 +326,15 @@ def test_an_endpoint_gets_nothing_from_before_its_time(walk: Walk):
 
 @pytest.mark.parametrize("status", [429, 503, 500, 404, 302])
 def test_a_retry_after_raises_the_wait_up_to_a_day(walk: Walk, status: int):
-    """Retry-After: with every failure, the longer of both waits; never over 24 h; each costs its step."""
+    """On any failure, the longer of the two delays applies, up to 24 hours, and the attempt uses a step."""
     walk.subscribe("standard", {"jitter_kind": "none"})
     walk.consumer.answer(busy(status, "1"), busy(status, "1200"), busy(status, "1000000000"), OOPS)
     made = walk.play(walk.emit()[0])
     assert planned(made) == [30, 1200, 86_400, 1800]
 
 
-def test_the_log_names_no_payload_and_no_query(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Logs: ids, codes and numbers; never the payload, nor what follows the `?` of a URL."""
+def test_logs_omit_payload_and_query(walk: Walk, caplog: pytest.LogCaptureFixture):
+    """Logs contain IDs, codes and numbers, but never the payload or the URL's query string."""
     walk.subscribe("standard", {"waits": []}, url=f"{walk.consumer.url}/T1?token=S3CRET")
     walk.consumer.always = OOPS
     with caplog.at_level(logging.DEBUG):
@@ -350,8 +345,7 @@ def test_the_log_names_no_payload_and_no_query(walk: Walk, caplog: pytest.LogCap
     assert "4111-1111" not in caplog.text
 
 
-def test_a_second_wake_makes_no_second_request(walk: Walk):
-    """Already done: a recorded delivery is not sent again, however often somebody is told to look."""
+def test_duplicate_wakeup_does_not_resend(walk: Walk):
     endpoint = walk.subscribe("standard")
     walk.emit()
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""What the status of an answer leads to, under the policy `standard`, over real connections."""
+"""The handling of HTTP statuses under the `standard` policy, over real connections."""
 
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +21,6 @@ Emit = Callable[..., str]
 
 @pytest.mark.parametrize("status", [200, 201, 202, 204, 205, 206, 226, 299])
 def test_every_2xx_is_a_success(endpoint: Endpoint, emit: Emit, consumer: Consumer, status: int):
-    """B111, SW-23."""
     consumer.always = reply(f"{status} Fine", b"")
     emit()
     (attempt,) = attempts()
@@ -38,10 +37,10 @@ def test_every_2xx_is_a_success(endpoint: Endpoint, emit: Emit, consumer: Consum
         *[(status, "status_5xx") for status in (500, 501, 502, 503, 504, 599)],
     ],
 )
-def test_everything_else_is_tried_again(
+def test_error_statuses_are_retried(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock, status: int, error: str
 ):
-    """B111, B112, SW-23, CL-6: also what another sender would call hopeless."""
+    """This includes client errors that other senders treat as permanent."""
     consumer.answer(reply(f"{status} Odd", b""))
     emit()
     (attempt,) = attempts()
@@ -52,10 +51,10 @@ def test_everything_else_is_tried_again(
     assert (delivery().state, delivery().last_error) == ("delivered", "")
 
 
-def test_410_ends_everything_and_the_operator_hears_of_it(
+def test_410_disables_endpoint_and_notifies_operator(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
-    """SW-22, SW-25, WH-3: the endpoint is disabled, what waits makes no request, and one event tells."""
+    """The endpoint is disabled, pending deliveries are not sent, and one operational event is emitted."""
     consumer.answer(reply("500 Oops"), reply("410 Gone"))
     watcher = make_endpoint(
         url=consumer.url, secret=SECRET, partner_id=None, tenant_id=None, events=["webhook.disabled"]
@@ -86,7 +85,7 @@ def test_410_ends_everything_and_the_operator_hears_of_it(
         *[("307 Temporary", each) for each in ("canary", "/other", "", "same")],
     ],
 )
-def test_redirects_are_not_followed(  # B084, SW-24, CL-2
+def test_redirects_are_not_followed(
     endpoint: Endpoint,
     emit: Emit,
     consumer: Consumer,

@@ -1,7 +1,6 @@
-"""The policy `strict`, line by line: its schedule, its answers and the ends of its deliveries.
+"""The retry schedule, response handling and final states of the `strict` policy.
 
-Each docstring says in our own words which rule it checks. What it does about an endpoint's health is in
-`test_strict_health.py`.
+Its endpoint health rules are tested in `test_strict_health.py`.
 """
 
 import hashlib
@@ -50,8 +49,8 @@ OFFSETS = [sum(WAITS[:count]) for count in range(10)]
 RETRIED = {401, 407, 409, 429, *range(500, 600)}
 
 
-def test_the_waits_are_exactly_these(walk: Walk):
-    """Schedule: ten attempts; before them 0, 5 s, 5, 30 min, 2, 5, 10, 14, 20, 24 h: 75:35:05 in all."""
+def test_retry_delays(walk: Walk):
+    """The delays are 5 seconds, 5 and 30 minutes, and 2, 5, 10, 14, 20 and 24 hours, totaling 75:35:05."""
     walk.subscribe("strict", {"jitter_kind": "none"})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -63,8 +62,8 @@ def test_the_waits_are_exactly_these(walk: Walk):
     assert (delivery.state, delivery.last_error) == ("exhausted", "status_5xx")
 
 
-def test_jitter_is_a_fifth_and_follows_from_the_delivery(walk: Walk):
-    """Schedule: ±20 % of each wait, derived from the delivery's id, so anybody can work them out."""
+def test_jitter_is_twenty_percent_per_delivery(walk: Walk):
+    """Jitter is derived from the delivery ID, so the delays are reproducible."""
     walk.subscribe("strict", ALONE)
     walk.consumer.always = OOPS
     several = {}
@@ -81,8 +80,8 @@ def test_jitter_is_a_fifth_and_follows_from_the_delivery(walk: Walk):
     assert first != second
 
 
-def test_the_same_delivery_waits_the_same_again(walk: Walk):
-    """Schedule: repeated from its start, the same delivery has the same waits to the microsecond."""
+def test_delays_are_reproducible(walk: Walk):
+    """A restarted schedule has the same delays to the microsecond."""
     walk.subscribe("strict", {"breaker": False})
     walk.consumer.always = OOPS
     (delivery,) = walk.emit()
@@ -92,8 +91,8 @@ def test_the_same_delivery_waits_the_same_again(walk: Walk):
     assert planned(walk.play(delivery))[9:] == once
 
 
-def test_an_endpoints_own_schedule_has_bounds(walk: Walk):
-    """Schedule: changed per endpoint within bounds; there is no retry without end."""
+def test_schedule_override_is_bounded(walk: Walk):
+    """An endpoint can override the schedule within bounds, but cannot retry indefinitely."""
     walk.subscribe("strict", {"waits": [10, 20], "jitter": 0.0})
     walk.consumer.always = OOPS
     assert planned(walk.play(walk.emit()[0])) == [10, 20]
@@ -102,8 +101,8 @@ def test_an_endpoints_own_schedule_has_bounds(walk: Walk):
             walk.subscribe("strict", {"waits": waits})
 
 
-def test_what_each_status_leads_to(walk: Walk):
-    """Answers: 2xx delivers; 401 407 409 429 and 5xx are retried; 3xx and other 4xx are final."""
+def test_outcome_by_status(walk: Walk):
+    """A 2xx succeeds. 401, 407, 409, 429 and 5xx are retried. 3xx and other 4xx fail permanently."""
     walk.subscribe("strict", ALONE, max_in_flight=1000)
     found = {status: state for status, (state, _) in walk.answers(STATUSES).items()}
     assert {status for status, state in found.items() if state == "delivered"} == set(range(200, 300))
@@ -114,7 +113,7 @@ def test_what_each_status_leads_to(walk: Walk):
 
 
 def test_410_is_final_and_disables_at_once(walk: Walk):
-    """Answers: 410 ends the message and disables the endpoint; what else is queued ends undelivered."""
+    """The endpoint's other pending deliveries also finish without being sent."""
     walk.subscribe("strict")
     walk.consumer.answer(OOPS, reply("410 Gone", b""))
     waiting, gone = walk.emit(2)
@@ -124,8 +123,8 @@ def test_410_is_final_and_disables_at_once(walk: Walk):
     assert (waiting.state, waiting.last_error, walk.requests) == ("dead_lettered", "endpoint_disabled", 2)
 
 
-def test_a_redirect_is_final_and_a_warning(walk: Walk):
-    """Answers: 3xx is not followed, not retried, and a warning about the endpoint, told once."""
+def test_redirect_fails_permanently_and_warns(walk: Walk):
+    """A redirect is neither followed nor retried, and causes one endpoint warning."""
     walk.subscribe("strict")
     walk.consumer.always = reply("302 Found", b"", f"Location: {walk.consumer.url}")
     (first,) = walk.emit()
@@ -139,8 +138,8 @@ def test_a_redirect_is_final_and_a_warning(walk: Walk):
     assert audited("webhook.warned") == [("webhook.warned", "redirect")]
 
 
-def test_redirects_now_and_then_are_one_episode(walk: Walk):
-    """Health: one success resets what is shown; people are told once, until a day has passed without one."""
+def test_intermittent_redirects_warn_once(walk: Walk):
+    """A success clears the displayed warning. A new one is sent only after a day without redirects."""
     walk.subscribe("strict")
     moved = reply("301 Moved", b"", "Location: /other")
     walk.consumer.answer(*[moved, OK] * 4)
@@ -157,8 +156,8 @@ def test_redirects_now_and_then_are_one_episode(walk: Walk):
 
 
 @pytest.mark.parametrize("kind", ["connect", "dns", "tls", "timeout", "reset", "invalid_response"])
-def test_no_answer_is_retried(walk: Walk, product, monkeypatch: pytest.MonkeyPatch, kind: str):
-    """Answers: connection, time-out and TLS errors are retried, whatever phase they come from."""
+def test_network_errors_are_retried(walk: Walk, product, monkeypatch: pytest.MonkeyPatch, kind: str):
+    """Connection, timeout and TLS errors are retried in every phase of the request."""
     endpoint = walk.subscribe("strict")
     getattr(Trouble(endpoint, walk.consumer, product, monkeypatch), kind)()
     (delivery,) = walk.emit()
@@ -167,8 +166,7 @@ def test_no_answer_is_retried(walk: Walk, product, monkeypatch: pytest.MonkeyPat
     assert 4 <= planned([attempt])[0] <= 6
 
 
-def test_a_refused_address_is_final(walk: Walk, product):
-    """Addresses: what the guard refuses is not sent and not retried."""
+def test_blocked_address_fails_permanently(walk: Walk, product):
     walk.subscribe("strict")
     product(ALLOW_NETWORKS=[])
     (delivery,) = walk.emit()
@@ -178,7 +176,7 @@ def test_a_refused_address_is_final(walk: Walk, product):
 
 @pytest.mark.parametrize("status", [429, 503])
 def test_the_longer_of_schedule_and_retry_after(walk: Walk, status: int):
-    """Retry-After: on 429 and 503 the longer of both waits applies; a shorter one shortens nothing."""
+    """On 429 and 503, the longer of the two delays applies."""
     walk.subscribe("strict", {"jitter_kind": "none"})
     walk.consumer.answer(busy(status, "60"), busy(status, "2"), OOPS, OOPS)
     (delivery,) = walk.emit()
@@ -187,15 +185,14 @@ def test_the_longer_of_schedule_and_retry_after(walk: Walk, status: int):
 
 
 @pytest.mark.parametrize("status", [500, 502, 401, 409])
-def test_other_statuses_cannot_ask_for_more(walk: Walk, status: int):
-    """Retry-After: with any other status it says nothing."""
+def test_retry_after_is_ignored_on_other_statuses(walk: Walk, status: int):
     walk.subscribe("strict", {"jitter_kind": "none"})
     walk.consumer.answer(busy(status, "6000"))
     assert planned(attempts_of(walk.emit()[0])) == [5]
 
 
 def test_three_deferrals_cost_no_attempt_of_the_schedule(walk: Walk):
-    """Retry-After: such deferrals use up no attempt, three times per message, 0 s too; the fourth does."""
+    """The first three deferrals of a message are free, including delays of 0. The fourth uses a step."""
     walk.subscribe("strict", {"jitter_kind": "none", "breaker": False})
     walk.consumer.always = OOPS
     walk.consumer.answer(busy(429, "0"), *[busy(429, "60")] * 3)
@@ -206,7 +203,6 @@ def test_three_deferrals_cost_no_attempt_of_the_schedule(walk: Walk):
 
 
 def test_deferrals_count_per_message(walk: Walk):
-    """Retry-After: each message has three of its own."""
     walk.subscribe("strict", {"jitter_kind": "none", "breaker": False})
     walk.consumer.answer(*[busy(503, "60")] * 3)
     first = walk.emit()[0]
@@ -218,7 +214,7 @@ def test_deferrals_count_per_message(walk: Walk):
 
 
 def test_a_retry_after_beyond_the_window_means_a_last_try(walk: Walk):
-    """Ends: when waiting as asked no longer fits into the window, a last try is made; then it is exceeded."""
+    """If the last attempt is also deferred, the delivery becomes `window_exceeded`."""
     walk.subscribe("strict", {"jitter_kind": "none", "max_wait": 6 * 86_400, "window": 3600})
     walk.consumer.answer(busy(503, "3601"), busy(503, "3601"))
     (delivery,) = walk.emit()
@@ -227,8 +223,8 @@ def test_a_retry_after_beyond_the_window_means_a_last_try(walk: Walk):
 
 
 @pytest.mark.parametrize("answer", ["500 Oops", "429 Busy", "404 Nothing"])
-def test_a_consumer_may_give_a_message_up(walk: Walk, answer: str):
-    """Answers: the header `webhook-delivery: abort-message` ends the message, as `aborted_by_consumer`."""
+def test_receiver_can_abort_message(walk: Walk, answer: str):
+    """`webhook-delivery: abort-message` fails the delivery with `aborted_by_consumer`."""
     walk.subscribe("strict")
     walk.consumer.answer(reply(answer, b"", ABORT))
     (delivery,) = walk.emit()
@@ -236,8 +232,8 @@ def test_a_consumer_may_give_a_message_up(walk: Walk, answer: str):
     assert walk.state.enabled
 
 
-def test_a_resend_that_is_given_up_ends_the_message(walk: Walk):
-    """Answers: abort-message also answers an attempt that a person asks for; the schedule ends with it."""
+def test_receiver_can_abort_resend(walk: Walk):
+    """`abort-message` in response to a manual attempt also ends the retry schedule."""
     walk.subscribe("strict")
     walk.consumer.answer(OOPS, reply("404 Nothing", b""), reply("409 Enough", b"", ABORT))
     (delivery,) = walk.emit()
@@ -249,7 +245,7 @@ def test_a_resend_that_is_given_up_ends_the_message(walk: Walk):
 
 
 def test_an_attempt_keeps_its_evidence(walk: Walk):
-    """Evidence: digest of the body, signature, address, status, duration, first 8 kB of the answer."""
+    """The record has the body's digest, signature, address, status, duration and 8 kB of the response."""
     walk.subscribe("strict")
     walk.consumer.answer(reply("500 Oops", b"x" * 50_000))
     (attempt,) = attempts_of(walk.emit()[0])
@@ -261,8 +257,8 @@ def test_an_attempt_keeps_its_evidence(walk: Walk):
     assert attempt.duration_ms < 20_000
 
 
-def test_the_schedule_ended(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Ends: `exhausted` after every attempt failed; a warning in the log and an event for the others."""
+def test_exhausted_schedule(walk: Walk, caplog: pytest.LogCaptureFixture):
+    """The delivery becomes `exhausted`, a warning is logged, and other endpoints receive an event."""
     endpoint = walk.subscribe("strict", {"waits": [5]})
     other = make_endpoint(url=walk.consumer.url, events=["webhook.attempt_exhausted"])
     make_endpoint(url=walk.consumer.url, events=["webhook.attempt_exhausted"], tenant_id="stranger")
@@ -284,8 +280,8 @@ def test_the_schedule_ended(walk: Walk, caplog: pytest.LogCaptureFixture):
     }
 
 
-def test_whatever_ends_a_message_is_told(walk: Walk):
-    """Events: that a message is given up is told whatever the reason; only who cancels one knows."""
+def test_permanent_failures_emit_events(walk: Walk):
+    """Every permanent failure emits an operational event. A cancellation does not."""
     walk.subscribe("strict", {"jitter_kind": "none", "window": 3600})
     walk.consumer.answer(reply("404 Nothing", b""), busy(503, "9999"), busy(503, "9999"), OOPS)
     walk.emit()
@@ -317,12 +313,12 @@ def test_whatever_ends_a_message_is_told(walk: Walk):
 
 
 def given_up() -> list[dict[str, Any]]:
-    """Return what the events about given up messages say, oldest first."""
+    """Return the data of the permanent failure events, oldest first."""
     return [json.loads(bytes(event.body))["data"] for event in told("webhook.attempt_exhausted")]
 
 
-def test_many_that_end_together_are_told_together(walk: Walk):
-    """Events: switching an endpoint off may end a million messages; that is no million events."""
+def test_bulk_failures_are_reported_together(walk: Walk):
+    """Disabling an endpoint can fail a million deliveries, which must not emit a million events."""
     endpoint = walk.subscribe("strict")
     walk.act(lambda: pause(OPERATOR, endpoint))
     (first, *_) = walk.emit(40)
@@ -332,8 +328,8 @@ def test_many_that_end_together_are_told_together(walk: Walk):
 
 
 @pytest.mark.parametrize("policy", ["standard", "strict"])
-def test_a_tenants_only_endpoint_is_told_of_elsewhere(walk: Walk, policy: str):
-    """Events: of a tenant with one endpoint, its partner and the platform hear; and of theirs nobody."""
+def test_failure_of_only_endpoint_notifies_partner_and_platform(walk: Walk, policy: str):
+    """Failures of the notifications themselves are not reported."""
     Tenant.objects.create(id="acme", partner=Partner.objects.create(id="umbrella"))
     walk.subscribe(policy, {"waits": []}, events=["order.*"])
     wants = {
@@ -351,8 +347,8 @@ def test_a_tenants_only_endpoint_is_told_of_elsewhere(walk: Walk, policy: str):
     assert set(Delivery.objects.values_list("state", flat=True)) == {"exhausted"}
 
 
-def test_its_time_to_live_ended(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Ends: `expired` once the message's time to live is over, before an attempt or instead of one."""
+def test_time_to_live_expires_delivery(walk: Walk, caplog: pytest.LogCaptureFixture):
+    """The delivery becomes `expired` when its time to live has passed."""
     endpoint = walk.subscribe("strict", {"time_to_live": 600})
     walk.consumer.answer(OOPS)
     walk.act(lambda: pause(OPERATOR, endpoint))
@@ -366,8 +362,8 @@ def test_its_time_to_live_ended(walk: Walk, caplog: pytest.LogCaptureFixture):
     assert (soon.state, soon.last_error, walk.requests) == ("expired", "status_5xx", 1)
 
 
-def test_waiting_used_up_its_window(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Ends: `window_exceeded` when a limit or a backlog left no time for the attempts."""
+def test_backlog_exceeds_retry_window(walk: Walk, caplog: pytest.LogCaptureFixture):
+    """The delivery becomes `window_exceeded` if a limit or a backlog leaves no time for attempts."""
     walk.subscribe("strict")
     walk.limit(days=4)
     (late,) = walk.emit()
@@ -378,8 +374,7 @@ def test_waiting_used_up_its_window(walk: Walk, caplog: pytest.LogCaptureFixture
     assert "after 0 attempts: none (event is 345" in line
 
 
-def test_its_last_error_stays_known(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Ends: what waited too long after a failure says so with the failure's code."""
+def test_timed_out_delivery_keeps_last_error(walk: Walk, caplog: pytest.LogCaptureFixture):
     walk.subscribe("strict")
     walk.consumer.answer(OOPS)
     (late,) = walk.emit()
@@ -391,8 +386,7 @@ def test_its_last_error_stays_known(walk: Walk, caplog: pytest.LogCaptureFixture
     assert "ended as window_exceeded after 1 attempts: status_5xx" in line
 
 
-def test_no_attempt_could_be_made(walk: Walk, caplog: pytest.LogCaptureFixture):
-    """Ends: `dead_lettered` where the endpoint was removed or switched off."""
+def test_deleted_or_disabled_endpoint_dead_letters_deliveries(walk: Walk, caplog: pytest.LogCaptureFixture):
     endpoint = walk.subscribe("strict")
     walk.act(lambda: pause(OPERATOR, endpoint))
     (switched_off,) = walk.emit()
@@ -408,8 +402,8 @@ def test_no_attempt_could_be_made(walk: Walk, caplog: pytest.LogCaptureFixture):
     assert len(endings(caplog.records)) == 2
 
 
-def test_a_disabled_endpoint_is_left_alone(walk: Walk):
-    """Disabled: new events are not attempted and make no delivery; they can be recovered later."""
+def test_disabled_endpoint_receives_nothing(walk: Walk):
+    """New events create no deliveries for a disabled endpoint, but can be recovered later."""
     endpoint = walk.subscribe("strict")
     walk.act(lambda: disable(OPERATOR, endpoint))
     assert walk.emit(2) == []
@@ -417,8 +411,8 @@ def test_a_disabled_endpoint_is_left_alone(walk: Walk):
     assert walk.requests == 0
 
 
-def test_a_pause_accumulates_and_discards_nothing(walk: Walk):
-    """Pause and resume: delivery stops and starts; messages wait meanwhile, unattempted."""
+def test_pause_keeps_deliveries_pending(walk: Walk):
+    """Deliveries wait without attempts while the endpoint is paused, and are sent when it resumes."""
     endpoint = walk.subscribe("strict")
     walk.act(lambda: pause(OPERATOR, endpoint))
     waiting = walk.emit(5)
@@ -434,7 +428,7 @@ def paused(endpoint: Endpoint) -> Callable[[], object]:
 
 
 def suspended(endpoint: Endpoint) -> Callable[[], object]:
-    """As the host or its staff do it: there is nothing to call, before or after."""
+    """Suspend as a project or its staff would, without calling the app before or after."""
     Tenant.objects.create(pk=endpoint.tenant_id, suspended_at=now())
     return lambda: Tenant.objects.update(suspended_at=None)
 
@@ -447,15 +441,17 @@ def partner_suspended(endpoint: Endpoint) -> Callable[[], object]:
 
 
 def silent(endpoint: Endpoint) -> Callable[[], object]:
-    """As its receiver asked; somebody knows better."""
+    """Hold the endpoint at the receiver's request, and then release it manually."""
     EndpointState.objects.update(hold_until=now() + timedelta(days=9), last_failure_at=now())
     return lambda: resume(OPERATOR, endpoint)
 
 
 @pytest.mark.parametrize("policy", ["strict", "exponential"])
 @pytest.mark.parametrize("hold", [paused, suspended, partner_suspended, silent])
-def test_held_time_uses_up_no_window(walk: Walk, policy: str, hold: Callable[..., Callable[[], object]]):
-    """Pause and resume, suspension: messages accumulate and are not discarded, nor are their retries."""
+def test_held_time_is_excluded_from_retry_window(
+    walk: Walk, policy: str, hold: Callable[..., Callable[[], object]]
+):
+    """A pause or suspension discards neither deliveries nor their retries."""
     endpoint = walk.subscribe(policy, {**ALONE, "jitter_kind": "none"})
     walk.consumer.always = OOPS
     (free,) = walk.emit()
@@ -471,7 +467,7 @@ def test_held_time_uses_up_no_window(walk: Walk, policy: str, hold: Callable[...
 
 
 def test_a_failing_endpoint_blocks_no_other(walk: Walk):
-    """Isolation: one that fails, or whose breaker is open, holds up nobody else."""
+    """An endpoint that fails or has an open breaker does not delay other endpoints."""
     bad = walk.subscribe("strict", events=["order.paid"])
     walk.consumer.always = OOPS
     walk.emit(12)
@@ -483,8 +479,8 @@ def test_a_failing_endpoint_blocks_no_other(walk: Walk):
     assert Delivery.objects.filter(endpoint=good).count() == 4
 
 
-def test_what_is_sent_where_nobody_chose(walk: Walk):
-    """Wire: a CloudEvent, signed with Ed25519, for receivers without a secret."""
+def test_default_format_and_signature(walk: Walk):
+    """The body is a CloudEvent signed with Ed25519, so receivers need no secret."""
     made = register_endpoint(OPERATOR, tenant_id="acme", url=walk.consumer.url, events=["*"], policy="strict")
     walk.endpoint = made.endpoint
     walk.emit(owner=("order", "7"))

@@ -1,7 +1,4 @@
-"""The policy `strict`, line by line: breaker, automatic disabling, and who hears of it.
-
-Each docstring says in our own words which rule it checks.
-"""
+"""The circuit breaker, automatic disabling and health notifications of the `strict` policy."""
 
 import json
 from collections.abc import Iterator
@@ -26,7 +23,7 @@ ABORT = "webhook-delivery: abort-message"
 
 @pytest.fixture
 def signalled() -> Iterator[list[tuple[str, str]]]:
-    """What the signals of health said, in their order."""
+    """The health signals that were sent, in order."""
     seen: list[tuple[str, str]] = []
 
     def of(name: str) -> Any:
@@ -45,7 +42,7 @@ def signalled() -> Iterator[list[tuple[str, str]]]:
 
 
 def open_breaker(walk: Walk, **values: Any) -> list[Delivery]:
-    """Let ten deliveries fail in a row, whose retries are far away; return them."""
+    """Return ten deliveries that have failed in a row and are not due again soon."""
     walk.subscribe("strict", {"waits": [86_000], "jitter": 0.0}, **values)
     walk.consumer.always = OOPS
     failed = walk.emit(10)
@@ -53,8 +50,8 @@ def open_breaker(walk: Walk, **values: Any) -> list[Delivery]:
     return failed
 
 
-def test_ten_failures_in_a_row_open_it(walk: Walk):
-    """Breaker: it opens on consecutive failures, the tenth of them; a success in between starts anew."""
+def test_ten_consecutive_failures_open_breaker(walk: Walk):
+    """A success in between resets the count."""
     walk.subscribe("strict")
     walk.consumer.answer(*[OOPS] * 9, OK, *[OOPS] * 9)
     walk.emit(19)
@@ -66,15 +63,15 @@ def test_ten_failures_in_a_row_open_it(walk: Walk):
 
 @pytest.mark.parametrize("status", ["404 Nothing", "302 Found", "500 Oops", "503 Busy"])
 def test_every_kind_of_failure_counts(walk: Walk, status: str):
-    """Breaker: whatever is no 2xx is a failure, also one that is final for its message."""
+    """Every non-2xx result counts toward the breaker, including permanent failures."""
     walk.subscribe("strict")
     walk.consumer.always = reply(status, b"")
     walk.emit(10)
     assert walk.breaker == "open"
 
 
-def test_too_many_at_once_counts_once(walk: Walk):
-    """Breaker: 429s to one burst ask for a rest, not for a breaker; ten times in a row they are failures."""
+def test_burst_of_429_responses_counts_once(walk: Walk):
+    """A burst of 429 responses holds the endpoint. Only ten consecutive bursts open the breaker."""
     walk.subscribe("strict", {"waits": [86_000], "jitter": 0.0})
     walk.consumer.always = reply("429 Busy", b"")
     EndpointState.objects.update(window=100)
@@ -86,7 +83,7 @@ def test_too_many_at_once_counts_once(walk: Walk):
 
 
 def test_while_open_events_are_held_not_dropped(walk: Walk):
-    """Breaker: held deliveries wait as they are; no request, no attempt, nothing of their schedule."""
+    """Held deliveries make no requests and do not advance their retry schedule."""
     open_breaker(walk)
     before = list(Delivery.objects.order_by("pk").values())
     held = walk.emit(5)
@@ -97,7 +94,7 @@ def test_while_open_events_are_held_not_dropped(walk: Walk):
 
 
 def test_after_thirty_seconds_a_few_probes_go_through(walk: Walk):
-    """Breaker: half-open it lets at most three probes through, the oldest that are held."""
+    """A half-open breaker sends at most three probes, using the oldest held deliveries."""
     open_breaker(walk)
     held = walk.emit(5)
     walk.wait(seconds=31)
@@ -107,8 +104,8 @@ def test_after_thirty_seconds_a_few_probes_go_through(walk: Walk):
     assert walk.breaker == "open"
 
 
-def test_a_probe_that_fails_costs_its_delivery_nothing(walk: Walk):
-    """Breaker: time spent open uses no attempts; a failed probe is on record, and moves no schedule."""
+def test_failed_probe_does_not_use_attempt(walk: Walk):
+    """A failed probe is recorded but does not advance the retry schedule."""
     open_breaker(walk)
     (held,) = walk.emit()
     walk.wait(seconds=31)
@@ -121,8 +118,8 @@ def test_a_probe_that_fails_costs_its_delivery_nothing(walk: Walk):
 
 
 @pytest.mark.parametrize("answer", [reply("404 Nothing", b""), reply("500 Oops", b"", ABORT)])
-def test_a_final_answer_is_final_while_open_too(walk: Walk, answer: bytes):
-    """Answers: an unretried 4xx, or an abort, ends the message whatever it was sent for, here as a probe."""
+def test_permanent_failure_applies_to_probe(walk: Walk, answer: bytes):
+    """A non-retryable 4xx or an abort fails the delivery even if it was sent as a probe."""
     open_breaker(walk)
     walk.consumer.always = answer
     (held,) = walk.emit()
@@ -133,16 +130,16 @@ def test_a_final_answer_is_final_while_open_too(walk: Walk, answer: bytes):
     assert len(attempts_of(held)) == 1
 
 
-def test_giving_up_messages_is_no_failure(walk: Walk):
-    """Answers: abort-message is the consumer's word about one message; it opens and disables nothing."""
+def test_aborted_messages_do_not_affect_health(walk: Walk):
+    """`abort-message` applies to one message. It neither opens the breaker nor disables the endpoint."""
     walk.subscribe("strict")
     walk.consumer.always = reply("500 Oops", b"", ABORT)
     assert set(states(walk.emit(30))) == {"failed_permanent"}
     assert (walk.breaker, walk.state.consecutive_failures) == ("closed", 0)
 
 
-def test_one_success_closes_it_and_everything_leaves(walk: Walk):
-    """Breaker: it closes on success; what was held is delivered, each event once."""
+def test_success_closes_breaker_and_releases_deliveries(walk: Walk):
+    """Each held event is delivered once."""
     failed = open_breaker(walk)
     held = walk.emit(20)
     walk.wait(seconds=31)
@@ -156,7 +153,7 @@ def test_one_success_closes_it_and_everything_leaves(walk: Walk):
 
 @pytest.mark.parametrize("place", [0, 1, 2])
 def test_one_success_of_a_round_is_enough(walk: Walk, place: int):
-    """Breaker: half-open lets a few probes through and closes on success, in whatever order they report."""
+    """One successful probe closes the breaker, regardless of the order in which the probes finish."""
     open_breaker(walk)
     held = walk.emit(20)
     answers = [reply("404 Nothing", b"")] * 3
@@ -168,8 +165,7 @@ def test_one_success_of_a_round_is_enough(walk: Walk, place: int):
     assert sorted(states(held)) == ["delivered"] * 18 + ["failed_permanent"] * 2
 
 
-def test_a_failed_probe_opens_it_for_another_thirty_seconds(walk: Walk):
-    """Breaker: one failure while half-open opens it again, for the whole time."""
+def test_failed_probe_reopens_breaker_for_thirty_seconds(walk: Walk):
     open_breaker(walk)
     walk.emit(4)
     walk.wait(seconds=31)
@@ -180,8 +176,8 @@ def test_a_failed_probe_opens_it_for_another_thirty_seconds(walk: Walk):
     assert walk.breaker == "closed"
 
 
-def test_with_nothing_to_send_it_asks_with_a_signed_ping(walk: Walk):
-    """Breaker: where nothing is held it sends an event of its own, signed, which is no delivery."""
+def test_idle_endpoint_is_probed_with_signed_ping(walk: Walk):
+    """If no deliveries are held, the probe is a signed ping event that has no delivery record."""
     endpoint = open_breaker(walk)[0].endpoint
     walk.consumer.always = OK
     walk.wait(seconds=31)
@@ -195,7 +191,7 @@ def test_with_nothing_to_send_it_asks_with_a_signed_ping(walk: Walk):
 
 
 def test_changes_are_audited_and_signalled(walk: Walk, signalled: list[tuple[str, str]]):
-    """Breaker: it is recorded and told when it opens and closes; the rounds between are in the attempts."""
+    """Opening and closing are audited and signaled. Probe rounds appear only as attempts."""
     open_breaker(walk)
     walk.wait(seconds=31)
     walk.consumer.always = OK
@@ -210,8 +206,8 @@ def test_changes_are_audited_and_signalled(walk: Walk, signalled: list[tuple[str
     ]
 
 
-def test_a_recovery_is_told(walk: Walk):
-    """Events: `webhook.recovered` when the breaker has closed, to the tenant's others as well."""
+def test_recovery_emits_event(walk: Walk):
+    """`webhook.recovered` is sent when the breaker closes, including to the tenant's other endpoints."""
     open_breaker(walk)
     other = make_endpoint(url=walk.consumer.url, events=["webhook.recovered"])
     walk.consumer.always = OK
@@ -221,8 +217,8 @@ def test_a_recovery_is_told(walk: Walk):
     assert json.loads(bytes(event.body))["data"]["reason"] == "breaker_closed"
 
 
-def test_a_test_moves_nothing(walk: Walk):
-    """B030: tests by hand are outside of all accounting, good ones and bad ones."""
+def test_test_delivery_does_not_affect_health(walk: Walk):
+    """Neither successful nor failed test deliveries affect endpoint health."""
     endpoint = open_breaker(walk)[0].endpoint
     before = EndpointState.objects.values().get()
     for answer in (OK, *[OOPS] * 10, GONE):
@@ -234,8 +230,8 @@ def test_a_test_moves_nothing(walk: Walk):
     assert walk.breaker == "open"
 
 
-def test_an_expired_one_is_no_probe(walk: Walk):
-    """Breaker: its window goes on while a delivery is held; past it, it ends and something else asks."""
+def test_expired_delivery_is_not_used_as_probe(walk: Walk):
+    """The retry window keeps running while the breaker is open. A delivery past it is not used as a probe."""
     open_breaker(walk)
     late = walk.emit(expires_at=now() + timedelta(seconds=20))[0]
     walk.consumer.always = OK
@@ -245,7 +241,7 @@ def test_an_expired_one_is_no_probe(walk: Walk):
 
 
 def test_a_breaker_may_be_switched_off(walk: Walk):
-    """Breaker: an endpoint may do without, or have another threshold."""
+    """An endpoint can turn off the breaker or change its threshold."""
     walk.subscribe("strict", {"breaker": False})
     walk.consumer.always = OOPS
     walk.emit(30)
@@ -256,18 +252,18 @@ def test_a_breaker_may_be_switched_off(walk: Walk):
 
 
 def fail(walk: Walk) -> None:
-    """Let one message fail for good now."""
+    """Fail one delivery permanently now."""
     walk.consumer.always = reply("404 Nothing", b"")
     walk.emit()
 
 
 def quiet(walk: Walk, overrides: dict[str, Any] | None = None) -> None:
-    """Subscribe an endpoint that nothing but events asks anything: no breaker, so no pings."""
+    """Create an endpoint without a breaker, so that it receives no pings."""
     walk.subscribe("strict", {"breaker": False, **(overrides or {})})
 
 
-def test_five_days_of_failing_disable_it(walk: Walk):
-    """Auto-disable: an endpoint that fails continuously for five days is disabled, breaker and all."""
+def test_five_days_of_failures_disable_endpoint(walk: Walk):
+    """This applies even while the circuit breaker is active."""
     walk.subscribe("strict")
     walk.consumer.always = OOPS
     walk.emit(10)
@@ -283,8 +279,8 @@ def test_five_days_of_failing_disable_it(walk: Walk):
     ]
 
 
-def test_it_is_warned_at_seventy_two_hours(walk: Walk, signalled: list[tuple[str, str]]):
-    """Auto-disable: the tenant is warned once, 72 h after the first failure, not with the next one."""
+def test_warning_is_sent_at_72_hours(walk: Walk, signalled: list[tuple[str, str]]):
+    """The tenant is warned once, 72 hours after the first failure, without waiting for another failure."""
     quiet(walk)
     other = make_endpoint(url=walk.consumer.url, events=["webhook.warning"])
     for hours in (0, 13, 20):
@@ -303,8 +299,7 @@ def test_it_is_warned_at_seventy_two_hours(walk: Walk, signalled: list[tuple[str
     assert len(audited("webhook.warned")) == 1
 
 
-def test_who_is_disabled_or_deleted_is_not_warned(walk: Walk):
-    """Auto-disable: a warning is about what may still be prevented."""
+def test_disabled_or_deleted_endpoint_is_not_warned(walk: Walk):
     for end in (disable, delete_endpoint):
         quiet(walk)
         for hours in (0, 13):
@@ -316,8 +311,8 @@ def test_who_is_disabled_or_deleted_is_not_warned(walk: Walk):
         assert (told("webhook.warning"), walk.state.warn_at) == ([], None)
 
 
-def test_failures_now_and_then_never_start_the_clock(walk: Walk):
-    """Auto-disable: the clock starts only with several failures within 24 h."""
+def test_sporadic_failures_do_not_start_failure_period(walk: Walk):
+    """The failure period starts only after several failures within 24 hours."""
     quiet(walk)
     for _ in range(8):
         fail(walk)
@@ -325,8 +320,8 @@ def test_failures_now_and_then_never_start_the_clock(walk: Walk):
     assert (walk.state.enabled, walk.state.warnings) == (True, 0)
 
 
-def test_a_short_burst_does_not_start_the_clock(walk: Walk):
-    """Auto-disable: and only with at least 12 h between the first and the last of them."""
+def test_short_burst_does_not_start_failure_period(walk: Walk):
+    """The first and last failures must be at least 12 hours apart."""
     quiet(walk)
     for hours in (0, 4, 7, 110, 4):
         walk.clock.advance(hours=hours)
@@ -337,8 +332,8 @@ def test_a_short_burst_does_not_start_the_clock(walk: Walk):
     assert walk.state.enabled, "the present burst is twelve hours old, not five days"
 
 
-def test_a_running_clock_is_not_stopped_by_silence(walk: Walk):
-    """Auto-disable: once it runs, only a success stops it; a failure five days after its start disables."""
+def test_inactivity_does_not_end_failure_period(walk: Walk):
+    """Only a success ends the period. A failure five days after its start disables the endpoint."""
     quiet(walk)
     for hours in (0, 13, 106.9):
         walk.clock.advance(hours=hours)
@@ -349,8 +344,8 @@ def test_a_running_clock_is_not_stopped_by_silence(walk: Walk):
     assert not walk.state.enabled
 
 
-def test_one_success_resets_it(walk: Walk, signalled: list[tuple[str, str]]):
-    """Auto-disable: one success resets clock and warning, and whoever was warned is told."""
+def test_success_resets_failure_period(walk: Walk, signalled: list[tuple[str, str]]):
+    """A success clears the failure period and the warning, and notifies the warning's recipients."""
     quiet(walk)
     for hours in (0, 13, 22, 22, 20):
         walk.wait(hours=hours)
@@ -366,8 +361,8 @@ def test_one_success_resets_it(walk: Walk, signalled: list[tuple[str, str]]):
     assert walk.state.enabled
 
 
-def test_it_can_be_switched_off(walk: Walk):
-    """Auto-disable: an endpoint may turn it off; its messages end by their own schedule."""
+def test_auto_disable_can_be_turned_off(walk: Walk):
+    """Deliveries then finish according to their retry schedule."""
     quiet(walk, {"auto_disable": False, "waits": [5, 40_000]})
     for _ in range(7):
         walk.consumer.always = OOPS
@@ -378,8 +373,8 @@ def test_it_can_be_switched_off(walk: Walk):
     assert (walk.state.enabled, told("webhook.warning")) == (True, [])
 
 
-def test_enabling_starts_a_new_life(walk: Walk):
-    """B025: after it was enabled again one failure neither disables nor warns nor opens anything."""
+def test_enabling_resets_health(walk: Walk):
+    """One failure after enabling does not disable the endpoint, warn or open the breaker."""
     endpoint = open_breaker(walk)[0].endpoint
     while walk.state.enabled:
         walk.wait(hours=6)
@@ -391,8 +386,8 @@ def test_enabling_starts_a_new_life(walk: Walk):
     assert (state.warnings, len(told("webhook.warning"))) == (0, 1)
 
 
-def test_who_hears_of_its_health(walk: Walk):
-    """Events: they go to the tenant's, the partner's and the platform's others, never to the subject."""
+def test_health_event_recipients(walk: Walk):
+    """Other tenant, partner and platform endpoints receive the events. The affected endpoint does not."""
     partner = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=partner)
     Tenant.objects.create(id="sister", partner=partner)

@@ -1,4 +1,4 @@
-"""Who gets what, as a customer sets it through the API and a receiver sees it (B143, B148, SW-20)."""
+"""Subscriptions that are configured through the API deliver only the matching events."""
 
 from collections.abc import Callable
 from typing import Any
@@ -16,7 +16,7 @@ ALL = ["webhooks:manage", "events:write"]
 
 
 class Customer:
-    """Calls the API with a key, and lets the path run after each commit."""
+    """Calls the API with a key and runs the pipeline after each commit."""
 
     def __init__(self, scope: str, scope_id: str | None, run: Any) -> None:
         key = create_api_key(OPERATOR, scope=scope, scope_id=scope_id, permissions=ALL).key
@@ -38,7 +38,7 @@ class Customer:
 
 @pytest.fixture
 def customer(db: None, django_capture_on_commit_callbacks: Any) -> Callable[..., Customer]:
-    """Return a maker of customers; acme and birch are tenants of the partner umbrella, cedar is of none."""
+    """Return a customer factory. acme and birch belong to the partner umbrella. cedar has no partner."""
     umbrella = Partner.objects.create(id="umbrella")
     for name in ("acme", "birch"):
         Tenant.objects.create(id=name, partner=umbrella)
@@ -48,7 +48,7 @@ def customer(db: None, django_capture_on_commit_callbacks: Any) -> Callable[...,
 
 
 def got(consumer: Consumer) -> list[str]:
-    """Return the types of the events that came since the last look."""
+    """Return the event types received since the previous call."""
     types = [request.headers["webhook-event-type"] for request in consumer.requests]
     consumer.server.requests.clear()
     return types
@@ -75,9 +75,7 @@ def test_an_empty_list_sends_nothing_until_it_is_filled(
 
 
 @pytest.mark.parametrize("events", [None, "*", [None], ["*", "order.paid"], ["Örder"], ["a" * 129], [""]])
-def test_a_list_that_means_nothing_is_refused(
-    customer: Callable[..., Customer], consumer: Consumer, events: Any
-):
+def test_invalid_event_list_is_rejected(customer: Callable[..., Customer], consumer: Consumer, events: Any):
     answer = customer().call("post", "/webhooks", {"url": consumer.url, "events": events})
     assert answer.status_code == 400
     assert answer.json()["errors"][0]["path"].startswith("events")
@@ -111,7 +109,7 @@ def test_identity_filters(
         ("platform", None, ["of.acme", "of.birch", "of.cedar", "of.nobody"]),
     ],
 )
-def test_a_scope_gets_its_own_and_nothing_else(
+def test_scope_receives_only_its_own_events(
     customer: Callable[..., Customer],
     consumer: Consumer,
     emit: Emit,
@@ -126,10 +124,10 @@ def test_a_scope_gets_its_own_and_nothing_else(
     assert got(consumer) == expected
 
 
-def test_an_event_posted_by_a_customer_comes_back_signed_and_named(
+def test_posted_event_is_delivered_with_signature_and_id(
     customer: Callable[..., Customer], consumer: Consumer
 ):
-    """From one end to the other: POST /v1/events is recorded once and delivered once."""
+    """An event from POST /v1/events is recorded once and delivered once."""
     acme = customer()
     acme.register(consumer.url, events=["*"])
     body = {"type": "order.paid", "data": {"n": 1}, "event_id": "order-7-paid"}

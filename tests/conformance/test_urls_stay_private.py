@@ -1,4 +1,4 @@
-"""URLs hold secrets of their owners; whatever goes wrong, only the owner's own view shows them (B146)."""
+"""URLs can contain secrets, so failures never reveal them outside the owner's views."""
 
 import logging
 from collections.abc import Callable, Iterator
@@ -26,7 +26,7 @@ OWN_VIEWS = {"webhooks_app_endpoint"}
 
 @pytest.fixture
 def told() -> Iterator[list[str]]:
-    """What the signals say."""
+    """The arguments of all signals that were sent."""
     said: list[str] = []
 
     def hear(**values: Any) -> None:
@@ -47,7 +47,7 @@ def registered(db: None, consumer: Consumer) -> Endpoint:
 
 
 @pytest.mark.parametrize("trouble", KINDS)
-def test_whatever_fails(
+def test_failures_do_not_leak_url(
     trouble: str,
     registered: Endpoint,
     emit: Emit,
@@ -75,14 +75,14 @@ def test_whatever_fails(
 
 
 def check_tables() -> None:
-    """The query is kept with the endpoint alone, the path also in the evidence that its owner reads."""
+    """Only the endpoint stores the query. The path also appears in attempts, which the owner can read."""
     for name, rows in tables(without=OWN_VIEWS).items():
         assert QUERY not in rows, name
         assert (PATH in rows) == (name == "webhooks_app_attempt"), name
 
 
 def api_answers(endpoint: Endpoint) -> list[bytes]:
-    """Return what the API says about an endpoint beside the endpoint itself and its evidence."""
+    """Return the API's responses about an endpoint, except for the endpoint itself and its attempts."""
     key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
     client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
     own = f"/webhooks/v1/webhooks/{endpoint.public_id}"
@@ -105,7 +105,7 @@ def api_answers(endpoint: Endpoint) -> list[bytes]:
         "https://localhost/P4TH-CANARY",
     ],
 )
-def test_a_refusal_repeats_nothing_of_it(db: None, url: str, caplog: pytest.LogCaptureFixture):  # B087
+def test_validation_error_does_not_echo_url(db: None, url: str, caplog: pytest.LogCaptureFixture):
     key = create_api_key(OPERATOR, scope="tenant", scope_id="acme", permissions=["webhooks:manage"]).key
     client = Client(HTTP_AUTHORIZATION=f"Bearer {key}")
     with caplog.at_level(logging.DEBUG):
@@ -120,7 +120,7 @@ def test_a_refusal_repeats_nothing_of_it(db: None, url: str, caplog: pytest.LogC
 def test_exceptions_of_the_client_library_are_not_kept(
     registered: Endpoint, emit: Emit, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
-    """What `requests` raises names the URL; the evidence has a word of ours instead."""
+    """Exceptions from `requests` include the URL, so only an error code is stored."""
 
     def fail(self: Any, request: Any, **_: Any) -> None:
         raise requests.ConnectionError(f"cannot reach {request.url}")

@@ -1,4 +1,4 @@
-"""The bytes on the wire are those that docs/reference/wire.md promises, and nothing of ours beside them."""
+"""Requests contain exactly the bytes that docs/reference/wire.md describes."""
 
 import base64
 import hashlib
@@ -31,8 +31,8 @@ def documented() -> tuple[list[str], str]:
     return [row.partition(":")[0] for row in rows], body.replace("\n ", "")
 
 
-def test_the_head_is_the_documented_one(endpoint: Endpoint, emit: Emit, consumer: Consumer):
-    """SW-1, SW-2, SW-7, SW-9, SW-19, B116, CL-3, CL-9: every byte, in the page's order."""
+def test_headers_match_documentation(endpoint: Endpoint, emit: Emit, consumer: Consumer):
+    """The headers match the documented example and order, and the HTTP client adds none."""
     event_id = emit()
     (request,) = consumer.requests
     (attempt,) = attempts()
@@ -59,7 +59,7 @@ def test_the_head_is_the_documented_one(endpoint: Endpoint, emit: Emit, consumer
 
 
 def test_the_body_is_the_documented_envelope(endpoint: Endpoint, emit: Emit, consumer: Consumer):
-    """SW-3: one line of compact UTF-8 JSON, with the members of the page in its order."""
+    """The body is one line of compact UTF-8 JSON with the documented fields in order."""
     emit({"order_id": 7, "name": "Jürgen 😊\u2028"}, owner=("order", "7"), identity="device-1")
     (request,) = consumer.requests
     payload = json.loads(request.body)
@@ -70,17 +70,15 @@ def test_the_body_is_the_documented_envelope(endpoint: Endpoint, emit: Emit, con
     assert (payload["sequence"], payload["tenant_id"], payload["identity_id"]) == (1, "acme", "device-1")
 
 
-def test_the_stored_bytes_travel(endpoint: Endpoint, emit: Emit, consumer: Consumer):
+def test_stored_bytes_are_sent(endpoint: Endpoint, emit: Emit, consumer: Consumer):
     emit({"escape": "\u001b", "long": "x" * 50_000})
     (request,) = consumer.requests
     assert request.body == bytes(OutboxEntry.objects.get().body)
     assert bytes(attempts()[0].body_sha256) == hashlib.sha256(request.body).digest()
 
 
-def test_a_retry_changes_only_the_marks_of_the_attempt(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
-):
-    """SW-3, SW-8: the same bytes and id, another attempt, time and signature."""
+def test_retry_changes_only_attempt_headers(endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock):
+    """The body and ID stay the same. The attempt, timestamp and signature change."""
     consumer.answer(reply("500 Oops"))
     emit()
     let_due(clock)
@@ -95,8 +93,8 @@ def test_a_retry_changes_only_the_marks_of_the_attempt(
 
 
 @pytest.mark.parametrize("method", ["PUT", "PATCH"])
-def test_own_method_path_and_headers(db: None, emit: Emit, consumer: Consumer, method: str):
-    """The URL travels as it was given; custom headers come last, secret ones too (B086, WH-6)."""
+def test_custom_method_path_and_headers(db: None, emit: Emit, consumer: Consumer, method: str):
+    """The URL is sent unchanged. Custom headers, including secret ones, come last."""
     headers = [
         {"name": "Authorization", "value": "Bearer abc", "secret": True},
         {"name": "X-Plain", "value": "two  words"},
@@ -111,7 +109,7 @@ def test_own_method_path_and_headers(db: None, emit: Emit, consumer: Consumer, m
 def test_nothing_comes_from_the_environment(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    """B086, CL-1: neither .netrc nor proxies nor another CA bundle."""
+    """The client ignores .netrc, proxy variables and CA bundle variables."""
     netrc = tmp_path / "netrc"
     netrc.write_text("default login thief password pw\n")
     netrc.chmod(0o600)
@@ -131,7 +129,7 @@ def test_nothing_comes_from_the_environment(
 
 
 def test_a_cookie_is_never_sent_back(endpoint: Endpoint, emit: Emit, consumer: Consumer):
-    """CL-11, CL-13: over one kept connection."""
+    """The requests share one keep-alive connection."""
     consumer.always = reply("200 OK", b"ok", "Set-Cookie: session=1; Path=/")
     for _ in range(3):
         emit()
@@ -142,7 +140,7 @@ def test_a_cookie_is_never_sent_back(endpoint: Endpoint, emit: Emit, consumer: C
 def test_a_change_is_used_by_the_very_next_request(
     endpoint: Endpoint, emit: Emit, consumer: Consumer, clock: Clock
 ):
-    """B022: the endpoint is read again for every attempt."""
+    """The endpoint is read again for every attempt."""
     consumer.answer(reply("500 Oops"))
     emit()
     changes = {"url": consumer.url + "/moved", "retarget_pending": True, "method": "PUT"}
@@ -151,10 +149,8 @@ def test_a_change_is_used_by_the_very_next_request(
     assert [request.line for request in consumer.requests] == ["POST /in HTTP/1.1", "PUT /in/moved HTTP/1.1"]
 
 
-def test_signatures_are_of_the_key_and_not_of_the_secrets_text(
-    endpoint: Endpoint, emit: Emit, consumer: Consumer
-):
-    """B062, SW-10, SW-13: written out, without any library."""
+def test_signature_uses_decoded_secret(endpoint: Endpoint, emit: Emit, consumer: Consumer):
+    """The expected signature is computed without a webhook library."""
     emit()
     (request,) = consumer.requests
     key = base64.b64decode(SECRET.removeprefix("whsec_"))

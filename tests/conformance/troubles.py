@@ -1,4 +1,4 @@
-"""Every kind of trouble that a request can meet, brought about on purpose."""
+"""Helpers that trigger each kind of request failure."""
 
 import socket
 from collections.abc import Callable
@@ -68,7 +68,7 @@ class Trouble:
         self._move("https://", "https://user:password@")
 
     def _move(self, old: str, new: str) -> None:
-        """Change the URL behind the product's back, as a row of an older version would be."""
+        """Change the URL without validation, to simulate a row from an older version."""
         url = self.endpoint.url.replace(old, new)
         rows = Endpoint.objects.filter(pk=self.endpoint.pk)
         rows.update(url=url, revision=self.endpoint.revision + 1)

@@ -1,4 +1,4 @@
-"""Steps along a policy: an endpoint of it, events at the clock's time, and what came of them."""
+"""Helpers that step through a policy with a simulated clock and read the results."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -24,11 +24,11 @@ Capture = Callable[..., AbstractContextManager[Any]]
 OK = reply()
 OOPS = reply("500 Oops", b"")
 LONGEST = 40
-# Every final status but 410, which ends more than a delivery.
+# Every final status except 410, which also affects the endpoint.
 STATUSES = (*range(200, 410), *range(411, 600))
-# An endpoint that is judged answer by answer: nothing that adds up over several.
+# These overrides turn off rules that accumulate state across responses.
 ALONE: dict[str, Any] = {"breaker": False, "auto_disable": False}
-# The default, and the one that ends by its time instead of its attempts; the others differ by figures.
+# The default policy and the one that is limited by time. The others differ only in their values.
 TELLING = ("standard", "exponential")
 EVERY_POLICY = pytest.mark.parametrize(
     "policy",
@@ -37,20 +37,20 @@ EVERY_POLICY = pytest.mark.parametrize(
 
 
 class Walk:
-    """A consumer, its endpoint under a policy, and a clock to move."""
+    """A receiver, its endpoint and a simulated clock."""
 
     def __init__(self, consumer: Consumer, clock: Clock, capture: Capture) -> None:
         self.consumer, self.clock, self._capture = consumer, clock, capture
         self.endpoint: Endpoint
 
     def subscribe(self, policy: str, overrides: dict[str, Any] | None = None, **values: Any) -> Endpoint:
-        """Register the consumer's endpoint, of the tenant acme; it wants everything."""
+        """Create an endpoint of the tenant acme that subscribes to all events."""
         given = {"url": self.consumer.url, "secret": SECRET, "policy": policy, **values}
         self.endpoint = make_endpoint(policy_overrides=overrides, **given)
         return self.endpoint
 
     def emit(self, count: int = 1, **values: Any) -> list[Delivery]:
-        """Commit events that are recorded at the clock's present and let the path run; oldest first."""
+        """Commit events at the simulated time and run the pipeline. Results are ordered oldest first."""
         item = {"type": "order.paid", "data": {"n": 1}, "tenant": "acme", **values}
         with self._capture(execute=True), transaction.atomic():
             ids = [ref.id for ref in emit_many([item] * count)]
@@ -60,26 +60,26 @@ class Walk:
         return list(rows.order_by("event_id"))
 
     def act(self, work: Callable[[], Any]) -> Any:
-        """Do what a person does, and let the path follow."""
+        """Perform an operator action and run the pipeline."""
         with self._capture(execute=True):
             return work()
 
     def limit(self, **amount: float) -> None:
-        """Let a limit of the receiver's hold back everything for so long."""
+        """Hold all deliveries with a receiver limit for the given time."""
         EndpointState.objects.update(hold_until=now() + timedelta(**amount))
 
     def wait(self, **amount: float) -> None:
-        """Let time pass, and tick."""
+        """Advance the clock and run the periodic sweep."""
         self.clock.advance(**amount)
         tick()
 
     def wait_until(self, moment: datetime) -> None:
-        """Let time pass until this moment, unless it has passed already, and tick."""
+        """Advance the clock to a time, unless it has passed, and run the periodic sweep."""
         self.clock.ahead += max(moment - now(), timedelta()) + timedelta(seconds=0.05)
         tick()
 
     def play(self, delivery: Delivery) -> list[Attempt]:
-        """Go from due time to due time until the delivery has ended; return its attempts."""
+        """Run the retry schedule until the delivery finishes, and return its attempts."""
         delivery.refresh_from_db()
         for _ in range(LONGEST):
             if delivery.due_at is None:
@@ -95,7 +95,7 @@ class Walk:
 
     @property
     def breaker(self) -> str:
-        """Where its breaker stands."""
+        """The circuit breaker's state."""
         return self.state.breaker
 
     @property
@@ -104,8 +104,8 @@ class Walk:
         return len(self.consumer.requests)
 
     def answers(self, statuses: Iterable[int]) -> dict[int, tuple[str, str]]:
-        """Send one event per status, answered so; return each one's state and error by status."""
-        # The 429 comes last: it makes those behind it wait.
+        """Send one event for each response status. Return the resulting state and error by status."""
+        # The 429 comes last because it holds later deliveries.
         wanted = sorted(statuses, key=lambda status: status == 429)
         self.consumer.answer(*(reply(f"{status} Odd", b"") for status in wanted))
         made = {each.pk: each for each in self.emit(len(wanted))}
@@ -119,7 +119,7 @@ def attempts_of(delivery: Delivery) -> list[Attempt]:
 
 
 def planned(attempts: Iterable[Attempt]) -> list[float]:
-    """Return the seconds that each failed attempt says the next one is away."""
+    """Return the retry delay, in seconds, that each failed attempt recorded."""
     made = [each for each in attempts if each.next_attempt_at is not None]
     return [(each.next_attempt_at - each.created_at).total_seconds() for each in made]  # type: ignore[operator]
 
@@ -161,6 +161,6 @@ def endings(records: Iterable[logging.LogRecord]) -> list[str]:
 
 
 def busy(status: int, value: str | bytes) -> bytes:
-    """Return an answer with Retry-After, its bytes as given."""
+    """Return a response with these exact bytes as its Retry-After header."""
     raw = value.encode() if isinstance(value, str) else value
     return reply(f"{status} Busy", b"", "Retry-After: @").replace(b"@", raw)

@@ -1,4 +1,4 @@
-"""What is told of a cause, and when; and that no stranger's name becomes markup or a header."""
+"""Alert timing and wording, and escaping of untrusted names."""
 
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
@@ -15,28 +15,28 @@ DAY = 24 * 60
 
 
 def news(since: int, *, failing: int | None = None, told: int | None = None, lost: int = 0) -> News:
-    """Return what is told of a cause; all times are minutes ago."""
+    """Return the alert action for a cause. All times are in minutes before now."""
     ago = [None if each is None else NOW - timedelta(minutes=each) for each in (since, failing, told)]
     return alerts.news(SimpleNamespace(since=ago[0], failing_at=ago[1], told_at=ago[2], lost=lost), NOW)
 
 
-def test_what_fails_is_told_once_when_it_has_lasted() -> None:
+def test_sustained_failure_alerts_once() -> None:
     assert news(14, failing=0) is News.NONE
     assert news(15, failing=0) is News.TROUBLE
     assert news(10 * DAY, failing=0, told=9 * DAY) is News.NONE
 
 
-def test_a_blip_is_forgotten() -> None:
+def test_brief_failure_does_not_alert() -> None:
     assert news(16, failing=1) is News.NONE
     assert news(30, failing=15) is News.FORGET
 
 
-def test_it_is_over_when_it_has_worked_for_a_while() -> None:
+def test_alert_resolves_after_sustained_recovery() -> None:
     assert news(60, failing=14, told=45) is News.NONE
     assert news(60, failing=15, told=45) is News.OVER
 
 
-def test_lost_events_are_told_once_a_day() -> None:
+def test_lost_events_alert_once_a_day() -> None:
     assert news(14, lost=1) is News.NONE
     assert news(15, lost=1) is News.TROUBLE
     assert news(60, told=45, lost=9) is News.NONE
@@ -44,11 +44,11 @@ def test_lost_events_are_told_once_a_day() -> None:
     assert news(2 * DAY, told=DAY) is News.FORGET
 
 
-def test_that_it_fails_altogether_is_told_though_lost_events_were() -> None:
+def test_outage_alerts_after_earlier_lost_event_alert() -> None:
     assert news(20, failing=0, told=30) is News.TROUBLE
 
 
-def test_a_server_in_trouble_is_one_cause_however_it_fails() -> None:
+def test_outage_errors_are_grouped_as_one_cause() -> None:
     assert {kind_of(error) for error in ("status_5xx", "timeout", "reset", "dns")} == {"down"}
     assert kind_of("status_4xx") != kind_of("tls")
     assert all(error in alerts.errors_of(kind_of(error)) for error in ERRORS)
@@ -64,13 +64,13 @@ def test_a_server_in_trouble_is_one_cause_however_it_fails() -> None:
         ("ssrf_blocked", "failed_permanent", "not public"),
     ],
 )
-def test_events_that_were_never_sent_have_a_reason_too(error: str, state: str, words: str) -> None:
+def test_unsent_events_have_a_cause(error: str, state: str, words: str) -> None:
     cause = cause_of(AttemptResult(error=kind_of(error, state)))
     assert cause is not None
     assert words in cause.message
 
 
-def test_a_message_says_who_has_to_mend_it() -> None:
+def test_alert_names_the_responsible_party() -> None:
     cause = Cause("status_500", "acme's server returned 500.", "Look into its log.")
     told = alerts.fails("acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up")
     assert told.headline == "acme's server returned 500."
@@ -93,7 +93,7 @@ def test_many_causes_fit_into_one_message() -> None:
     assert len(subject_of([Story("x" * 999)])) == 150
 
 
-def test_names_add_no_header_and_no_control_character() -> None:
+def test_names_cannot_inject_headers_or_control_characters() -> None:
     evil = [Story("a\r\nBcc: everybody@example.com\x1b[2J\u202e", "b\x07")]
     assert subject_of(evil).isprintable()
     assert text_of(evil).replace("\n", "").isprintable()
@@ -111,12 +111,12 @@ def test_names_add_no_header_and_no_control_character() -> None:
         "www.evil.example",
     ],
 )
-def test_names_become_no_mention_and_no_link(name: str) -> None:
+def test_names_cannot_inject_mentions_or_links(name: str) -> None:
     told = for_chat(f"{name}'s server returned 500.")
     assert name not in told
     assert "<" not in told
     assert not any(sign in told for sign in ("@h", "@U", "#g", "](", "://", "www.e"))
 
 
-def test_what_looks_escaped_stays_what_it_is() -> None:
+def test_already_escaped_text_is_displayed_literally() -> None:
     assert for_chat("&lt;!channel&gt;") == "&amp;lt;!channel&amp;gt;"

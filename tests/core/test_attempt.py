@@ -1,4 +1,4 @@
-"""AttemptResult: what it says about itself."""
+"""The properties and header lookup of AttemptResult."""
 
 import pytest
 

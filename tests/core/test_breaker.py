@@ -1,4 +1,4 @@
-"""The breaker: both kinds, every move, and that no history makes it let through more than it may."""
+"""Circuit breaker transitions and admission, for timed and probe-driven breakers."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -49,7 +49,7 @@ def test_closed_lets_everything_through(breaker: Breaker) -> None:
 
 
 @KINDS
-def test_so_many_failures_in_a_row_open_it(breaker: Breaker) -> None:
+def test_consecutive_failures_open_breaker(breaker: Breaker) -> None:
     almost = told(breaker, BreakerFacts(), consecutive=breaker.failures - 1, probe=False)
     assert almost == BreakerFacts()
     assert told(breaker, BreakerFacts(), consecutive=breaker.failures, probe=False) == BreakerFacts(
@@ -59,7 +59,7 @@ def test_so_many_failures_in_a_row_open_it(breaker: Breaker) -> None:
 
 
 @KINDS
-def test_a_success_does_not_open_a_closed_one(breaker: Breaker) -> None:
+def test_success_keeps_breaker_closed(breaker: Breaker) -> None:
     assert told(breaker, BreakerFacts(), health="success", consecutive=10**6) == BreakerFacts()
 
 
@@ -72,27 +72,27 @@ def test_presets_open_after_ten_and_after_thirty() -> None:
     [(29.999, False, "none"), (30, False, "probe"), (1000, False, "probe"), (30, True, "none")],
 )
 @KINDS
-def test_open_lets_a_probe_through_when_it_is_time(
+def test_open_breaker_admits_due_probe(
     breaker: Breaker, after_seconds: float, probing: bool, expected: str
 ) -> None:
     assert admits(breaker, opened(), seconds(after_seconds), probing=probing) == expected
 
 
 @KINDS
-def test_an_open_one_without_a_time_probes_at_once(breaker: Breaker) -> None:
+def test_open_breaker_without_probe_time_probes_immediately(breaker: Breaker) -> None:
     assert admits(breaker, replace(opened(), probe_at=None), NOW, probing=False) == "probe"
 
 
 @KINDS
 @pytest.mark.parametrize("health", ["success", "failure"])
-def test_what_left_before_it_opened_says_nothing(breaker: Breaker, health: str) -> None:
+def test_requests_sent_before_opening_are_ignored(breaker: Breaker, health: str) -> None:
     facts = opened(successes=1)
     assert told(breaker, facts, health=health, probe=False, consecutive=99) is facts
 
 
 @KINDS
 @pytest.mark.parametrize("facts", [BreakerFacts(), opened(), BreakerFacts(HALF_OPEN, NOW)])
-def test_faults_of_ours_move_nothing(breaker: Breaker, facts: BreakerFacts) -> None:
+def test_internal_errors_do_not_change_state(breaker: Breaker, facts: BreakerFacts) -> None:
     assert told(breaker, facts, health="none", consecutive=99) is facts
 
 
@@ -110,31 +110,32 @@ def test_two_good_probes_a_minute_apart_make_it_half_open_and_one_success_closes
     assert facts == BreakerFacts(CLOSED, seconds(123))
 
 
-def test_a_bad_probe_starts_the_row_anew() -> None:
+def test_failed_probe_resets_success_count() -> None:
     facts = told(BY_PROBES, opened(60, successes=1), at=seconds(61))
     assert facts == opened(121, successes=0)
-    assert facts.error == "status_5xx"  # why it opened, not what the probe met
+    assert facts.error == "status_5xx"  # This is the error that opened the breaker, not the probe's error.
 
 
-def test_one_live_failure_opens_a_half_open_one_again() -> None:
+def test_failed_delivery_reopens_half_open_breaker() -> None:
     facts = BreakerFacts(HALF_OPEN, NOW, "status_5xx")
     again = told(BY_PROBES, facts, probe=False, error="dns", at=seconds(5))
     assert again == BreakerFacts(OPEN, seconds(5), "dns", 0, seconds(65))
 
 
-def test_time_alone_makes_it_half_open_and_a_probe_decides() -> None:
+def test_timed_breaker_half_opens_and_probe_sets_next_state() -> None:
     facts = begin_probe(BY_TIME, opened(), seconds(30))
     assert facts == BreakerFacts(HALF_OPEN, NOW, "status_5xx", probe_at=seconds(60))
     assert admits(BY_TIME, facts, seconds(60), probing=True) == "none"
-    assert admits(BY_TIME, facts, seconds(59), probing=False) == "none"  # it said nothing of the receiver
-    assert admits(BY_TIME, facts, seconds(60), probing=False) == "probe"  # the round lapsed
+    # The result does not reflect the receiver's health.
+    assert admits(BY_TIME, facts, seconds(59), probing=False) == "none"
+    assert admits(BY_TIME, facts, seconds(60), probing=False) == "probe"  # The round's lease has expired.
     assert told(BY_TIME, facts, health="success", at=seconds(31)) == BreakerFacts(CLOSED, seconds(31))
     assert told(BY_TIME, facts, at=seconds(31)) == BreakerFacts(OPEN, NOW, "timeout", 0, seconds(61))
     assert told(BY_TIME, facts, probe=False) is facts
     assert told(BY_TIME, facts, probe=False, health="success") is facts
 
 
-def test_a_success_closes_it_whatever_others_of_its_round_met() -> None:
+def test_success_closes_breaker_despite_other_failed_probes() -> None:
     failed = told(BY_TIME, BreakerFacts(HALF_OPEN, NOW), at=NOW)
     assert told(BY_TIME, failed, at=seconds(2)).probe_at == seconds(32)
     assert told(BY_TIME, failed, health="success", at=seconds(1)) == BreakerFacts(CLOSED, seconds(1))
@@ -143,7 +144,7 @@ def test_a_success_closes_it_whatever_others_of_its_round_met() -> None:
     assert once == BreakerFacts(HALF_OPEN, NOW, "timeout", successes=1, probe_at=seconds(1))
 
 
-def test_begin_probe_leaves_the_other_states() -> None:
+def test_begin_probe_keeps_other_states_unchanged() -> None:
     for facts in (BreakerFacts(), BreakerFacts(HALF_OPEN, NOW)):
         assert begin_probe(BY_PROBES, facts, NOW) is facts
     assert begin_probe(BY_TIME, BreakerFacts(), NOW) == BreakerFacts()
@@ -159,12 +160,12 @@ def test_each_round_waits_for_the_one_before() -> None:
 
 
 @pytest.mark.parametrize(("breaker", "wait"), [(BY_TIME, 60), (BY_PROBES, 240)])
-def test_a_failed_probe_stands_back(breaker: Breaker, wait: float) -> None:
-    """Until the breaker could be closed by others, or by pings."""
+def test_delivery_is_delayed_after_failing_as_probe(breaker: Breaker, wait: float) -> None:
+    """The delay lets other deliveries or pings close the breaker."""
     assert due_again(breaker, NOW) == seconds(wait)
 
 
-def test_several_successes_may_be_asked_for() -> None:
+def test_closing_can_require_several_successes() -> None:
     patient = replace(BY_PROBES, successes_to_close=3)
     facts = BreakerFacts(HALF_OPEN, NOW, "dns")
     for row in (1, 2):
@@ -173,13 +174,13 @@ def test_several_successes_may_be_asked_for() -> None:
     assert told(patient, facts, health="success").state == CLOSED
 
 
-def test_no_breaker_lets_everything_through_and_moves_nothing() -> None:
+def test_policy_without_breaker_admits_everything() -> None:
     assert admits(None, opened(), NOW, probing=True) == "all"
     assert told(None, BreakerFacts(), consecutive=10**6) == BreakerFacts()
 
 
 @pytest.mark.parametrize("facts", [opened(), BreakerFacts(HALF_OPEN, NOW, "dns")])
-def test_one_that_the_policy_lost_closes_with_the_next_outcome(facts: BreakerFacts) -> None:
+def test_breaker_removed_from_policy_closes_on_next_attempt(facts: BreakerFacts) -> None:
     assert told(None, facts, health="none") is facts
     assert told(None, facts, at=seconds(9)) == BreakerFacts(CLOSED, seconds(9))
 
@@ -199,8 +200,8 @@ STEPS = st.lists(
 
 
 @given(BREAKERS, STEPS)
-def test_no_history_lets_more_through_than_it_may(breaker: Breaker, steps: list[tuple[int, str]]) -> None:
-    """Plays an endpoint that always has due deliveries, one request or one round of probes at a time."""
+def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tuple[int, str]]) -> None:
+    """Simulate an endpoint that always has due deliveries, one request or round of probes at a time."""
     facts, health, now = BreakerFacts(), HealthFacts(), NOW
     opened_at: datetime | None = None
     rounds: list[datetime] = []
@@ -232,13 +233,13 @@ def test_no_history_lets_more_through_than_it_may(breaker: Breaker, steps: list[
             assert facts.probe_at == now + timedelta(seconds=breaker.open_seconds)
         assert facts.state in {CLOSED, OPEN, HALF_OPEN}
         assert facts.state != CLOSED or health.consecutive < breaker.failures or before.state != CLOSED
-        # Where time alone half-opens it, a round that fails is part of being open.
+        # For a timed breaker, a failed round does not count as a state change.
         same = breaker.probes_to_half_open == 0 and (before.state, facts.state) == (HALF_OPEN, OPEN)
         assert facts.at == (before.at if same or facts.state == before.state else now)
 
 
 @given(BREAKERS)
-def test_a_receiver_that_is_well_again_is_found_out(breaker: Breaker) -> None:
+def test_recovered_receiver_is_detected(breaker: Breaker) -> None:
     facts, now, requests = opened(breaker.open_seconds), NOW, 0
     while facts.state != CLOSED:
         now += timedelta(seconds=1)

@@ -1,4 +1,4 @@
-"""Why a webhook fails, in words that whoever can mend it understands."""
+"""User-facing explanations of delivery failures."""
 
 import pytest
 from hypothesis import given
@@ -70,18 +70,18 @@ def told(
         (told("status_5xx"), "status_5xx", "Acme's server returned an error."),
     ],
 )
-def test_what_people_are_told(cause: Cause, code: str, message: str) -> None:
+def test_cause_messages(cause: Cause, code: str, message: str) -> None:
     assert (cause.code, cause.message, cause.fixed_by) == (code, message, FixedBy.RECEIVER)
 
 
 @pytest.mark.parametrize("error", sorted(ERRORS))
-def test_every_error_has_two_sentences(error: str) -> None:
+def test_every_error_has_message_and_fix(error: str) -> None:
     cause = told(error)
     for text in (cause.message, cause.fix):
         assert text[0].isupper() or text.startswith(HOST)
         assert text.endswith(".")
         assert "{" not in text
-    # Nobody blames a customer for our faults.
+    # Internal errors are never attributed to the customer.
     assert (cause.fixed_by is FixedBy.RECEIVER) == (error not in OURS | {"aborted_by_consumer"})
 
 
@@ -95,7 +95,7 @@ def test_success_has_no_cause() -> None:
     server=st.text(max_size=300),
     other=st.text(min_size=1, max_size=20),
 )
-def test_what_a_receiver_says_is_not_repeated(status: int, location: str, server: str, other: str) -> None:
+def test_cause_does_not_echo_response_content(status: int, location: str, server: str, other: str) -> None:
     for target in (location, f"https://{location}/"):
         headers = (("Location", target), ("Server", server), (other, other))
         cause = cause_of(AttemptResult(error_of(status), status, headers=headers))

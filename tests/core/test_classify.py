@@ -1,4 +1,4 @@
-"""What a reply means under `standard`."""
+"""Response classification under the `standard` policy."""
 
 from dataclasses import replace
 
@@ -29,7 +29,7 @@ def reply(status: int, control: str | None = None) -> AttemptResult:
     ],
     ids=["1xx-and-less", "2xx", "3xx", "4xx", "410", "5xx", "over-599"],
 )
-def test_error_of(statuses: list[int], error: str) -> None:
+def test_status_maps_to_error_code(statuses: list[int], error: str) -> None:
     assert {error_of(status) for status in statuses} == {error}
 
 
@@ -76,7 +76,7 @@ def test_errors_without_a_status(error: str, standard: Verdict, picky: Verdict) 
         (503, Verdict.RETRY),
     ],
 )
-def test_the_retried_statuses_are_data(status: int, expected: Verdict) -> None:
+def test_retried_statuses_are_configurable(status: int, expected: Verdict) -> None:
     assert verdict(reply(status), PICKY) is expected
 
 
@@ -102,7 +102,7 @@ def test_control_header(status: int, value: str | None, expected: str | None) ->
     assert control_of(reply(status, value), STANDARD) == expected
 
 
-def test_two_different_control_headers_say_nothing() -> None:
+def test_conflicting_control_headers_are_ignored() -> None:
     headers = (("webhook-delivery", "disable"), ("webhook-delivery", "abort-message"))
     result = AttemptResult(error="status_5xx", http_status=500, headers=headers)
     assert control_of(result, STANDARD) is None

@@ -1,4 +1,4 @@
-"""The whole policy: what follows from one attempt, under `standard` and under its variations."""
+"""The outcome of an attempt under the `standard` policy and its variations."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -59,7 +59,7 @@ def test_success_after_expiry_still_delivers() -> None:
     assert after(reply(200), expires_at=NOW - timedelta(days=1)).state == "delivered"
 
 
-def test_thirteen_failed_attempts_as_printed_then_exhausted() -> None:
+def test_delivery_is_exhausted_after_thirteen_attempts() -> None:
     facts, now, offsets = FACTS, NOW, []
     while True:
         offsets.append((now - NOW).total_seconds())
@@ -112,7 +112,7 @@ def test_thirteen_failed_attempts_as_printed_then_exhausted() -> None:
         (AttemptResult(error="endpoint_disabled"), "dead_lettered", "endpoint_disabled", None, "none"),
     ],
 )
-def test_what_a_scheduled_attempt_leads_to(
+def test_scheduled_attempt_outcomes(
     result: AttemptResult, state: str, error: str, disable: str | None, health: str
 ) -> None:
     outcome = after(result)
@@ -122,7 +122,7 @@ def test_what_a_scheduled_attempt_leads_to(
     assert (seconds(outcome), outcome.step) == ((30, 1) if state == "pending" else (None, 0))
 
 
-def test_a_policy_may_leave_the_endpoint_on_after_a_410() -> None:
+def test_policy_can_keep_endpoint_enabled_after_410() -> None:
     outcome = after(reply(410), replace(STANDARD, gone_disables=False))
     assert (outcome.state, outcome.disable) == ("failed_permanent", None)
 
@@ -153,7 +153,7 @@ def test_a_policy_may_leave_the_endpoint_on_after_a_410() -> None:
 )
 def test_retry_after_raises_the_wait_and_holds_the_endpoint(
     status: int, value: str, wait: float, hold: float | None
-) -> None:  # B106
+) -> None:
     outcome = after(reply(status, retry_after=value))
     assert (seconds(outcome), outcome.step, outcome.deferrals) == (wait, 1, 0)
     assert outcome.hold_until == (None if hold is None else NOW + timedelta(seconds=hold))
@@ -162,20 +162,20 @@ def test_retry_after_raises_the_wait_and_holds_the_endpoint(
 @pytest.mark.parametrize(
     ("policy", "silence"), [("standard", 68_400), ("strict", 86_400), ("exponential", 122_880), ("quick", 8)]
 )
-def test_nobody_is_silent_for_longer_than_the_longest_wait(policy: str, silence: float) -> None:
+def test_hold_is_capped_at_longest_retry_delay(policy: str, silence: float) -> None:
     outcome = after(reply(503, retry_after="999999999"), PRESETS[policy])
     assert outcome.hold_until == NOW + timedelta(seconds=silence)
     once = after(reply(503, retry_after="9999"), replace(PRESETS[policy], waits=()))
     assert once.hold_until == NOW + timedelta(seconds=1)
 
 
-def test_retry_after_on_a_success_or_twice_means_nothing() -> None:
+def test_retry_after_is_ignored_on_success_or_conflict() -> None:
     assert after(reply(200, retry_after="120")).hold_until is None
     twice = replace(reply(429), headers=(("Retry-After", "60"), ("Retry-After", "90")))
     assert seconds(after(twice)) == 30
 
 
-def test_a_429_that_asks_for_nothing_gives_the_receiver_a_breath() -> None:  # B117
+def test_429_without_retry_after_holds_endpoint_briefly() -> None:
     assert after(reply(429)).hold_until == NOW + timedelta(seconds=1)
     assert after(reply(429), replace(STANDARD, retry_after_on=frozenset())).hold_until is not None
     assert after(reply(503)).hold_until is None
@@ -186,7 +186,7 @@ def test_the_last_failure_still_holds_the_endpoint() -> None:
     assert (outcome.state, outcome.hold_until) == ("exhausted", NOW + timedelta(seconds=60))
 
 
-def test_deferrals_cost_no_step_as_often_as_the_policy_says() -> None:
+def test_free_deferrals_do_not_advance_schedule() -> None:
     policy = replace(STANDARD, free_deferrals=3, retry_after_on=frozenset({429, 503}))
     busy = reply(429, retry_after="40")
     first, last, over = (after(busy, policy, step=4, deferrals=used) for used in (0, 2, 3))
@@ -206,7 +206,7 @@ def test_deferrals_cost_no_step_as_often_as_the_policy_says() -> None:
 @pytest.mark.parametrize(
     ("ahead", "state"), [(29, "expired"), (30, "expired"), (31, "pending"), (-5, "expired")]
 )
-def test_a_retry_that_would_come_too_late_ends_the_delivery_now(field: str, ahead: int, state: str) -> None:
+def test_delivery_finishes_if_retry_would_miss_deadline(field: str, ahead: int, state: str) -> None:
     outcome = after(reply(500), **{field: NOW + timedelta(seconds=ahead)})
     assert (outcome.state, outcome.error) == (state, "status_5xx")
     assert outcome.attempt_status == ("dead" if state == "expired" else "failed")
@@ -214,8 +214,8 @@ def test_a_retry_that_would_come_too_late_ends_the_delivery_now(field: str, ahea
 
 
 @pytest.mark.parametrize("limit", ["expires_at", "replay_until", "window", "time_to_live"])
-def test_a_retry_after_beyond_the_end_means_a_last_try(limit: str) -> None:
-    """A minute before it; answered so again, or with less than a minute left, the delivery ends."""
+def test_retry_after_past_deadline_schedules_last_attempt(limit: str) -> None:
+    """The last attempt is a minute before the deadline. With less time left, the delivery finishes."""
     policy, facts, ends = STANDARD, {}, "expired"
     if limit in ("window", "time_to_live"):
         policy, ends = replace(STANDARD, **{limit: 600.0}), ends if limit != "window" else "window_exceeded"
@@ -245,7 +245,7 @@ def test_last_attempt_is_just_before_the_events_deadline(limit: str) -> None:
     assert outcome.due_at == NOW + timedelta(minutes=59)
 
 
-def test_a_schedule_may_end_by_the_clock() -> None:
+def test_retry_window_ends_schedule() -> None:
     policy = replace(STANDARD, window=100.0)
     assert after(reply(500), policy).state == "pending"
     assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=69)).state == "pending"
@@ -258,10 +258,11 @@ def test_only_a_retry_after_that_leads_past_the_window_exceeds_it() -> None:
     assert after(reply(503, retry_after="39"), policy, **late).state == "pending"
     assert after(reply(503, retry_after="40"), policy, **late).state == "window_exceeded"
     later = {"recorded_at": NOW - timedelta(seconds=970)}
-    assert after(reply(503, retry_after="500"), policy, **later).state == "exhausted"  # as without it
+    # The result is the same without Retry-After.
+    assert after(reply(503, retry_after="500"), policy, **later).state == "exhausted"
     assert after(reply(503, retry_after="29"), policy, **later).state == "exhausted"
     at_the_end = after(reply(503, retry_after="100"), policy, step=12, **late)
-    assert at_the_end.state == "window_exceeded"  # a free wait, but none of the schedule's
+    assert at_the_end.state == "window_exceeded"  # A free deferral is left, but no scheduled retry.
     assert after(reply(503, retry_after="100"), policy, step=12, deferrals=1).state == "exhausted"
 
 
@@ -271,7 +272,7 @@ def test_a_time_to_live_counts_from_the_start() -> None:
     assert after(reply(500), policy, recorded_at=NOW - timedelta(seconds=90)).state == "expired"
 
 
-def test_what_is_both_expired_and_out_of_its_window_is_expired() -> None:
+def test_expiry_takes_precedence_over_retry_window() -> None:
     policy = replace(STANDARD, window=10.0)
     started = NOW - timedelta(seconds=9)
     assert (
@@ -302,7 +303,7 @@ START = 1_800_000_000.0
         ({"window": 10.0}, {"now": START - 5}, None),
     ],
 )
-def test_how_a_delivery_ends_before_its_attempt(
+def test_deadline_check_before_attempt(
     limits: dict[str, float], times: dict[str, float], expected: str | None
 ) -> None:
     given_: dict[str, Any] = {"started": START, "expires": None, "replay_until": START + 10**10, "now": START}
@@ -315,10 +316,10 @@ def test_how_a_delivery_ends_before_its_attempt(
     st.none() | st.integers(1, 10**6),
     st.integers(0, 10**6),
 )
-def test_what_a_retry_is_scheduled_for_may_start_then(
+def test_scheduled_retry_passes_deadline_check(
     window: float | None, life: float | None, expires: int | None, asked: int
 ) -> None:
-    """Both rules have the same edges: what `decide` plans is not ended by `end_before_attempt` in time."""
+    """The deadline check before an attempt accepts every due time that `decide()` schedules."""
     policy = replace(STANDARD, window=window, time_to_live=life)
     expires_at = None if expires is None else NOW + timedelta(seconds=expires)
     outcome = after(reply(503, retry_after=str(asked)), policy, expires_at=expires_at)
@@ -348,16 +349,14 @@ ABORT = reply(400, webhook_delivery="abort-message")
         ("probe", "", ABORT),
     ],
 )
-def test_an_attempt_beside_the_schedule_that_fails_changes_nothing(
-    trigger: str, state: str, result: AttemptResult
-) -> None:
+def test_failed_unscheduled_attempt_keeps_schedule(trigger: str, state: str, result: AttemptResult) -> None:
     outcome = after(result, trigger=trigger, state=state, step=5, deferrals=2)
     assert (outcome.state, outcome.due_at, outcome.step, outcome.deferrals) == (state, None, 5, 2)
     assert (outcome.attempt_status, outcome.health) == ("failed", "none" if result is ABORT else "failure")
 
 
 @pytest.mark.parametrize(("trigger", "result"), [("probe", reply(410)), ("probe", ABORT), ("manual", ABORT)])
-def test_a_final_answer_beside_the_schedule_ends_an_open_delivery(
+def test_permanent_failure_of_unscheduled_attempt_finishes_delivery(
     trigger: str, result: AttemptResult
 ) -> None:
     outcome = after(result, trigger=trigger, step=5)
@@ -390,14 +389,14 @@ def test_a_probe_with_nothing_to_send_ends_its_delivery(error: str, state: str) 
         (0, "payload_too_large", "dead_lettered"),
     ],
 )
-def test_a_body_that_the_retention_took_is_expired_and_one_that_was_erased_is_not(
+def test_pruned_body_expires_delivery_but_erased_body_does_not(
     ahead: int, error: str, state: str, trigger: str
 ) -> None:
     until = NOW + timedelta(seconds=ahead)
     assert after(AttemptResult(error=error), trigger=trigger, replay_until=until).state == state
 
 
-def test_a_manual_attempt_counts_for_the_endpoint() -> None:
+def test_manual_attempt_affects_endpoint_health() -> None:
     assert after(reply(410), trigger="manual").disable == "gone"
     assert after(reply(429, retry_after="60"), trigger="manual").hold_until == NOW + timedelta(seconds=60)
 
@@ -405,14 +404,14 @@ def test_a_manual_attempt_counts_for_the_endpoint() -> None:
 @pytest.mark.parametrize(
     "result", [reply(500), reply(410), reply(429, retry_after="60"), reply(500, webhook_delivery="disable")]
 )
-def test_a_test_moves_nothing_and_is_never_retried(result: AttemptResult) -> None:  # B030
+def test_failed_test_delivery_has_no_effects_or_retries(result: AttemptResult) -> None:
     outcome = after(result, trigger="test")
     assert (outcome.state, outcome.attempt_status, outcome.due_at) == ("exhausted", "failed", None)
     assert (outcome.health, outcome.hold_until, outcome.disable) == ("none", None, None)
     assert (outcome.step, outcome.deferrals) == (0, 0)
 
 
-def test_a_good_test_asks_for_nothing_either() -> None:
+def test_successful_test_delivery_has_no_effects() -> None:
     assert after(reply(200, webhook_delivery="disable"), trigger="test").disable is None
 
 
@@ -452,7 +451,7 @@ JITTERS = st.floats(0, 1, exclude_max=True)
 
 
 @given(POLICIES, ANY_FACTS, RESULTS, JITTERS)
-def test_every_result_has_a_sound_outcome(
+def test_every_result_has_consistent_outcome(
     policy: Policy, facts: Facts, result: AttemptResult, jitter: float
 ) -> None:
     outcome = decide(policy, facts, result, now=NOW, jitter=jitter)
@@ -468,7 +467,7 @@ def test_every_result_has_a_sound_outcome(
 
 
 @given(POLICIES, ANY_FACTS, RESULTS, JITTERS)
-def test_a_scheduled_attempt_ends_or_comes_due_again_in_time(
+def test_scheduled_attempt_finishes_or_retries_before_deadline(
     policy: Policy, facts: Facts, result: AttemptResult, jitter: float
 ) -> None:
     facts = replace(facts, trigger="schedule", state="pending")

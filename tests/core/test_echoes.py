@@ -1,4 +1,4 @@
-"""What a receiver repeats of a secret is noticed, however it is written, and all else is left alone."""
+"""Detection of secrets that a receiver echoes, verbatim or escaped."""
 
 import html
 import json
@@ -10,7 +10,7 @@ import pytest
 from webhooks_app.core.untrusted import SEARCHED, parts_of, repeats
 
 TOKEN = "Tk9+x7/Qz81=="
-# A thief may add secret headers of his own: a guess must not uncover what follows it.
+# An attacker can add secret headers, so a correct partial guess must not reveal the rest of a secret.
 PARTS = parts_of([f"Bearer {TOKEN}", "Bearer T", "x", "a secret"])
 
 
@@ -26,7 +26,7 @@ PARTS = parts_of([f"Bearer {TOKEN}", "Bearer T", "x", "a secret"])
         ("", False),
     ],
 )
-def test_all_or_nothing(text: str, expected: bool):
+def test_echo_detection_applies_to_whole_response(text: str, expected: bool):
     assert repeats(text.encode(), PARTS) is expected
 
 
@@ -43,8 +43,8 @@ def test_all_or_nothing(text: str, expected: bool):
         html.escape(TOKEN),
     ],
 )
-def test_escapes_hide_nothing(written: str):
-    """PHP, .NET, Java, JSON within JSON, forms, and templates of HTML."""
+def test_escaped_secrets_are_detected(written: str):
+    """This covers escaping by PHP, .NET, Java, nested JSON, forms and HTML templates."""
     assert repeats(f'{{"token": "{written}"}}'.encode(), PARTS)
 
 
@@ -70,11 +70,11 @@ def test_escapes_hide_nothing(written: str):
     ],
     ids=["JSON", "HTML", "PHP's HTML", "URL", "Go's JSON", "HTML in JSON"],
 )
-def test_no_sign_hides_a_secret(secret: str, write: Callable[[str], str]):
+def test_secrets_with_any_punctuation_are_detected(secret: str, write: Callable[[str], str]):
     assert repeats(f"<pre>X-Secret: {write(secret)}</pre>".encode(), parts_of([secret]))
 
 
-def test_a_long_secret_is_known_by_its_end():
+def test_long_secret_is_detected_by_suffix():
     value = "ab" * 2_000 + TOKEN + "%2B/"
     parts = parts_of([value])
     assert repeats(f"you sent {value}".encode(), parts)
@@ -83,11 +83,11 @@ def test_a_long_secret_is_known_by_its_end():
     assert not repeats(value[:-2].encode(), parts)
 
 
-def test_what_is_too_long_to_look_through_is_taken_for_a_repetition():
+def test_oversized_response_is_assumed_to_contain_secret():
     assert not repeats(b"a" * (SEARCHED // 2), parts_of(["x" * 9, "y" * 9]))
     assert repeats(b"a" * (SEARCHED // 2 + 1), parts_of(["x" * 9, "y" * 9]))
 
 
-def test_without_secrets_there_is_nothing_to_repeat():
+def test_nothing_is_detected_without_secrets():
     assert not repeats(b"anything", parts_of([]))
     assert not repeats(b"abc", parts_of(["abc"])), "too short to be one"

@@ -1,4 +1,4 @@
-"""The envelope: golden bytes, the hole for the sequence, the size limit and times."""
+"""Envelope serialization: golden files, the sequence placeholder, the size limit and timestamps."""
 
 import json
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -94,7 +94,7 @@ def parts(**changes: Any) -> tuple[bytes, bytes]:
 
 
 @pytest.mark.parametrize("name", sorted(GOLDEN))
-def test_the_bytes_are_the_golden_ones(name: str) -> None:
+def test_bytes_match_golden_files(name: str) -> None:
     assert build(**INPUTS[name]) == GOLDEN[name].encode()
 
 
@@ -112,7 +112,7 @@ def _without_traps(value: object) -> bool:
 
 
 @given(JSON.filter(_without_traps), st.none() | st.integers(0, 2**63 - 1))
-def test_data_and_sequence_come_back(data: object, sequence: int | None) -> None:
+def test_data_and_sequence_round_trip(data: object, sequence: int | None) -> None:
     body = build(data=data, sequence=sequence)
     assert json.loads(body) == {
         "id": FIELDS["id"],
@@ -127,14 +127,14 @@ def test_data_and_sequence_come_back(data: object, sequence: int | None) -> None
     assert body == json.dumps(json.loads(body), separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def test_text_that_looks_like_the_hole_is_not_taken_for_it() -> None:
+def test_text_resembling_sequence_placeholder_is_preserved() -> None:
     bait = '"sequence":null'
     body = build(tenant_id=bait, identity_id=f"x,{bait}", data={"sequence": None, "a": bait}, sequence=9)
     read = json.loads(body)
     assert (read["tenant_id"], read["sequence"], read["data"]) == (bait, 9, {"sequence": None, "a": bait})
 
 
-def test_a_fault_in_another_field_names_that_field() -> None:
+def test_error_names_invalid_envelope_field() -> None:
     for field in ("id", "type", "api_version", "tenant_id", "identity_id"):
         with pytest.raises(envelope.PayloadError) as raised:
             build(**{field: "a\0b"})
@@ -172,7 +172,7 @@ def test_the_limit_is_in_bytes_not_characters() -> None:
         build(data="é" * 200, max_bytes=500)
 
 
-def test_the_hook_reaches_the_data() -> None:
+def test_default_hook_applies_to_data() -> None:
     body = build(data={"label": {1, 2}}, default=lambda value: f"{len(value)} things")
     assert json.loads(body)["data"] == {"label": "2 things"}
 
@@ -191,13 +191,13 @@ def test_times_are_utc_with_milliseconds(moment: datetime, text: str) -> None:
 
 
 @pytest.mark.parametrize("moment", [datetime(2026, 1, 1), datetime(1, 1, 1, tzinfo=BERLIN)])
-def test_times_without_a_moment_are_refused(moment: datetime) -> None:
+def test_naive_or_out_of_range_times_are_rejected(moment: datetime) -> None:
     with pytest.raises(ValueError, match=r"naive|years"):
         envelope.timestamp(moment)
 
 
 @given(st.datetimes(datetime(1970, 1, 1), timezones=st.timezones()))
-def test_a_time_reads_back_to_its_millisecond(moment: datetime) -> None:
+def test_timestamp_round_trips_to_millisecond(moment: datetime) -> None:
     if moment.utctimetuple().tm_year > 9999:
         return
     read = datetime.fromisoformat(envelope.timestamp(moment))

@@ -1,4 +1,4 @@
-"""The forms of an event: golden bytes, and what the official CloudEvents SDKs make of them."""
+"""Body formats, compared with expected bytes and parsed by the official CloudEvents SDK."""
 
 import json
 from datetime import UTC, datetime
@@ -44,12 +44,12 @@ def test_an_envelope_is_sent_as_it_is_stored() -> None:
     assert (content.body, content.media_type, content.headers) == (EVENT.envelope, "application/json", ())
 
 
-def test_raw_is_the_data_alone() -> None:
+def test_raw_format_contains_only_data() -> None:
     assert json.loads(render(EVENT, Shape("raw")).body) == DATA
 
 
-def test_a_structured_event_byte_by_byte() -> None:
-    """HB-2, HB-3, HB-5, CE-13, CE-14: no `ce-` header beside it."""
+def test_structured_event_bytes() -> None:
+    """Structured mode sends no `ce-` headers."""
     event = Event(envelope({"id": 7}), "orders/7", "live", TRACE)
     content = render(event, Shape("cloudevents", "https://shop.example/orders"))
     assert (content.media_type, content.headers) == ("application/cloudevents+json", ())
@@ -60,8 +60,8 @@ def test_a_structured_event_byte_by_byte() -> None:
     )
 
 
-def test_a_binary_event_header_by_header() -> None:
-    """HB-6, HB-7, HB-8."""
+def test_binary_event_headers() -> None:
+    """Binary mode sends the attributes as `ce-` headers and the data as the body."""
     event = Event(envelope({"id": 7}), "orders/7", "live")
     content = render(event, Shape("cloudevents-binary", "/orders"))
     assert (content.body, content.media_type) == (b'{"id":7}', "application/json")
@@ -79,7 +79,7 @@ def test_a_binary_event_header_by_header() -> None:
 
 
 def parsed(name: str, event: Event, source: str = "/orders") -> tuple[dict[str, Any], Any]:
-    """What the official SDK reads."""
+    """Parse the content with the official SDK."""
     content = render(event, Shape(name, source))
     headers = {"content-type": content.media_type, **dict(content.headers)}
     found = from_http_event(HTTPMessage(headers, content.body))
@@ -89,7 +89,7 @@ def parsed(name: str, event: Event, source: str = "/orders") -> tuple[dict[str, 
 @pytest.mark.parametrize("name", ["cloudevents", "cloudevents-binary"])
 @of_kind("ce")
 def test_the_official_sdk_reads_the_published_events(vector: dict[str, Any], name: str) -> None:
-    """HB-9, HB-10, HB-11, B155, on both ways."""
+    """This covers both structured and binary mode."""
     wanted = vector["attributes"]
     moment = datetime.fromisoformat(wanted["time"])
     body = envelope(vector["data"], id=wanted["id"], type=wanted["type"], occurred_at=moment)
@@ -107,34 +107,34 @@ def test_the_official_sdk_reads_the_published_events(vector: dict[str, Any], nam
     st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=20), st.lists, max_leaves=5),
     st.sampled_from(["cloudevents", "cloudevents-binary"]),
 )
-def test_whatever_an_event_is_about_it_can_be_read(subject: str, value: Any, name: str) -> None:
-    """CE-8: control characters and noncharacters do not travel; every header is plain ASCII."""
+def test_any_subject_can_be_parsed(subject: str, value: Any, name: str) -> None:
+    """Control characters and noncharacters are replaced, and every header is ASCII."""
     subject = subject.encode(errors="ignore").decode().replace("\0", "")
     try:
         body = envelope({"value": value})
-    except ValueError:  # what `emit` refuses
+    except ValueError:  # emit() rejects these.
         return
     attributes, data = parsed(name, Event(body, subject))
     assert data == {"value": value}
     assert len(attributes.get("subject", "")) == len(subject)
 
 
-def test_the_tenant_is_in_no_cloudevent() -> None:
-    """CE-12: its id is the host's own."""
+def test_cloudevents_omit_tenant() -> None:
+    """The tenant ID is internal to the sending project."""
     for name in ("cloudevents", "cloudevents-binary"):
         content = render(EVENT, Shape(name, "/orders"))
         assert b"internal-7" not in content.body
         assert "internal-7" not in str(content.headers)
 
 
-def test_what_has_no_value_is_left_out() -> None:
-    """CE-10, CE-16: SDKs fail on null."""
+def test_empty_attributes_are_omitted() -> None:
+    """CloudEvents SDKs fail on null attributes."""
     attributes, _ = parsed("cloudevents", Event(envelope(number=b"null")))
     assert not {"subject", "seq", "sequence", "traceparent", "environment"} & set(attributes)
 
 
-def test_a_number_beyond_32_bits_is_text() -> None:
-    """CE-7, CE-18: and those of 20 digits sort as the numbers do."""
+def test_sequence_beyond_32_bits_is_string() -> None:
+    """The 20-digit form sorts in numeric order."""
     attributes, _ = parsed("cloudevents", Event(envelope(number=b"9223372036854775807")))
     assert (attributes["seq"], attributes["sequence"]) == ("9223372036854775807", "09223372036854775807")
 
@@ -153,14 +153,13 @@ def test_a_replayed_event_names_its_original(name: str) -> None:
         assert (attributes["id"], attributes["replayof"]) == ("evt_2", "evt_1")
 
 
-def test_what_is_no_envelope_is_refused() -> None:
+def test_invalid_envelope_is_rejected() -> None:
     for body in (b"", b"{}", b'{"data":1}'):
         with pytest.raises(ValueError, match="not a valid event envelope"):
             render(Event(body), Shape("raw"))
 
 
 def test_a_batch_is_one_list() -> None:
-    """HB-14."""
     bodies = [render(Event(envelope({"n": n})), Shape("cloudevents", "/orders")).body for n in range(3)]
     content = batch(bodies)
     assert content.media_type == "application/cloudevents-batch+json"

@@ -1,4 +1,4 @@
-"""Custom headers: what a consumer may add, and what would break or fake a request."""
+"""Validation of custom headers."""
 
 import http.client
 import re
@@ -41,7 +41,7 @@ RESERVED = [
 ]
 LONG_OR_NO_TEXT = ["x" * 4097, None, 7, True, b"a"]
 NAMES = st.text("abcXYZ019!#$%&'*+-.^_`|~", min_size=1, max_size=60).map("X-".__add__)
-# As a receiver has them that makes variables of names: WSGI, CGI, PHP.
+# WSGI, CGI and PHP convert these spellings to the same variables as the reserved names.
 SPELLINGS = [str, str.lower, str.upper, *(lambda name, mark=mark: name.replace("-", mark) for mark in "_.")]
 VALUES = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=100)
 
@@ -56,7 +56,7 @@ def refused(*headers: object, given_as: Any = None) -> Fault:
     return raised.value
 
 
-def test_headers_come_back_as_given() -> None:
+def test_valid_headers_are_preserved() -> None:
     headers = check_custom_headers(
         [
             header("Authorization", "Bearer a b  c", secret=True),
@@ -78,7 +78,7 @@ def as_variable(header: tuple[str, str]) -> str:
 
 
 @given(st.lists(st.tuples(NAMES, VALUES), max_size=20, unique_by=as_variable))
-def test_what_is_taken_can_be_sent(headers: list[tuple[str, str]]) -> None:
+def test_accepted_headers_can_be_sent(headers: list[tuple[str, str]]) -> None:
     connection = http.client.HTTPConnection("receiver.example")
     connection.putrequest("POST", "/")
     for checked in check_custom_headers([header(name, value) for name, value in headers]):
@@ -93,7 +93,7 @@ def test_names_of_the_sender_are_reserved(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Host-Name", "X-Content-Type", "Tea", "Ceiling", "X-Webhook-Id", "Proxied"])
-def test_names_that_only_look_reserved_are_taken(name: str) -> None:
+def test_names_resembling_reserved_names_are_accepted(name: str) -> None:
     assert check_custom_headers([header(name)])
 
 
@@ -118,7 +118,7 @@ def test_names_that_only_look_reserved_are_taken(name: str) -> None:
         "X\ud800",
     ],
 )
-def test_b073_names_are_tokens(name: object) -> None:
+def test_names_must_be_tokens(name: object) -> None:
     assert refused(header(name)).path == "headers/0/name"
 
 
@@ -141,7 +141,7 @@ def test_b073_names_are_tokens(name: object) -> None:
         *LONG_OR_NO_TEXT,
     ],
 )
-def test_b073_values_are_visible_ascii(value: object) -> None:
+def test_values_must_be_visible_ascii(value: object) -> None:
     assert refused(header(), header("X-B", value)).path == "headers/1/value"
 
 
@@ -150,19 +150,19 @@ def test_values_at_their_bounds(value: str) -> None:
     assert check_custom_headers([header("x" * 64, value)])[0].value == value
 
 
-def test_twenty_headers_and_no_more() -> None:
+def test_at_most_twenty_headers_are_allowed() -> None:
     many = [header(f"X-{n}") for n in range(21)]
     assert len(check_custom_headers(many[:20])) == 20
     assert refused(*many).path == "headers"
 
 
-def test_a_name_is_given_once_whatever_its_case() -> None:
+def test_duplicate_names_are_rejected_case_insensitively() -> None:
     error = refused(header("X-Team"), header("X-Other"), header("x-tEAM"))
     assert (error.path, error.message) == ("headers/2/name", "is a duplicate")
 
 
 @pytest.mark.parametrize("name", ["X_Team", "x_team", "X.Team"])
-def test_nor_are_names_given_that_are_one_to_a_receiver(name: str) -> None:
+def test_names_that_normalize_equally_are_rejected(name: str) -> None:
     error = refused(header("X-Team"), header(name))
     assert (error.path, error.message) == (
         "headers/1/name",
@@ -185,7 +185,7 @@ def test_nor_are_names_given_that_are_one_to_a_receiver(name: str) -> None:
         ("X-Team", (True,), True),
     ],
 )
-def test_names_that_speak_of_a_credential_are_secret_unless_told_otherwise(
+def test_credential_headers_are_secret_by_default(
     names: str, said: tuple[bool | None, ...], secret: bool
 ) -> None:
     for name in names.split():
@@ -195,7 +195,7 @@ def test_names_that_speak_of_a_credential_are_secret_unless_told_otherwise(
             assert check_custom_headers([marked])[0].secret is secret
 
 
-def test_a_value_that_is_missing_is_named() -> None:
+def test_missing_value_is_reported() -> None:
     error = refused(header(), {"name": "X-B"})
     assert error.path == "headers/1/value"
     assert error.message == "is required: no secret value is stored for this name"
@@ -218,13 +218,13 @@ def test_secret_is_a_boolean(secret: object) -> None:
     assert refused(header(secret=secret)).path == "headers/0/secret"
 
 
-def test_no_message_and_no_repr_holds_a_value() -> None:
+def test_errors_and_repr_omit_values() -> None:
     assert "hunter2" not in str(refused(header("X", "hunter2\n")))
     assert "hunter2" not in repr(check_custom_headers([header("X", "hunter2", secret=True)]))
 
 
 @given(st.lists(st.fixed_dictionaries({"name": st.text(), "value": st.text()}), max_size=3))
-def test_whatever_is_taken_is_one_safe_line(headers: list[dict[str, str]]) -> None:
+def test_accepted_header_is_one_safe_line(headers: list[dict[str, str]]) -> None:
     try:
         checked = check_custom_headers(headers)
     except Fault:

@@ -1,4 +1,4 @@
-"""Window, slowness, latency and auto-disable."""
+"""Adaptive concurrency, latency smoothing and automatic disabling."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -53,30 +53,30 @@ HOUR, DAY = timedelta(hours=1), timedelta(hours=24)
         (7, "slow", 3, 3),
     ],
 )
-def test_next_window(window: int, pace: Pace, cap: int, expected: int) -> None:
+def test_concurrency_adjustment(window: int, pace: Pace, cap: int, expected: int) -> None:
     assert next_window(window, pace, cap) == expected
 
 
 @given(st.integers(0, 10**6), st.sampled_from(("quick", "slow", "busy", "silent")), st.integers(1, 10**4))
-def test_the_window_stays_from_one_to_the_cap(window: int, pace: Pace, cap: int) -> None:
+def test_concurrency_stays_between_one_and_cap(window: int, pace: Pace, cap: int) -> None:
     assert 1 <= next_window(window, pace, cap) <= cap
 
 
 @given(st.integers(1, 1000))
-def test_a_slow_receiver_that_answers_settles_at_seven(window: int) -> None:
+def test_slow_receiver_settles_at_concurrency_seven(window: int) -> None:
     for _ in range(12):
         window = next_window(window, "slow", 1000)
     assert window == SLOW_WINDOW == 7
 
 
-def test_the_worst_pace_decides() -> None:
+def test_worst_result_in_batch_is_used() -> None:
     assert worst(["quick", "silent", "slow"]) == "silent"
     assert worst(["quick", "busy", "slow"]) == "busy"
     assert worst(["quick", "slow"]) == "slow"
     assert worst([]) == "quick"
 
 
-def test_a_fast_endpoint_reaches_the_default_cap_in_five_records() -> None:
+def test_fast_endpoint_reaches_default_cap_in_five_batches() -> None:
     window = FIRST_WINDOW
     assert window == 4
     for _ in range(5):
@@ -101,7 +101,7 @@ def test_a_fast_endpoint_reaches_the_default_cap_in_five_records() -> None:
         (AttemptResult(error="invalid_response", detail="timeout"), "quick"),
     ],
 )
-def test_pace(result: AttemptResult, expected: Pace) -> None:
+def test_responsiveness_classification(result: AttemptResult, expected: Pace) -> None:
     assert pace_of(result) == expected
 
 
@@ -134,7 +134,7 @@ def test_a_policy_without_the_rule_never_disables_or_warns() -> None:
     assert warnings_due(STANDARD, failing(10**6, NOW - 365 * DAY), NOW) == 0  # it has a rule but no warnings
 
 
-def test_facts_count_failures_in_a_row() -> None:
+def test_consecutive_failures_are_counted() -> None:
     facts = HealthFacts()
     for hour in range(3):
         facts = facts.after("failure", NOW + hour * HOUR, None)
@@ -143,13 +143,13 @@ def test_facts_count_failures_in_a_row() -> None:
     assert facts.after("success", NOW, STRICT.auto_disable) == HealthFacts()
 
 
-def test_outcomes_in_another_order_do_not_turn_time_back() -> None:
+def test_out_of_order_results_keep_latest_failure_time() -> None:
     facts = HealthFacts().after("failure", NOW + HOUR, None).after("failure", NOW, None)
     assert facts.last_failure_at == NOW + HOUR
 
 
 @given(st.lists(st.sampled_from(["success", "failure", "none"])))
-def test_facts_are_the_failures_after_the_last_success(outcomes: list[Health]) -> None:
+def test_only_failures_since_last_success_count(outcomes: list[Health]) -> None:
     facts = HealthFacts()
     for place, outcome in enumerate(outcomes):
         facts = facts.after(outcome, NOW + timedelta(seconds=place), None)
@@ -160,7 +160,7 @@ def test_facts_are_the_failures_after_the_last_success(outcomes: list[Health]) -
     assert facts == HealthFacts(len(failures), first, last, first)
 
 
-def test_failing_once_more_after_enabling_does_not_disable_again() -> None:  # B025
+def test_failing_once_more_after_enabling_does_not_disable_again() -> None:
     facts = HealthFacts().after("failure", NOW, STANDARD.auto_disable)
     assert not should_disable(STANDARD, facts, NOW + 9 * DAY)
 
@@ -178,20 +178,20 @@ def after_failures(rule: AutoDisable | None, *hours: float, before: HealthFacts 
         ((0,), 0),
         ((0, 24), 0),  # not later than 24 hours after
         ((0, 24.01), 24.01),  # a new burst
-        ((0, 11.99, 36), 36),  # 11.99 hours do not start the clock: the next burst begins
-        ((0, 12, 36.01, 100, 1000), 0),  # 12 hours do, and then nothing but a success stops it
-        ((0, 30, 60, 90, 120), 120),  # now and then: never
+        ((0, 11.99, 36), 36),  # 11.99 hours do not start the failure period, so a new burst begins.
+        ((0, 12, 36.01, 100, 1000), 0),  # 12 hours start the period, and then only a success ends it.
+        ((0, 30, 60, 90, 120), 120),  # Sporadic failures never start it.
         ((0, 30, 31, 42, 100), 30),
         ((0, 11, 22), 0),
     ],
 )
-def test_where_the_clock_of_strict_starts(hours: tuple[float, ...], start: float) -> None:
+def test_start_of_strict_failure_period(hours: tuple[float, ...], start: float) -> None:
     facts = after_failures(STRICT.auto_disable, *hours)
     assert facts.failing_from == NOW + start * HOUR
     assert (facts.consecutive, facts.first_failure_at) == (len(hours), NOW)
 
 
-def test_without_the_start_rule_the_clock_counts_from_the_first_failure() -> None:
+def test_failure_period_starts_at_first_failure_by_default() -> None:
     assert after_failures(STANDARD.auto_disable, 0, 100, 1000).failing_from == NOW
     assert after_failures(None, 0, 100, 1000).failing_from == NOW
 
@@ -200,7 +200,7 @@ def test_rows_from_before_the_rule_count_from_their_first_failure() -> None:
     old = HealthFacts(consecutive=5, first_failure_at=NOW)
     assert after_failures(STRICT.auto_disable, 1, before=old).failing_from == NOW
     assert should_disable(STANDARD, replace(old, consecutive=100), NOW + DAY)
-    assert not should_disable(STRICT, old, NOW + 9 * DAY)  # when the last one was is not known
+    assert not should_disable(STRICT, old, NOW + 9 * DAY)  # The time of the last failure is unknown.
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ def test_rows_from_before_the_rule_count_from_their_first_failure() -> None:
         ((0, 12), -5, 0),
     ],
 )
-def test_progress_of_strict(hours: tuple[float, ...], at: float, expected: float) -> None:
+def test_strict_disable_progress(hours: tuple[float, ...], at: float, expected: float) -> None:
     rule = STRICT.auto_disable
     assert rule is not None
     facts, now = after_failures(rule, *hours), NOW + at * HOUR
@@ -226,7 +226,7 @@ def test_progress_of_strict(hours: tuple[float, ...], at: float, expected: float
     assert warnings_due(STRICT, facts, now) == (expected >= 0.6)
 
 
-def test_the_warning_comes_at_72_hours_and_the_end_at_120() -> None:
+def test_warns_at_72_hours_and_disables_at_120() -> None:
     facts = after_failures(STRICT.auto_disable, 0, 6, 13)
     second = timedelta(seconds=1)
     assert warnings_due(STRICT, facts, NOW + 72 * HOUR - second) == 0
@@ -239,7 +239,7 @@ def test_the_warning_comes_at_72_hours_and_the_end_at_120() -> None:
     assert warnings_due(STRICT, facts.after("success", NOW, None), NOW + 120 * HOUR) == 0
 
 
-def test_progress_is_the_lesser_of_the_two_shares() -> None:
+def test_progress_is_minimum_of_count_and_duration_fractions() -> None:
     rule = AutoDisable(failures=10, span=100, warnings=(0.25, 0.5))
     ago = NOW - timedelta(seconds=40)
     assert progress(rule, failing(3, ago), NOW) == pytest.approx(0.3)
@@ -252,7 +252,7 @@ def test_progress_is_the_lesser_of_the_two_shares() -> None:
     assert next_warning(policy, failing(4, ago), 1) is None, "it takes five failures, too"
 
 
-def test_a_rule_may_look_at_the_count_alone() -> None:
+def test_rule_can_use_only_failure_count() -> None:
     policy = replace(STANDARD, auto_disable=AutoDisable(failures=3, span=0))
     assert [should_disable(policy, failing(count, NOW), NOW) for count in (0, 2, 3)] == [False, False, True]
 
@@ -267,7 +267,7 @@ RULES = st.builds(
 
 
 @given(RULES, st.lists(st.tuples(st.integers(0, 60), st.booleans()), max_size=40))
-def test_who_is_disabled_has_failed_often_and_long_enough_without_a_success(
+def test_disabling_requires_failure_count_and_duration(
     rule: AutoDisable, steps: list[tuple[int, bool]]
 ) -> None:
     policy, facts, now = replace(STANDARD, auto_disable=rule), HealthFacts(), NOW
@@ -294,7 +294,7 @@ def test_latency_is_smoothed(old: int | None, sample: int, expected: int) -> Non
 
 
 @given(st.integers(0, 10**6), st.integers(0, 10**6))
-def test_latency_nears_what_stays(old: int, sample: int) -> None:
+def test_latency_converges_on_constant_samples(old: int, sample: int) -> None:
     for _ in range(80):
         old = next_latency(old, sample)
     assert abs(old - sample) <= 3
@@ -308,21 +308,19 @@ def test_latency_nears_what_stays(old: int, sample: int) -> None:
         ("", "redirect", HOUR, False),
         ("", "redirect", DAY - timedelta(microseconds=1), False),
         ("", "redirect", DAY, True),
-        # Recorded in another order than they happened.
+        # The attempts were recorded out of order.
         ("", "redirect", -HOUR, False),
         ("redirect", "redirect", 3 * DAY, False),
         ("redirect", "timeout", 3 * DAY, False),
     ],
 )
-def test_where_an_episode_of_redirects_begins(
-    warning: str, last_error: str, ago: timedelta | None, expected: bool
-) -> None:
+def test_new_redirect_detection(warning: str, last_error: str, ago: timedelta | None, expected: bool) -> None:
     last = None if ago is None else NOW - ago
     begins = begins_redirecting(warning, last_error=last_error, last_failure_at=last, at=NOW)
     assert begins is expected
 
 
-def test_a_receiver_that_changes_its_mind_every_hour_is_one_episode() -> None:
+def test_intermittent_redirects_warn_once() -> None:
     begun, last = 0, None
     for hour in range(0, 24 * 7, 2):
         at = NOW + hour * HOUR

@@ -1,4 +1,4 @@
-"""Held time: what counts, what counts once, and how little is kept."""
+"""Accounting for time on hold, which does not count toward the retry window."""
 
 from datetime import UTC, datetime
 
@@ -24,7 +24,7 @@ def test_every_held_second_counts_once(spans: list[list[int]], start: int):
 
 
 @given(SPANS, SECONDS)
-def test_what_is_kept_is_little_and_gives_nothing_up_too_early(spans: list[list[int]], start: int):
+def test_span_limit_never_reduces_held_time(spans: list[list[int]], start: int):
     kept: list[list[float]] = []
     for begin, end in spans:
         kept = with_span(kept, moment(begin), moment(end))
@@ -35,5 +35,5 @@ def test_what_is_kept_is_little_and_gives_nothing_up_too_early(spans: list[list[
 
 
 @pytest.mark.parametrize("value", [None, [], {}, 7, [["a", 1]], [[1]], [[None, 2]], "no list"])
-def test_what_holds_no_spans(value: object):
+def test_malformed_spans_are_ignored(value: object):
     assert stored.spans(value) == []

@@ -1,4 +1,4 @@
-"""Ids: form, strict reading, and the derived ones that must never collide nor change."""
+"""ID formatting and parsing. Derived IDs must be stable and must not collide."""
 
 import hashlib
 import uuid
@@ -17,7 +17,7 @@ NOON = datetime(2026, 10, 9, 12, 0, 0, 123999, tzinfo=UTC)
 
 
 @given(VALUES, st.sampled_from(sorted(ids.PREFIXES)))
-def test_an_id_is_a_prefixed_ulid_and_reads_back(value: int, prefix: str) -> None:
+def test_id_is_prefixed_ulid_that_round_trips(value: int, prefix: str) -> None:
     text = ids.format_id(prefix, value)
     assert text == f"{prefix}_{ULID.from_int(value)}"
     assert ids.parse_id(prefix, text) == value
@@ -29,7 +29,7 @@ def test_ids_sort_like_their_values(one: int, two: int) -> None:
 
 
 @pytest.mark.parametrize(("prefix", "value"), [("evt", -1), ("evt", 2**128), ("evt_", 1), ("nope", 1)])
-def test_no_id_for_a_foreign_prefix_or_a_value_out_of_range(prefix: str, value: int) -> None:
+def test_unknown_prefix_or_out_of_range_value_is_rejected(prefix: str, value: int) -> None:
     with pytest.raises(ValueError, match="cannot build an ID"):
         ids.format_id(prefix, value)
 
@@ -54,28 +54,28 @@ def test_no_id_for_a_foreign_prefix_or_a_value_out_of_range(prefix: str, value: 
         "evt_٠1JZ8QK3T7V9X2B4D6F8H0J2M4",
     ],
 )
-def test_anything_else_is_no_id(text: str) -> None:
+def test_malformed_ids_parse_as_none(text: str) -> None:
     assert ids.parse_id("evt", text) is None
 
 
 @given(st.text(max_size=40))
-def test_reading_never_raises(text: str) -> None:
+def test_parsing_never_raises(text: str) -> None:
     assert ids.parse_id("evt", text) is None
     assert ids.parse_delivery_id(f"dlv_{text}") is None
 
 
 @pytest.mark.parametrize("text", ["a", "evt_01JZ8QK3T7V9X2B4D6F8H0J2M4", "A-Z_9", "x" * 64])
-def test_event_ids_that_are_taken(text: str) -> None:
+def test_valid_event_ids(text: str) -> None:
     ids.check_event_id(text)
 
 
 @pytest.mark.parametrize("text", ["", "x" * 65, "a.b", "a b", "a\n", "é", "a/b", "a:b", None, 7])
-def test_event_ids_that_are_refused(text: object) -> None:
+def test_invalid_event_ids(text: object) -> None:
     with pytest.raises(ids.IdError):
         ids.check_event_id(text)  # type: ignore[arg-type]
 
 
-def test_a_tenants_event_id_stays_the_same_for_ever() -> None:
+def test_tenant_event_id_is_stable() -> None:
     digest = hashlib.sha256(b"6:acme_1,5:order,").digest()
     expected = ids.format_id("evt", int.from_bytes(digest[:16], "big"))
     assert ids.tenant_event_id("acme_1", "order") == expected == "evt_6ZT71Q9Y9YSQBDNJN5CXX96DAG"
@@ -104,7 +104,7 @@ def test_a_system_events_id_is_a_ulid_of_its_time_and_seed() -> None:
 
 
 @pytest.mark.parametrize("at", [datetime(2026, 1, 1), datetime(1969, 12, 31, tzinfo=UTC)])
-def test_a_time_that_fits_no_id_is_refused(at: datetime) -> None:
+def test_invalid_id_timestamp_is_rejected(at: datetime) -> None:
     with pytest.raises(ValueError, match=r"time|moment"):
         ids.system_event_id(at=at, seed="x")
     with pytest.raises(ValueError, match=r"time|moment"):
@@ -112,7 +112,7 @@ def test_a_time_that_fits_no_id_is_refused(at: datetime) -> None:
 
 
 @given(st.integers(0, 2**63 - 1), MOMENTS)
-def test_a_delivery_id_gives_its_key_and_time_back(pk: int, created_at: datetime) -> None:
+def test_delivery_id_encodes_primary_key_and_time(pk: int, created_at: datetime) -> None:
     text = ids.delivery_id(pk, created_at)
     assert ids.parse_delivery_id(text) == pk
     value = ids.parse_id("dlv", text)
@@ -122,13 +122,13 @@ def test_a_delivery_id_gives_its_key_and_time_back(pk: int, created_at: datetime
 
 
 @pytest.mark.parametrize("pk", [-1, 2**63, 2**80])
-def test_a_key_that_is_no_bigint_has_no_id(pk: int) -> None:
+def test_out_of_range_primary_key_is_not_formatted(pk: int) -> None:
     with pytest.raises(ValueError, match="bigint"):
         ids.delivery_id(pk, NOON)
 
 
 @pytest.mark.parametrize("pk", [2**63, 2**80 - 1])
-def test_a_key_that_is_no_bigint_never_reaches_the_database(pk: int) -> None:
+def test_out_of_range_primary_key_is_not_parsed(pk: int) -> None:
     assert ids.parse_delivery_id(ids.format_id("dlv", pk)) is None
 
 
@@ -140,5 +140,5 @@ def test_an_attempt_id_keeps_the_tokens_time_and_adds_the_key(token: int, pk: in
 
 
 @given(VALUES, st.lists(st.integers(1, 2**63 - 1), unique=True, max_size=50))
-def test_one_token_names_every_delivery_of_a_batch_apart(token: int, keys: list[int]) -> None:
+def test_attempt_ids_are_unique_within_lease(token: int, keys: list[int]) -> None:
     assert len({ids.attempt_id(uuid.UUID(int=token), pk) for pk in keys}) == len(keys)

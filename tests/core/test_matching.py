@@ -1,4 +1,4 @@
-"""Who gets an event; nothing crosses a tenant's, partner's or environment's border."""
+"""Event matching, and isolation between tenants, partners and environments."""
 
 import pickle
 from dataclasses import replace
@@ -65,7 +65,7 @@ def test_a_scope_that_contradicts_its_ids_sees_nothing(
 
 
 @pytest.mark.parametrize("partner_id", ["p1", "p2", "P1", "", None])
-def test_where_a_partner_chose_the_place_only_its_tenants_events_go(partner_id: str | None) -> None:
+def test_partner_chosen_endpoint_matches_only_partner_events(partner_id: str | None) -> None:
     event = replace(EVENT, partner_id=partner_id)
     assert wants(replace(TENANT, chosen_by_partner="p1"), event) is (partner_id == "p1")
     assert wants(TENANT, event)
@@ -83,12 +83,12 @@ def test_where_a_partner_chose_the_place_only_its_tenants_events_go(partner_id: 
         (["a"], [], []),
     ],
 )
-def test_what_new_patterns_add(before: list[str], after: list[str], added: list[str]) -> None:
+def test_broader_patterns_are_detected(before: list[str], after: list[str], added: list[str]) -> None:
     assert wider(before, after) == added
 
 
 def in_order(value: Any) -> str:
-    """Return how a case is called, in every process alike: a set has no order of its own."""
+    """Return a test ID that is the same in every process, although sets are unordered."""
     return repr(sorted(value, key=repr) if isinstance(value, set) else value)
 
 
@@ -123,7 +123,7 @@ def test_event_types(events: tuple[str, ...], matching: set[str]) -> None:
     ],
     ids=in_order,
 )
-def test_identities(filter_: tuple[str, ...] | None, matching: set[str | None]) -> None:  # B148
+def test_identities(filter_: tuple[str, ...] | None, matching: set[str | None]) -> None:
     sub = replace(TENANT, identity_ids=filter_)
     ids = ("i1", "i2", None, "")
     assert {each for each in ids if wants(sub, replace(EVENT, identity_id=each))} == matching
@@ -137,20 +137,20 @@ def test_test_and_ping_are_never_fanned_out(name: str, events: tuple[str, ...]) 
         assert not wants(replace(sub, events=events), replace(EVENT, type=name))
 
 
-def test_disabled_is_told_to_partner_and_platform_but_not_to_the_tenant() -> None:
+def test_disabled_event_matches_partner_and_platform_only() -> None:
     event = replace(EVENT, type="webhook.disabled", identity_id=None, about="whk_9")
     assert [wants(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [False, True, True]
     assert wants(TENANT, replace(event, notify_tenant=True))
 
 
-def test_disabled_is_never_told_to_the_endpoint_itself() -> None:
+def test_disabled_event_skips_affected_endpoint() -> None:
     event = replace(EVENT, type="webhook.disabled", about="whk_1", notify_tenant=True)
     for sub in (TENANT, PARTNER, PLATFORM):
         assert not wants(replace(sub, endpoint_id="whk_1"), event)
         assert wants(replace(sub, endpoint_id="whk_2"), event)
 
 
-def test_the_compiled_filters_survive_replace_and_pickle_and_count_for_nothing() -> None:
+def test_compiled_filters_survive_copying_and_do_not_affect_equality() -> None:
     sub = replace(TENANT, events=("order.*", "a"), identity_ids=("i1",))
     copy = pickle.loads(pickle.dumps(sub))
     assert copy == sub
@@ -181,7 +181,7 @@ EVENTS = st.builds(
 
 
 @given(SUBS, EVENTS)
-def test_whatever_matches_is_allowed_to(sub: Subscription, event: EventFacts) -> None:
+def test_matches_never_violate_isolation(sub: Subscription, event: EventFacts) -> None:
     if not wants(sub, event):
         return
     assert sub.environment == event.environment
@@ -260,7 +260,7 @@ def test_bad_patterns(events: Any, path: str) -> None:
 
 
 @given(st.lists(st.text(max_size=6) | st.from_regex(r"\A[a-c]{1,2}(\.[a-c])?(\.\*)?\Z"), max_size=5))
-def test_checked_patterns_match_nothing_but_what_they_say(events: list[str]) -> None:
+def test_valid_patterns_match_only_their_types(events: list[str]) -> None:
     try:
         check_patterns(events)
     except Fault:

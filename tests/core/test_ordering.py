@@ -1,4 +1,4 @@
-"""Lanes: one for all, one per owner, or none."""
+"""Ordering group keys."""
 
 import pytest
 from hypothesis import example, given
@@ -23,20 +23,20 @@ def test_the_orderings() -> None:
 
 
 @pytest.mark.parametrize("owner", [("t", "order", "1"), (None, None, None)])
-def test_unordered_and_fifo_do_not_look_at_the_owner(
+def test_unordered_and_fifo_ignore_owner(
     owner: tuple[str | None, str | None, str | None],
 ) -> None:
     assert lane(NONE, owner) is None
     assert lane(FIFO, owner) == ""
 
 
-def test_an_event_without_owner_has_no_lane() -> None:
+def test_event_without_owner_is_unordered() -> None:
     assert lane(SUBJECT, ("t", "order", None)) is None
     assert lane(SUBJECT, (None, None, None)) is None
 
 
-def test_lanes_are_the_same_for_ever() -> None:
-    """They are stored: another spelling would let an owner's events overtake each other."""
+def test_ordering_keys_are_stable() -> None:
+    """Keys are stored, so changing their format would let an owner's events overtake each other."""
     assert lane(SUBJECT, ("acme", "order", "17")) == "4:acme5:order2:17"
     assert lane(SUBJECT, (None, "order", "17")) == "-5:order2:17"
     assert lane(SUBJECT, ("", None, "")) == "0:-0:"
@@ -44,7 +44,7 @@ def test_lanes_are_the_same_for_ever() -> None:
     assert long == "#a082192922aa082f8365121f9cd9a844f83013427d9b7be0619c319cf7dba39e"
 
 
-def test_only_what_is_too_long_is_hashed() -> None:
+def test_only_long_keys_are_hashed() -> None:
     fits = lane(SUBJECT, ("t" * 100, "k", "i" * 90))
     longer = lane(SUBJECT, ("t" * 100, "k", "i" * 91))
     assert fits is not None
@@ -58,7 +58,7 @@ def test_only_what_is_too_long_is_hashed() -> None:
 @example(("1:a", None, "x"), (None, "1:a", "x"))
 @example(("", "a", "b"), (None, "a", "b"))
 @example(("\ud800", "a", "b" * 200), ("\ud801", "a", "b" * 200))
-def test_two_owners_never_share_a_lane(one: Owner, other: Owner) -> None:
+def test_owners_never_share_ordering_group(one: Owner, other: Owner) -> None:
     first, second = lane(SUBJECT, one), lane(SUBJECT, other)
     assert (first == second) == (one == other)
     assert first

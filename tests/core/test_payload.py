@@ -1,4 +1,4 @@
-"""Which data is sent: nothing outside of the rules, whatever the data looks like."""
+"""Payload filtering and redaction."""
 
 import json
 from typing import Any
@@ -21,7 +21,7 @@ def left(data: Any = DATA, **rules: Any) -> Any:
     return json.loads(found)
 
 
-def test_without_rules_everything_is_left() -> None:
+def test_data_is_unchanged_without_rules() -> None:
     assert left() == DATA
 
 
@@ -42,27 +42,27 @@ def test_an_allow_list_lets_nothing_else_through() -> None:
     assert "CANARY" not in json.dumps(found)
 
 
-def test_a_name_that_looks_like_a_path_is_one() -> None:
-    """It must not be a way around."""
+def test_dotted_key_matches_path() -> None:
+    """A key that contains dots must not bypass the rules."""
     data = {"customer.email": "CANARY", "customer": {"address.city": "CANARY", "name": "Ann"}}
     paths = frozenset({"customer.email", "customer.address.city"})
     assert left(data, without=paths) == {"customer": {"name": "Ann"}}
     assert left(data, redact=tuple((path, "drop") for path in paths)) == {"customer": {"name": "Ann"}}
 
 
-def test_data_without_the_names_stays_as_it_is() -> None:
-    """It is not even parsed."""
+def test_data_without_matching_keys_is_unchanged() -> None:
+    """The data is not parsed."""
     data = b'{ "a": 1.10, "b": [] }'
     assert applied(data, Rules(without=frozenset({"customer.email"})), lambda _: "") is data
 
 
-def test_where_an_object_was_expected_a_text_is_not_let_through() -> None:
+def test_string_is_dropped_where_object_is_expected() -> None:
     assert left({"customer": "CANARY"}, only=frozenset({"customer.name"})) == {}
     assert left("CANARY", only=frozenset({"customer"})) == {}
     assert left([{"a": 1, "b": 2}], only=frozenset({"a"})) == [{"a": 1}]
 
 
-def test_the_operator_has_the_last_word() -> None:
+def test_operator_redaction_takes_precedence() -> None:
     rules = (("customer.email", "hash"), ("customer.address", "drop"))
     found = left(only=frozenset({"customer"}), redact=rules)
     assert found == {"customer": {"name": "Ann", "email": "hash of 17"}}
@@ -71,7 +71,7 @@ def test_the_operator_has_the_last_word() -> None:
 @pytest.mark.parametrize(
     ("text", "most", "expected"), [("äöü", 4, "äö"), ("äöü", 3, "ä"), ("😊", 3, ""), ("abc", 3, "abc")]
 )
-def test_texts_are_cut_between_characters(text: str, most: int, expected: str) -> None:
+def test_strings_are_truncated_at_character_boundaries(text: str, most: int, expected: str) -> None:
     assert left({"a": [text]}, max_text=most) == {"a": [expected]}
 
 
@@ -93,8 +93,8 @@ def leaves(value: Any, path: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
 
 
 @given(TREES, PATHS)
-def test_what_is_sent_is_on_the_list_and_what_is_left_out_is_not(data: Any, paths: frozenset[str]) -> None:
-    """Every value that is sent lies at or below a path of an allow-list, and at none of the others."""
+def test_output_respects_allowed_and_excluded_paths(data: Any, paths: frozenset[str]) -> None:
+    """Every value that is sent is under an allowed path and not under an excluded path."""
     wanted = [tuple(path.split(".")) for path in paths]
 
     def covers(leaf: tuple[str, ...]) -> bool:

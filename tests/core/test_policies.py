@@ -1,4 +1,4 @@
-"""An endpoint's own values within bounds, and policies of the operator's own."""
+"""Policy overrides, their bounds, and custom policies."""
 
 import json
 from dataclasses import asdict, fields, replace
@@ -48,7 +48,7 @@ def test_overrides_can_turn_every_preset_into_every_other_within_the_default_bou
     assert with_overrides(other, as_json(wanted), PRESETS_FIT) == replace(wanted, name=base, **defaults)
 
 
-def test_no_overrides_change_nothing() -> None:
+def test_empty_overrides_keep_policy() -> None:
     assert with_overrides(STANDARD, {}) == STANDARD
 
 
@@ -62,7 +62,7 @@ def test_overrides_replace_only_what_they_name() -> None:
     assert changed.max_attempts == 3
 
 
-def test_no_waits_are_one_attempt() -> None:
+def test_empty_waits_mean_one_attempt() -> None:
     assert with_overrides(STANDARD, {"waits": []}).max_attempts == 1
 
 
@@ -170,7 +170,7 @@ def test_no_waits_are_one_attempt() -> None:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_refused_overrides_name_the_field_and_the_bound(overrides: Any, path: str, bound: str) -> None:
+def test_invalid_overrides_name_field_and_bound(overrides: Any, path: str, bound: str) -> None:
     with pytest.raises(Fault) as caught:
         with_overrides(STANDARD, overrides)
     assert caught.value.path == path
@@ -178,7 +178,7 @@ def test_refused_overrides_name_the_field_and_the_bound(overrides: Any, path: st
     assert str(caught.value).endswith(caught.value.message)
 
 
-def test_the_parts_of_an_object_are_changed_one_by_one() -> None:
+def test_nested_fields_are_merged() -> None:
     changed = with_overrides(STRICT, {"auto_disable": {"span": 60}, "breaker": {"probes": 1}})
     assert STRICT.auto_disable is not None
     assert STRICT.breaker is not None
@@ -186,12 +186,12 @@ def test_the_parts_of_an_object_are_changed_one_by_one() -> None:
     assert changed.breaker == replace(STRICT.breaker, probes=1)
 
 
-def test_false_turns_a_part_off() -> None:
+def test_false_disables_nested_rule() -> None:
     changed = with_overrides(STRICT, {"auto_disable": False, "breaker": False})
     assert (changed.auto_disable, changed.breaker) == (None, None)
 
 
-def test_a_policy_without_a_part_can_get_it() -> None:
+def test_override_can_add_nested_rule() -> None:
     changed = with_overrides(QUICK, {"auto_disable": {"failures": 5, "span": 0}, "breaker": {"failures": 7}})
     assert changed.auto_disable == AutoDisable(failures=5, span=0.0)
     assert changed.breaker == Breaker(7, 30.0, 30.0, 1, 0, 1)
@@ -259,14 +259,12 @@ def test_the_limits_themselves_are_allowed() -> None:
         (None, {}),
     ],
 )
-def test_stored_values_that_are_beyond_a_bound_by_now_count_as_the_bound(
-    stored: Any, expected: dict[str, Any]
-) -> None:
+def test_stored_values_outside_bounds_are_clamped(stored: Any, expected: dict[str, Any]) -> None:
     found = with_stored(STANDARD, stored)
     assert {name: getattr(found, name) for name in expected} == expected
 
 
-def test_bounds_are_the_operators() -> None:
+def test_configured_bounds_apply() -> None:
     narrow = Bounds(max_attempts=2, min_wait=60, max_total_timeout=10)
     with pytest.raises(Fault, match="at most 1 entries"):
         with_overrides(STANDARD, {"waits": [60, 60]}, narrow)
@@ -294,7 +292,7 @@ def test_bounds_are_the_operators() -> None:
         ([], "", "object"),
     ],
 )
-def test_the_operators_bounds_have_bounds(values: Any, path: str, bound: str) -> None:
+def test_invalid_bounds_are_rejected(values: Any, path: str, bound: str) -> None:
     with pytest.raises(Fault) as caught:
         bounds_of(values)
     assert caught.value.path == path
@@ -306,7 +304,7 @@ def test_bounds_replace_the_defaults_one_by_one() -> None:
     assert bounds_of({"max_attempts": 5, "min_wait": 2}) == Bounds(max_attempts=5, min_wait=2.0)
 
 
-def test_whatever_bounds_an_operator_chooses_something_is_allowed() -> None:
+def test_any_bounds_allow_some_overrides() -> None:
     tight = bounds_of({name: low if name.startswith("max") else high for name, (low, high) in LIMITS.items()})
     own = {
         "waits": [],
@@ -324,7 +322,7 @@ def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
     definition = {"base": "strict", "jitter": 0, "breaker": False, "default_ordering": "subject"}
     made = custom_policy("patient", definition, PRESETS)
     assert made == replace(STRICT, name="patient", jitter=0.0, breaker=None, default_ordering="subject")
-    assert definition["base"] == "strict"  # not taken out of the caller's dict
+    assert definition["base"] == "strict"  # The caller's dict is not modified.
 
 
 @pytest.mark.parametrize(
@@ -354,25 +352,25 @@ def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_refused_custom_policies(name: Any, definition: Any, path: str, bound: str) -> None:
+def test_invalid_custom_policies(name: Any, definition: Any, path: str, bound: str) -> None:
     with pytest.raises(Fault) as caught:
         custom_policy(name, definition, PRESETS)
     assert caught.value.path == path
     assert bound in caught.value.message
 
 
-def test_custom_policies_keep_to_the_operators_bounds() -> None:
+def test_custom_policies_respect_bounds() -> None:
     with pytest.raises(Fault, match="at most 4 entries"):
         custom_policy("mine", {"base": "quick", "waits": [1] * 5}, PRESETS, Bounds(max_attempts=5))
 
 
 @pytest.mark.parametrize("places", [1, 1000])
-def test_how_many_may_be_in_flight(places: int) -> None:
+def test_default_max_in_flight_range(places: int) -> None:
     made = custom_policy("mine", {"base": "standard", "default_max_in_flight": places}, PRESETS)
     assert made.default_max_in_flight == places
 
 
-def test_a_name_may_be_64_long() -> None:
+def test_policy_name_can_have_64_characters() -> None:
     assert custom_policy("a" * 64, {"base": "quick"}, PRESETS).name == "a" * 64
 
 

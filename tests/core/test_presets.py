@@ -1,4 +1,4 @@
-"""The presets as documented: schedules, what is tried again, and what ends them."""
+"""The retry schedules, retryable results and deadlines of the preset policies."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -41,7 +41,7 @@ def nominal(step: int) -> float:
 
 
 def play(policy: Policy, result: AttemptResult, jitter: Jitter = nominal) -> tuple[list[float], Outcome]:
-    """Return the offsets of all attempts, each answered at once with `result`, and the last outcome."""
+    """Return the offset of each attempt and the last outcome, if every attempt immediately gets `result`."""
     now, offsets = NOW, [0.0]
     facts = Facts(
         trigger="schedule",
@@ -64,7 +64,7 @@ def with_verdict(wanted: Verdict, policy: Policy) -> set[int]:
     return {status for status in range(200, 600) if verdict(reply(status), policy) is wanted}
 
 
-def test_there_are_four() -> None:
+def test_preset_names() -> None:
     assert {name: policy.name for name, policy in PRESETS.items()} == {
         name: name for name in ("standard", "strict", "exponential", "quick")
     }
@@ -90,7 +90,7 @@ def test_limits_of_a_request(policy: Policy, connect: float, total: float, reply
         (QUICK, {408, 429} | SERVER_ERRORS),
     ],
 )
-def test_statuses_that_are_tried_again(policy: Policy, retried: set[int]) -> None:
+def test_retried_statuses(policy: Policy, retried: set[int]) -> None:
     verdicts = {status: verdict(reply(status), policy) for status in range(200, 600)}
     assert {status for status, judged in verdicts.items() if judged is Verdict.RETRY} == retried
     assert {status for status, judged in verdicts.items() if judged is Verdict.SUCCESS} == set(
@@ -99,12 +99,12 @@ def test_statuses_that_are_tried_again(policy: Policy, retried: set[int]) -> Non
 
 
 @pytest.mark.parametrize("policy", PRESETS.values(), ids=PRESETS)
-def test_no_answer_is_tried_again_everywhere(policy: Policy) -> None:
+def test_network_errors_are_retried_by_every_preset(policy: Policy) -> None:
     assert {verdict(AttemptResult(error=error), policy) for error in NETWORK} == {Verdict.RETRY}
 
 
 @pytest.mark.parametrize("error", ["ssrf_blocked", "invalid_url"])
-def test_a_refused_address_is_final_but_under_standard(error: str) -> None:
+def test_only_standard_retries_blocked_addresses(error: str) -> None:
     again = [
         name
         for name, policy in PRESETS.items()
@@ -120,7 +120,7 @@ def test_a_gone_endpoint_is_disabled_by_standard_and_strict() -> None:
     assert states == {"failed_permanent"}
 
 
-def test_the_control_header_works_but_under_quick() -> None:
+def test_only_quick_ignores_control_header() -> None:
     asked = reply(503, webhook_delivery="abort-message")
     assert [name for name, policy in PRESETS.items() if control_of(asked, policy)] == [
         "standard",
@@ -175,7 +175,7 @@ def test_strict_makes_ten_attempts_over_three_days() -> None:
 
 
 @given(st.lists(st.floats(0, 1, exclude_max=True), min_size=9, max_size=9))
-def test_no_jitter_makes_strict_end_by_its_window(jitters: list[float]) -> None:
+def test_strict_schedule_fits_window_with_any_jitter(jitters: list[float]) -> None:
     offsets, outcome = play(STRICT, reply(500), lambda step: jitters[min(step, 8)])
     assert (len(offsets), outcome.state) == (10, "exhausted")
     assert all(
@@ -210,7 +210,7 @@ def test_strict_defers_three_times_for_free(value: str) -> None:
     assert decide(STRICT, facts, reply(500, retry_after=value), now=NOW, jitter=0.5).step == 9
 
 
-def test_exponential_fits_fourteen_attempts_into_its_three_days() -> None:
+def test_exponential_makes_fifteen_attempts_in_three_days() -> None:
     offsets, outcome = play(EXPONENTIAL, reply(500))
     assert offsets == [*(30 * (2**count - 1) for count in range(14)), 3 * DAY - 60]
     assert round(offsets[-2] / HOUR, 1) == 68.3
@@ -223,7 +223,7 @@ def test_the_window_ends_exponential_whatever_the_jitter(jitters: list[float]) -
 
     def jitter(step: int) -> float:
         seen.append(step)
-        return jitters[step]  # fails at a step past the waits
+        return jitters[step]  # This raises if the schedule runs past its last attempt.
 
     offsets, outcome = play(EXPONENTIAL, reply(500), jitter)
     assert outcome.state == "exhausted"
@@ -232,14 +232,14 @@ def test_the_window_ends_exponential_whatever_the_jitter(jitters: list[float]) -
     assert 13 <= len(offsets) <= 15
 
 
-def test_even_the_smallest_jitter_leaves_the_end_to_the_window() -> None:
+def test_exponential_reaches_deadline_with_minimum_jitter() -> None:
     offsets, outcome = play(EXPONENTIAL, reply(500), lambda _: 0.0)
     assert len(offsets) == 15
     assert offsets[-1] == 3 * DAY - 60
     assert outcome.step == len(EXPONENTIAL.waits)
 
 
-def test_a_retry_after_may_ask_exponential_for_all_of_the_time_left() -> None:
+def test_exponential_retry_after_can_use_remaining_window() -> None:
     within = play(EXPONENTIAL, reply(429, retry_after=str(3 * DAY - 1)))
     assert (within[0], within[1].state) == ([0, 3 * DAY - 1], "exhausted")
     beyond = play(EXPONENTIAL, reply(429, retry_after=str(3 * DAY)))
@@ -253,11 +253,11 @@ def test_quick_makes_five_attempts_in_fifteen_seconds() -> None:
         assert outcome.state == "exhausted"
 
 
-def test_a_retry_after_raises_a_wait_of_quick() -> None:
+def test_retry_after_extends_quick_delay() -> None:
     assert play(QUICK, reply(503, retry_after="5"))[0] == [0, 5, 10, 15, 23]
 
 
-def test_the_jitter_of_strict_is_the_deliverys() -> None:
+def test_strict_jitter_is_per_delivery() -> None:
     def offsets(delivery: str, chance: float) -> list[float]:
         return play(
             STRICT,

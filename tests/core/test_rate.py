@@ -1,4 +1,4 @@
-"""Token buckets: never more than rate times time plus burst, never less than that for long."""
+"""Token buckets allow the configured rate plus the burst, and do not drift."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -64,7 +64,7 @@ def test_parse(value: object, expected: Rate | None) -> None:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_refused_rates_name_the_field(value: Any, path: str, bound: str) -> None:
+def test_invalid_rates_name_field(value: Any, path: str, bound: str) -> None:
     with pytest.raises(Fault) as caught:
         parse_rate(value)
     assert caught.value.path == path
@@ -88,7 +88,7 @@ def test_refused_rates_name_the_field(value: Any, path: str, bound: str) -> None
         (-5.0, 1, 5),
     ],
 )
-def test_available(tokens: float | None, ago: float | None, expected: float) -> None:
+def test_available_tokens(tokens: float | None, ago: float | None, expected: float) -> None:
     since = None if ago is None else NOW - timedelta(seconds=ago)
     assert available(TEN, tokens, since, NOW) == pytest.approx(expected)
 
@@ -96,14 +96,14 @@ def test_available(tokens: float | None, ago: float | None, expected: float) -> 
 @pytest.mark.parametrize(
     ("tokens", "expected"), [(1.0, 0), (1.5, 0), (20.0, 0), (0.0, 0.1), (0.5, 0.05), (-1.0, 0.2)]
 )
-def test_wait_for_one(tokens: float, expected: float) -> None:
+def test_time_until_next_token(tokens: float, expected: float) -> None:
     assert wait_for_one(TEN, tokens) == pytest.approx(expected, abs=2e-6)
     assert (wait_for_one(TEN, tokens) == 0) == (expected == 0)
 
 
 @given(RATES, st.floats(-100, 1, exclude_max=True))
 @example(Rate(3.0, 1000.0), 0.1)  # 0.1 + 0.3 · 3 is a little less than 1
-def test_who_waits_so_long_finds_one_and_hardly_more(rate: Rate, tokens: float) -> None:
+def test_computed_wait_yields_one_token(rate: Rate, tokens: float) -> None:
     wait = wait_for_one(rate, tokens)
     assert wait > 0
     later = NOW + timedelta(seconds=wait)
@@ -112,9 +112,7 @@ def test_who_waits_so_long_finds_one_and_hardly_more(rate: Rate, tokens: float) 
 
 
 @given(RATES, st.floats(0, MAX_BURST), st.floats(0, 10**7), st.floats(0, 10**7))
-def test_a_bucket_never_holds_more_than_its_burst_and_grows(
-    rate: Rate, tokens: float, one: float, other: float
-) -> None:
+def test_bucket_refills_up_to_burst(rate: Rate, tokens: float, one: float, other: float) -> None:
     low, high = sorted((one, other))
     sooner, later = (available(rate, tokens, NOW, NOW + timedelta(seconds=age)) for age in (low, high))
     assert sooner <= later <= rate.burst
@@ -124,7 +122,7 @@ def test_a_bucket_never_holds_more_than_its_burst_and_grows(
     st.builds(Rate, st.floats(0.01, 1000), st.integers(1, 50).map(float)),
     st.lists(st.floats(0, 30), min_size=1, max_size=200),
 )
-def test_whatever_the_moments_no_more_leave_than_rate_and_burst_allow(rate: Rate, gaps: list[float]) -> None:
+def test_requests_never_exceed_rate_plus_burst(rate: Rate, gaps: list[float]) -> None:
     tokens, since, now, taken = None, None, NOW, 0
     for gap in gaps:
         now += timedelta(seconds=gap)
@@ -138,7 +136,7 @@ def test_whatever_the_moments_no_more_leave_than_rate_and_burst_allow(rate: Rate
 
 @pytest.mark.parametrize("rate", [Rate(3.0, 1.0), Rate(7.0, 10.0), Rate(0.3, 2.0)])
 def test_hours_of_waiting_for_each_token_do_not_drift(rate: Rate) -> None:
-    """A sender that asks, waits as it is told and takes one token, for six hours."""
+    """Simulate six hours of waiting for each token and then using it."""
     tokens, now, taken = available(rate, None, None, NOW), NOW, 0
     end = NOW + timedelta(hours=6)
     while now < end:

@@ -1,4 +1,4 @@
-"""The schedule as printed, its jitter, and Retry-After."""
+"""The retry schedule, jitter and Retry-After parsing."""
 
 import json
 from dataclasses import replace
@@ -26,7 +26,7 @@ def schedule(jitter: float) -> list[float | None]:
     return [next_wait(STANDARD, step, jitter) for step in range(13)]
 
 
-def test_the_printed_schedule_is_the_real_one() -> None:  # B110
+def test_schedule_matches_documented_delays() -> None:
     # fmt: off
     assert schedule(0.5) == [
         30, 120, 600, 1800, 3600, 7200, 14400, 28800, 43200, 43200, 43200, 68400, None,
@@ -69,7 +69,7 @@ def test_more_jitter_never_waits_less(step: int, one: float, other: float) -> No
 
 
 @given(st.lists(st.floats(5, 8 * DAY), max_size=1), st.floats(0, 0.5), JITTERS)
-def test_any_override_stays_from_one_second_to_a_day_or_its_own_wait(
+def test_jitter_respects_delay_limits_for_any_override(
     waits: list[float], spread: float, jitter: float
 ) -> None:
     policy = with_overrides(STANDARD, {"waits": waits, "jitter": spread})
@@ -93,7 +93,7 @@ def test_any_override_stays_from_one_second_to_a_day_or_its_own_wait(
         ((100_000,), 0.0, 0.5, 100_000.0),  # and a longer one
     ],
 )
-def test_edges(waits: tuple[float, ...], spread: float, jitter: float, expected: float) -> None:
+def test_delay_edge_cases(waits: tuple[float, ...], spread: float, jitter: float, expected: float) -> None:
     policy = replace(STANDARD, waits=waits, jitter=spread)
     assert next_wait(policy, 0, jitter) == pytest.approx(expected)
 
@@ -103,7 +103,7 @@ def test_a_policy_may_have_no_jitter() -> None:
 
 
 @given(st.text(), st.integers(0, 40), JITTERS)
-def test_jitter_is_the_callers_or_the_deliverys_or_none(delivery: str, step: int, chance: float) -> None:
+def test_jitter_kinds(delivery: str, step: int, chance: float) -> None:
     assert jitter_of(STANDARD, delivery=delivery, step=step, chance=chance) == chance
     assert jitter_of(QUICK, delivery=delivery, step=step, chance=chance) == 0.5
     fixed = jitter_of(STRICT, delivery=delivery, step=step, chance=chance)
@@ -120,7 +120,7 @@ def test_jitter_is_the_callers_or_the_deliverys_or_none(delivery: str, step: int
         ("evt_11", 1, 0.657302666853),
     ],
 )
-def test_a_deliverys_jitter_is_the_same_for_ever(delivery: str, step: int, expected: float) -> None:
+def test_per_delivery_jitter_is_stable(delivery: str, step: int, expected: float) -> None:
     assert jitter_of(STRICT, delivery=delivery, step=step, chance=0.5) == pytest.approx(expected, abs=1e-12)
 
 
@@ -135,7 +135,7 @@ def test_exhausted(step: int) -> None:
     assert next_wait(STANDARD, step, 0.5) is None
 
 
-def test_a_negative_step_is_a_mistake_of_the_caller() -> None:
+def test_negative_step_raises() -> None:
     with pytest.raises(ValueError, match="negative"):
         next_wait(STANDARD, -1, 0.5)
 
@@ -143,7 +143,7 @@ def test_a_negative_step_is_a_mistake_of_the_caller() -> None:
 @pytest.mark.parametrize(
     "vector", [each for each in VECTORS if each["kind"] == "retry-after"], ids=lambda each: each["id"]
 )
-def test_vectors(vector: dict[str, Any]) -> None:
+def test_retry_after_vectors(vector: dict[str, Any]) -> None:
     now = datetime.fromtimestamp(vector["now"], UTC)
     assert parse_retry_after(vector["value"], now) == vector["expect_seconds"]
 
@@ -166,7 +166,7 @@ def test_vectors(vector: dict[str, Any]) -> None:
         ("\u0661\u0662", None),
         ("\u00b2", None),
         ("120\n", None),
-        ("\u00ff\u00fe", None),  # B075: bytes FF FE, as read from a header
+        ("\u00ff\u00fe", None),  # The bytes FF FE, as read from a header.
         ("Thursday, 22-Oct-26 10:01:41 GMT", 120),
         ("Fri Nov  6 08:49:37 2026", 1_291_796),
         ("Fri Nov 06 08:49:37 2026", 1_291_796),
@@ -207,7 +207,7 @@ def test_two_digit_years(now: datetime, two_digits: str, year: int) -> None:
 
 
 @given(st.datetimes(datetime(2027, 1, 1), datetime(2070, 1, 1)), st.integers(-14, 14))
-def test_the_three_dates_mean_the_same_whatever_our_zone(moment: datetime, offset: int) -> None:
+def test_http_date_formats_agree_in_any_time_zone(moment: datetime, offset: int) -> None:
     moment = moment.replace(microsecond=0)
     now = NOW.astimezone(timezone(timedelta(hours=offset)))
     forms = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y")
@@ -220,6 +220,6 @@ _NEARLY = st.from_regex(r"\A[A-Z][a-z]{2,8},? [ 0-9]{1,2}[ -][A-Z][a-z]{2}[ -][0
 
 
 @given(_NOISE | _NEARLY | st.from_regex(r"\A\s?[+-]?[0-9]{1,400}\Z"))
-def test_no_header_raises(value: str) -> None:
+def test_retry_after_parsing_never_raises(value: str) -> None:
     seconds = parse_retry_after(value, NOW)
     assert seconds is None or 0 <= seconds < float("inf")

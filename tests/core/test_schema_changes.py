@@ -28,7 +28,7 @@ def changed(**properties: Any) -> dict[str, Any]:
     return {**OLD, "properties": {**OLD["properties"], **properties}}
 
 
-def test_what_adds_or_promises_more_breaks_nothing() -> None:
+def test_additions_and_stricter_constraints_are_compatible() -> None:
     for new in (
         OLD,
         {**OLD, "title": "x", "required": ["id", "lines", "note"]},
@@ -58,11 +58,11 @@ def test_what_adds_or_promises_more_breaks_nothing() -> None:
         ({**OLD, "$defs": {"line": {"type": "object", "properties": {}}}}, "lines[].sku was removed"),
     ],
 )
-def test_what_breaks_is_told(new: dict[str, Any], said: str) -> None:
+def test_breaking_changes_are_reported(new: dict[str, Any], said: str) -> None:
     assert any(change.startswith(said) for change in breaking(OLD, new)), breaking(OLD, new)
 
 
-def test_a_schema_that_contains_itself_ends() -> None:
+def test_recursive_schema_comparison_terminates() -> None:
     tree = {"type": "object", "properties": {"child": {"$ref": "#"}}}
     assert breaking(tree, tree) == []
     assert breaking(tree, {**tree, "properties": {"child": {"$ref": "#"}, "n": {}}}) == []
@@ -74,8 +74,8 @@ def test_a_schema_may_be_true_or_false() -> None:
     assert breaking({**old, "properties": {"a": {"type": "string"}}}, {**old, "properties": {"a": True}})
 
 
-def test_what_stands_behind_a_choice_is_compared_too() -> None:
-    """As serializers and models write a value that may be null."""
+def test_union_branches_are_compared() -> None:
+    """Serializers and models describe nullable values this way."""
     city = {"type": "object", "required": ["city"], "properties": {"city": {"type": "string"}}}
     for word, other in (("anyOf", "null"), ("allOf", "object")):
         old = {

@@ -1,4 +1,4 @@
-"""Sealing: opens for its own row, column and key alone, and never shows a key."""
+"""Encrypted secrets are bound to their row, column and key. Keys are never displayed."""
 
 import base64
 import copy
@@ -27,7 +27,7 @@ def code_of(ring: Keyring, text: str, context: bytes = HERE) -> str:
     return raised.value.code
 
 
-def test_the_text_form_is_readable_by_anybody_with_the_key() -> None:
+def test_ciphertext_can_be_decrypted_independently() -> None:
     text = RING.seal(b"secret", HERE, NONCE)
     version, kid, nonce, ciphertext = text.split(".")
     raw = [base64.urlsafe_b64decode(part + "==") for part in (nonce, ciphertext)]
@@ -37,18 +37,18 @@ def test_the_text_form_is_readable_by_anybody_with_the_key() -> None:
     assert "=" not in text
 
 
-def test_the_form_never_changes() -> None:
+def test_ciphertext_format_is_stable() -> None:
     text = "whs1.630dcd2966c43366.AAECAwQFBgcICQoL.NGe1aaCR96jd52ZCY9BYThIIgWpEBw"
     assert Keyring([OLD]).seal(b"secret", b"whs1|t|c|1", NONCE) == text
     assert Keyring([OLD]).open(text, aad("t", "c", 1)) == b"secret"
 
 
 @given(st.binary(), st.binary(max_size=60), st.binary(min_size=12, max_size=12))
-def test_what_is_sealed_opens(plaintext: bytes, context: bytes, nonce: bytes) -> None:
+def test_encryption_round_trips(plaintext: bytes, context: bytes, nonce: bytes) -> None:
     assert RING.open(RING.seal(plaintext, context, nonce), context) == plaintext
 
 
-def test_the_first_key_seals_and_all_open() -> None:
+def test_first_key_encrypts_and_all_keys_decrypt() -> None:
     sealed = Keyring([OLD]).seal(b"secret", HERE, NONCE)
     assert RING.open(sealed, HERE) == b"secret"
     assert RING.kid == kid_of(NEW)
@@ -57,7 +57,7 @@ def test_the_first_key_seals_and_all_open() -> None:
     assert code_of(Keyring([NEW]), sealed) == "unknown_key"
 
 
-def test_b072_a_text_moved_elsewhere_does_not_open() -> None:
+def test_moved_ciphertext_cannot_be_decrypted() -> None:
     sealed = RING.seal(b"secret", aad("t", "current", 1), NONCE)
     for table, column, row in (("t", "current", 2), ("t", "previous", 1), ("u", "current", 1)):
         assert code_of(RING, sealed, aad(table, column, row)) == "unreadable"
@@ -65,7 +65,7 @@ def test_b072_a_text_moved_elsewhere_does_not_open() -> None:
 
 
 @given(st.data())
-def test_no_changed_character_goes_unseen(data: st.DataObject) -> None:
+def test_any_modified_character_is_detected(data: st.DataObject) -> None:
     sealed = RING.seal(b"secret", HERE, NONCE)
     at = data.draw(st.integers(0, len(sealed) - 1))
     new = data.draw(st.characters().filter(lambda c: c != sealed[at]))
@@ -73,7 +73,7 @@ def test_no_changed_character_goes_unseen(data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
-def test_left_over_bits_do_not_give_one_ciphertext_several_spellings(size: int) -> None:
+def test_nonzero_trailing_bits_are_rejected(size: int) -> None:
     sealed = RING.seal(bytes(size), HERE, NONCE)
     alphabet = string.ascii_letters + string.digits + "-_"
     for last in sorted(set(alphabet) - {sealed[-1]}):
@@ -98,14 +98,14 @@ def test_left_over_bits_do_not_give_one_ciphertext_several_spellings(size: int) 
         "whs1.630dcd2966c43366.AAECAwQFBgcICQoL.MCDKsLEJXuzxRPQRZGtm-VHb1",
     ],
 )
-def test_other_texts_are_malformed(text: str) -> None:
+def test_malformed_ciphertext_is_rejected(text: str) -> None:
     assert code_of(Keyring([OLD]), text) == "malformed"
 
 
 @given(
     st.text() | st.from_regex(r"whs1\.[0-9a-f]{16}\.[A-Za-z0-9_-]{16}\.[A-Za-z0-9_-]{0,60}", fullmatch=True)
 )
-def test_hostile_text_gives_a_sealing_error_only(text: str) -> None:
+def test_arbitrary_input_raises_only_encryption_error(text: str) -> None:
     assert code_of(RING, text) in {"malformed", "unknown_key"}
 
 
@@ -136,13 +136,13 @@ def test_no_key_is_shown() -> None:
         assert base64.b64encode(key).decode() not in shown
 
 
-def test_a_ring_cannot_be_pickled_or_copied_by_accident() -> None:
+def test_keyring_cannot_be_pickled_or_copied() -> None:
     for duplicate in (pickle.dumps, copy.deepcopy):
         with pytest.raises(TypeError):
             duplicate(RING)
 
 
-def test_a_fingerprint_is_made_by_the_first_key_and_recognised_by_all() -> None:
+def test_first_key_creates_fingerprints_and_all_keys_verify() -> None:
     old, ring = Fingerprints([OLD], "x"), Fingerprints([NEW, OLD], "x")
     assert ring.of(b"m").startswith(f"{kid_of(NEW)}.")
     assert len(ring.of(b"m")) == 60
@@ -152,7 +152,7 @@ def test_a_fingerprint_is_made_by_the_first_key_and_recognised_by_all() -> None:
         assert old.matches(strange, b"m") is None
 
 
-def test_its_form_never_changes() -> None:
+def test_fingerprint_format_is_stable() -> None:
     """HMAC-SHA-256 under HKDF-SHA-256 (RFC 5869) of the master key, without salt, for the purpose."""
     extracted = hmac.digest(bytes(32), OLD, "sha256")
     derived = hmac.digest(extracted, b"whs1|requests\x01", "sha256")
@@ -162,6 +162,6 @@ def test_its_form_never_changes() -> None:
 
 
 @pytest.mark.parametrize("keys", [[], [b"short"]])
-def test_there_is_none_without_a_key(keys: list[bytes]) -> None:
+def test_fingerprints_require_key(keys: list[bytes]) -> None:
     with pytest.raises(SealingError, match="bad_key"):
         Fingerprints(keys, "x")

@@ -1,4 +1,4 @@
-"""Secrets: one spelling per key, everything else refused without showing it."""
+"""Only canonically encoded secrets are accepted, and errors never reveal them."""
 
 import base64
 import json
@@ -19,7 +19,7 @@ KEYS = st.binary(min_size=24, max_size=64)
 
 
 @given(KEYS)
-def test_a_secret_gives_its_key_back(key: bytes) -> None:
+def test_secret_round_trips(key: bytes) -> None:
     text = Secret(key).text
     assert text == "whsec_" + base64.b64encode(key).decode()
     assert parse_key(text).raw == key
@@ -33,18 +33,18 @@ def test_the_official_library_reads_the_same_key(key: bytes) -> None:
 
 
 @pytest.mark.parametrize("text", GOOD)
-def test_published_secrets_are_taken(text: str) -> None:
+def test_published_secrets_are_accepted(text: str) -> None:
     assert parse_key(text).text == text
 
 
 @pytest.mark.parametrize("text", BAD.values(), ids=BAD)
-def test_published_bad_secrets_are_refused(text: str) -> None:
+def test_published_bad_secrets_are_rejected(text: str) -> None:
     with pytest.raises(SecretError):
         parse_key(text)
 
 
 @pytest.mark.parametrize("size", [0, 1, 23, 65, 100])
-def test_keys_too_short_or_too_long_are_refused_both_ways(size: int) -> None:
+def test_invalid_key_lengths_are_rejected(size: int) -> None:
     with pytest.raises(SecretError):
         Secret(bytes(size))
     with pytest.raises(SecretError):
@@ -54,20 +54,20 @@ def test_keys_too_short_or_too_long_are_refused_both_ways(size: int) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        pytest.param("", id="B065 empty"),
-        pytest.param("whsec_", id="B065 prefix alone"),
-        pytest.param("whsec_====", id="B065 padding alone"),
+        pytest.param("", id="empty"),
+        pytest.param("whsec_", id="prefix alone"),
+        pytest.param("whsec_====", id="padding alone"),
         pytest.param(SECRET.removeprefix("whsec_"), id="no prefix"),
-        pytest.param("v1," + SECRET, id="B064 version in front"),
-        pytest.param("whsec_" + SECRET, id="B064 doubled prefix"),
-        pytest.param(SECRET.removesuffix("="), id="B064 missing padding"),
+        pytest.param("v1," + SECRET, id="version in front"),
+        pytest.param("whsec_" + SECRET, id="doubled prefix"),
+        pytest.param(SECRET.removesuffix("="), id="missing padding"),
         pytest.param(SECRET + "=", id="too much padding"),
         pytest.param(SECRET.replace("+", "-"), id="url-safe alphabet"),
-        pytest.param(SECRET.replace("xw", "xw "), id="B064 space inside"),
+        pytest.param(SECRET.replace("xw", "xw "), id="space inside"),
         pytest.param(SECRET.replace("xw", "xw\n"), id="newline inside"),
         pytest.param("whsec_ " + SECRET.removeprefix("whsec_"), id="space behind the prefix"),
         pytest.param(SECRET.replace("uu0=", "uu1="), id="left-over bits"),
-        pytest.param(SECRET.replace("xwq", "x!!wq"), id="B064 foreign characters"),
+        pytest.param(SECRET.replace("xwq", "x!!wq"), id="foreign characters"),
         pytest.param(SECRET.upper(), id="upper-case prefix"),
         pytest.param("WHSEC_" + SECRET.removeprefix("whsec_"), id="upper-case prefix alone"),
         pytest.param("whpk_" + SECRET.removeprefix("whsec_"), id="public key's prefix"),
@@ -79,7 +79,7 @@ def test_keys_too_short_or_too_long_are_refused_both_ways(size: int) -> None:
         pytest.param(SECRET.encode(), id="bytes"),
     ],
 )
-def test_other_spellings_are_refused_without_showing_them(text: object) -> None:
+def test_noncanonical_secrets_are_rejected_without_leaking(text: object) -> None:
     with pytest.raises(SecretError) as raised:
         parse_key(text)
     assert "xwq" not in str(raised.value)

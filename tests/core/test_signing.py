@@ -1,4 +1,4 @@
-"""Signatures: the published vectors, foreign libraries, and what must not be signed."""
+"""Signatures, checked against published vectors and third-party libraries."""
 
 import base64
 import json
@@ -71,13 +71,13 @@ def signed_as(vector: dict[str, Any], *keys: SigningKey) -> dict[str, str]:
 
 
 @of_kind("v1")
-def test_published_signatures_are_ours(vector: dict[str, Any]) -> None:
+def test_v1_matches_published_vectors(vector: dict[str, Any]) -> None:
     assert signed_as(vector, key(vector["secret"]))[SIGNATURE] == vector["signature"]
 
 
 @of_kind("v1a")
-def test_published_signatures_of_pairs_are_ours(vector: dict[str, Any]) -> None:
-    """SW-14: both spellings of the private key are taken, one is kept."""
+def test_v1a_matches_published_vectors(vector: dict[str, Any]) -> None:
+    """Both encodings of the private key are accepted and normalized to one."""
     short, long = parse_key(vector["whsk_32"]), parse_key(vector["whsk_64"])
     assert short.text == long.text == vector["whsk_32"]
     assert short.public == vector["whpk"]
@@ -86,12 +86,12 @@ def test_published_signatures_of_pairs_are_ours(vector: dict[str, Any]) -> None:
 
 
 @of_kind("v1a-bad-key")
-def test_published_bad_pairs_are_refused(vector: dict[str, Any]) -> None:
+def test_published_bad_pairs_are_rejected(vector: dict[str, Any]) -> None:
     with pytest.raises(SecretError):
         parse_key(vector["whsk"])
 
 
-def test_a_public_half_of_another_key_is_refused() -> None:
+def test_mismatched_public_key_is_rejected() -> None:
     other = base64.b64decode(Ed25519(bytes([1] * 32)).public.removeprefix("whpk_"))
     with pytest.raises(SecretError, match="does not match the private key"):
         parse_key("whsk_" + base64.b64encode(bytes(32) + other).decode())
@@ -110,7 +110,7 @@ def test_both_pairs_of_a_rotation_sign_newest_first(vector: dict[str, Any]) -> N
 
 
 @of_kind("mixed-rotation")
-def test_an_endpoint_changes_over_to_another_scheme(vector: dict[str, Any]) -> None:
+def test_endpoint_switches_scheme(vector: dict[str, Any]) -> None:
     headers = signed_as(vector, key(vector["whsk_current"], "v1a"), key(vector["secret_previous"]))
     assert headers[SIGNATURE] == vector["header"]
 
@@ -141,8 +141,8 @@ def test_we_sign_like_the_official_library(raw: bytes, text: str, timestamp: int
 
 
 @of_kind("sha256")
-def test_published_hashes_are_ours(vector: dict[str, Any]) -> None:
-    """HM-1: the key is the secret's text. The vectors that have no `whsec_` are keyed with their text too."""
+def test_sha256_matches_published_vectors(vector: dict[str, Any]) -> None:
+    """The HMAC key is the secret's literal string, including for vectors without a `whsec_` prefix."""
     body, text = base64.b64decode(vector["body_b64"]), vector["secret"]
     own = SimpleNamespace(text=text, public=None)
     assert dict(sign_request(Unsigned(EVENT, NOW, body), [SigningKey(("sha256",), own)])) == {  # type: ignore[arg-type]
@@ -150,8 +150,8 @@ def test_published_hashes_are_ours(vector: dict[str, Any]) -> None:
     }
 
 
-def test_the_older_hash_has_a_header_of_its_own() -> None:
-    """HM-2: the form has no list; a third key has no place."""
+def test_previous_sha256_key_uses_separate_header() -> None:
+    """Each of the two headers holds one signature, so a third key is not used."""
     request = Unsigned(EVENT, NOW, BODY, hash_header="X-Signature")
     keys = [key(SECRET, "sha256"), key(OTHER, "sha256"), key("whsec_" + "A" * 32, "sha256")]
     found = dict(sign_request(request, keys))
@@ -203,14 +203,14 @@ def test_the_library_verifies_every_signature(scheme: str) -> None:
             verify(**changes)  # type: ignore[arg-type]
 
 
-def test_both_kinds_may_stand_in_one_header() -> None:
+def test_both_algorithms_can_share_header() -> None:
     keys = [SigningKey((name,), kind(bytes([3] * 32)), name) for name, (kind, _) in ALGORITHMS.items()]
     headers = signed(*keys)
     assert headers["Signature"].count("webhook") == 2
     assert headers["Content-Digest"].count("sha-256") == 1
 
 
-def test_a_scheme_without_its_library_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(__import__("sys").modules, "http_message_signatures", None)
     with pytest.raises(SigningError, match="no_library"):
         signed(key(Ed25519(bytes(32)).text, "rfc9421"))
@@ -220,7 +220,7 @@ def test_a_scheme_without_its_library_says_so(monkeypatch: pytest.MonkeyPatch) -
 
 
 @given(st.binary(min_size=48, max_size=48))
-def test_new_pairs_can_be_read_again_and_verified(random: bytes) -> None:
+def test_generated_key_pairs_parse_and_verify(random: bytes) -> None:
     for kind in (ED25519, ES256):
         made = KEYS[kind].made_from(random)
         assert parse_key(made.text).public == made.public
@@ -228,7 +228,7 @@ def test_new_pairs_can_be_read_again_and_verified(random: bytes) -> None:
         assert set(shown) >= {"kty", "crv", "x", "alg"}
 
 
-def test_es256_signatures_are_plain_whoever_made_them() -> None:
+def test_es256_signatures_are_converted_to_raw_format() -> None:
     made = Es256(bytes([7] * 32))
     public = load_der_public_key(base64.b64decode(made.public))
     assert isinstance(public, ec.EllipticCurvePublicKey)
@@ -241,13 +241,13 @@ def test_es256_signatures_are_plain_whoever_made_them() -> None:
 
 
 @pytest.mark.parametrize("encoding", [Encoding.DER, Encoding.PEM])
-def test_public_keys_of_services_are_read(encoding: Encoding) -> None:
+def test_key_service_public_keys_are_parsed(encoding: Encoding) -> None:
     private = ec.derive_private_key(5, ec.SECP256R1()).public_key()
     given = private.public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo)
     assert public_text(given) == Es256((5).to_bytes(32)).public
 
 
-def test_other_public_keys_are_refused() -> None:
+def test_unsupported_public_keys_are_rejected() -> None:
     other = ec.derive_private_key(5, ec.SECP384R1()).public_key()
     for wrong in (other, b"", b"-----BEGIN NOTHING-----"):
         with pytest.raises(SecretError, match="public key"):
@@ -255,7 +255,7 @@ def test_other_public_keys_are_refused() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 23, 65])
-def test_b065_a_key_of_another_size_never_signs(size: int) -> None:
+def test_wrong_key_size_is_rejected(size: int) -> None:
     with pytest.raises(SecretError):
         Secret(bytes(size))
 
@@ -264,7 +264,7 @@ def test_b065_a_key_of_another_size_never_signs(size: int) -> None:
 
 
 @pytest.mark.parametrize("name", SCHEMES)
-def test_a_scheme_signs_with_its_kind_of_key_and_changes_with_the_body(name: str) -> None:
+def test_signature_uses_scheme_key_type_and_covers_body(name: str) -> None:
     scheme = SCHEMES[name]
     keys = [SigningKey((name,), KEYS[scheme.kind].made_from(bytes([n] * 48)), f"k{n}") for n in (1, 2)]
     requests = [Unsigned(EVENT, NOW, body, url=URL) for body in (BODY, BODY + b" ")]
@@ -281,7 +281,7 @@ def test_a_timestamp_is_an_int(timestamp: Any) -> None:
 
 
 @pytest.mark.parametrize("id", ["", "a.b", ".", "a b", "a\n", "é", "\ud800", "x" * 257])
-def test_ids_that_could_mislead_are_not_signed(id: str) -> None:
+def test_ambiguous_ids_are_rejected(id: str) -> None:
     with pytest.raises(SigningError, match="bad_id"):
         Unsigned(id, NOW, b"")
 
@@ -293,7 +293,7 @@ def test_nothing_is_signed_without_a_key_or_before_1970() -> None:
         Unsigned(EVENT, -1, b"")
 
 
-def test_a_scheme_we_do_not_know_never_signs() -> None:
+def test_unknown_scheme_is_rejected() -> None:
     with pytest.raises(SigningError, match="unknown_scheme"):
         signed(key(SECRET, "v2"))
 

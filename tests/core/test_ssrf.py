@@ -1,4 +1,4 @@
-"""The address guard: the whole corpus, and properties that hold for every spelling."""
+"""SSRF protection, checked against a corpus of URLs and with generated address notations."""
 
 import json
 import pickle
@@ -60,7 +60,7 @@ def look_ups(case):
 
 
 @pytest.mark.parametrize("category", sorted({case["cat"] for case in CASES}))
-def test_verdict_and_rule_of_the_refusal(category):
+def test_corpus_verdicts_and_rules(category):
     for case in [each for each in CASES if each["cat"] == category]:
         verdicts = [verdict(case, answers) for answers in look_ups(case)]
         assert verdicts == case.get("phases", [case["verdict"]]), case["id"]
@@ -71,7 +71,7 @@ def test_verdict_and_rule_of_the_refusal(category):
 
 
 @pytest.mark.parametrize("case", [c for c in CASES if "connects_to" in c], ids=lambda case: case["id"])
-def test_only_these_are_dialled(case):
+def test_only_allowed_addresses_are_returned(case):
     assert decide(case, look_ups(case)[-1]) == case["connects_to"]
 
 
@@ -82,8 +82,8 @@ def is_private(text):
 
 
 @pytest.mark.parametrize("case", [c for c in CASES if c["verdict"] == "refuse"], ids=lambda case: case["id"])
-def test_a_named_internal_host_may_have_private_addresses_and_nothing_else(case):
-    """Whatever else is refused stays so: grammar, ports, own hosts, loopback, link-local, metadata."""
+def test_allowed_host_is_exempt_only_from_private_ranges(case):
+    """Rules for syntax, ports, project hosts, loopback, link-local and metadata addresses still apply."""
     names = (f".{name}" for name in (*RESERVED_NAMES, "com"))
     rules = replace(rules_of(case), allow_hosts=(*names, "localhost", "receiver"))
     answers = look_ups(case)[-1]
@@ -99,20 +99,20 @@ def test_defaults_are_those_of_the_corpus():
     assert {name: list(getattr(DEFAULTS, name)) for name in CORPUS["defaults"]} == CORPUS["defaults"]
 
 
-def test_few_of_many_addresses_are_dialled_and_families_take_turns():
+def test_addresses_are_limited_and_families_alternate():
     v4 = [f"8.8.{n}.8" for n in range(40)]
     v6 = [f"2606:2800::{n + 1:x}" for n in range(40)]
     assert check_addresses(v4 + v6, DEFAULTS) == ["8.8.0.8", "2606:2800::1", "8.8.1.8", "2606:2800::2"]
     assert len(check_addresses(v4, DEFAULTS)) == MAX_DIALLED
 
 
-def test_addresses_are_canonical_and_single():
+def test_addresses_are_canonical_and_deduplicated():
     given_ = ["2606:2800:0:0::0001", "2606:2800::1", "::FFFF:93.184.216.34", PUBLIC]
     assert check_addresses(given_, DEFAULTS) == ["2606:2800::1", PUBLIC]
 
 
 @pytest.mark.parametrize("text", ["", "127.1", "0x7f.1", "2130706433", "hooks.customer.com", "1.2.3.4 "])
-def test_what_is_no_address_is_refused(text):
+def test_invalid_address_is_rejected(text):
     with pytest.raises(Refused):
         check_addresses([text], DEFAULTS)
 
@@ -132,19 +132,19 @@ def test_what_is_no_address_is_refused(text):
         ("https://localhost/", "R6", "ssrf_blocked"),
     ],
 )
-def test_error_code_of_a_refusal(url, rule, code):
+def test_rejection_error_codes(url, rule, code):
     with pytest.raises(Refused) as caught:
         check_url(url, DEFAULTS)
     assert (caught.value.rule, caught.value.code) == (rule, code)
 
 
-def test_international_names_are_told_to_use_punycode():
+def test_international_name_error_suggests_punycode():
     with pytest.raises(Refused, match="punycode"):
         check_url("https://faß.example.com/", DEFAULTS)
     assert check_url("https://xn--fa-hia.de/", DEFAULTS).host == "xn--fa-hia.de"
 
 
-def test_a_refusal_survives_pickling():
+def test_rejection_survives_pickling():
     error = pickle.loads(pickle.dumps(Refused("R6", "no")))
     assert (error.rule, error.message, error.code, str(error)) == ("R6", "no", "ssrf_blocked", "R6: no")
 
@@ -156,7 +156,7 @@ def test_target_is_rebuilt_from_parts():
     assert check_url("https://a.de:8443/x", Rules(ports=(8443,))).url == "https://a.de:8443/x"
 
 
-def test_plain_http_only_where_the_operator_says_so():
+def test_plain_http_requires_opt_in():
     with pytest.raises(Refused, match="R1"):
         check_url("http://hooks.customer.com/", DEFAULTS)
     rules = Rules(schemes=("https", "http"), ports=(443, 80))
@@ -171,7 +171,7 @@ def test_own_hosts(entry):
     check_url("https://notour.com/", rules)
 
 
-def test_a_dotted_own_host_covers_itself_and_a_star_nothing():
+def test_own_host_dot_pattern_matches_domain_and_star_is_ignored():
     rules = Rules(deny_hosts=(".our.com", "*"))
     for host in ("our.com", "a.b.our.com"):
         with pytest.raises(Refused, match="R12"):
@@ -179,7 +179,7 @@ def test_a_dotted_own_host_covers_itself_and_a_star_nothing():
     check_url("https://our.com.de/", rules)
 
 
-def test_grammar_alone_lets_reserved_names_pass():
+def test_syntax_check_accepts_reserved_names():
     assert parse_url("https://receiver/", DEFAULTS).host == "receiver"
     with pytest.raises(Refused, match="R6"):
         check_name("receiver", DEFAULTS)
@@ -190,7 +190,7 @@ def test_grammar_alone_lets_reserved_names_pass():
 class TestOperatorNetworks:
     @pytest.mark.parametrize("text", ["10.0.0.1/8", "nonsense", "10.0.0.0/33"])
     @pytest.mark.parametrize("field", ["allow_networks", "deny_networks", "nat64_prefixes"])
-    def test_a_bad_network_is_an_error_at_once(self, field, text):
+    def test_invalid_network_raises_immediately(self, field, text):
         with pytest.raises(ValueError, match=text.partition("/")[0]):
             Rules(**{field: (text,)})
 
@@ -218,7 +218,7 @@ class TestOperatorNetworks:
         with pytest.raises(Refused):
             check_addresses([address], Rules(allow_networks=("0.0.0.0/0", "::/0")))
 
-    def test_everything_else_may_be_admitted(self):
+    def test_non_metadata_ranges_can_be_allowed(self):
         rules = Rules(allow_networks=("127.0.0.0/8", "::1/128", "fd00::/8"))
         for address in ("127.0.0.1", "::1", "fd00::1"):
             assert check_addresses([address], rules) == [address]
@@ -247,7 +247,7 @@ class TestOperatorNetworks:
             check_addresses(["64:ff9b:1::808:808"], Rules(nat64_prefixes=("64:ff9b:1::/48",)))
 
 
-# Written out again, so that a row lost from the table is noticed.
+# These duplicate the source table so that an accidentally removed range is detected.
 MUST_BE_BLOCKED = (
     "0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.0.0.0/24 "
     "192.0.2.0/24 192.88.99.0/24 192.168.0.0/16 198.18.0.0/15 198.51.100.0/24 203.0.113.0/24 "
@@ -269,7 +269,7 @@ blocked = st.sampled_from(MUST_BE_BLOCKED.split()).map(ip_network).flatmap(
 
 
 def spellings(address):
-    """Every text and every IPv6 form that reaches the same place."""
+    """Return every notation and IPv6 form of the same address."""
     if address.version == 6:
         return [address.compressed, address.exploded, address.exploded.upper(), f"{address}%1"]
     value = int(address)
@@ -320,7 +320,7 @@ def test_every_range_is_needed(monkeypatch, table, rows, row):
 
 
 @pytest.mark.parametrize("name", sorted(RESERVED_NAMES))
-def test_every_reserved_name_is_refused(name):
+def test_every_reserved_name_is_rejected(name):
     for host in (f"x.{name}", name.upper(), f"a.b.{name}"):
         with pytest.raises(Refused, match="R6"):
             check_url(f"https://{host}/", DEFAULTS)
@@ -334,7 +334,7 @@ url_texts = st.one_of(
 
 
 @given(url_texts)
-def test_what_is_accepted_means_the_same_to_every_parser(url):
+def test_url_parsers_agree_on_accepted_urls(url):
     try:
         target = check_url(url, DEFAULTS)
     except Refused:

@@ -1,4 +1,4 @@
-"""Delivery states and error codes: the documented words."""
+"""The public values of delivery states and error codes."""
 
 import json
 import sqlite3
@@ -9,7 +9,7 @@ from webhooks_app.core.states import DEAD, ENDED, ERRORS, State
 PENDING, DELIVERED = State.PENDING, State.DELIVERED
 
 
-def test_the_words_are_the_public_ones() -> None:
+def test_state_values_are_stable() -> None:
     assert [str(state) for state in State] == [
         "pending",
         "delivered",
@@ -23,7 +23,7 @@ def test_the_words_are_the_public_ones() -> None:
     assert all(getattr(states, state.name) is state for state in State)
 
 
-def test_every_state_but_pending_is_an_end_and_all_but_delivered_are_dead() -> None:
+def test_final_and_undelivered_state_sets() -> None:
     assert set(State) - ENDED == {PENDING}
     assert {DELIVERED} == ENDED - DEAD
 

@@ -1,4 +1,4 @@
-"""JSON without traps: Django's forms, and an error that names the path of what cannot travel."""
+"""Strict JSON encoding matches Django's output, and errors include the invalid value's path."""
 
 import copy
 import json
@@ -62,12 +62,12 @@ def nested(levels: int, kind: type = list) -> Any:
     | st.times()
     | st.timedeltas()
 )
-def test_values_have_the_form_of_djangos_encoder(value: object) -> None:
+def test_values_match_django_encoder(value: object) -> None:
     assert encode([value], default=json_form) == json.dumps([value], cls=DjangoJSONEncoder).encode()
 
 
 @pytest.mark.parametrize("value", [timedelta.min, timedelta.max, datetime.max.replace(tzinfo=UTC), time.min])
-def test_extremes_have_the_form_of_djangos_encoder(value: object) -> None:
+def test_extreme_values_match_django_encoder(value: object) -> None:
     assert encode(value, default=json_form) == json.dumps(value, cls=DjangoJSONEncoder).encode()
 
 
@@ -87,36 +87,38 @@ def test_extremes_have_the_form_of_djangos_encoder(value: object) -> None:
         ({"a": "\\u0000", "b": "\\\\u0000"}, b'{"a":"\\\\u0000","b":"\\\\\\\\u0000"}'),
     ],
 )
-def test_what_is_written(value: object, body: bytes) -> None:
+def test_encoded_output(value: object, body: bytes) -> None:
     assert encode(value, default=json_form) == body
 
 
 @pytest.mark.parametrize(
     ("value", "path"),
     [
-        pytest.param({"a": "x\0"}, "/a", id="B049 value"),
-        pytest.param({"a": {"b\0": 1}}, "/a/b\\u0000", id="B049 key"),
-        pytest.param({"a": "\\u0000", "b": "\0"}, "/b", id="B049 after an innocent backslash"),
-        pytest.param({"lines": [{}, {"name": "\ud83d"}]}, "/lines/1/name", id="B051 value"),
-        pytest.param({"\ud83d": 1}, "/\\ud83d", id="B051 key"),
-        pytest.param([float("nan")], "/0", id="B053 nan"),
-        pytest.param({"x": float("-inf")}, "/x", id="B053 infinity"),
+        pytest.param({"a": "x\0"}, "/a", id="NUL in value"),
+        pytest.param({"a": {"b\0": 1}}, "/a/b\\u0000", id="NUL in key"),
+        pytest.param({"a": "\\u0000", "b": "\0"}, "/b", id="NUL after an escaped backslash"),
+        pytest.param({"lines": [{}, {"name": "\ud83d"}]}, "/lines/1/name", id="lone surrogate in value"),
+        pytest.param({"\ud83d": 1}, "/\\ud83d", id="lone surrogate in key"),
+        pytest.param([float("nan")], "/0", id="nan"),
+        pytest.param({"x": float("-inf")}, "/x", id="infinity"),
         pytest.param(
-            {"order": {"lines": [{}, {"price": Decimal("NaN")}]}}, "/order/lines/1/price", id="B053"
+            {"order": {"lines": [{}, {"price": Decimal("NaN")}]}},
+            "/order/lines/1/price",
+            id="nested decimal nan",
         ),
-        pytest.param({"x": Decimal("sNaN")}, "/x", id="B053 signalling"),
-        pytest.param({"x": Decimal("-Infinity")}, "/x", id="B053 decimal infinity"),
-        pytest.param({"n": 10**5000}, "/n", id="B055"),
-        pytest.param({"a": {10**5000: 1}}, "/a/int", id="B055 key"),
-        pytest.param({"at": NAIVE}, "/at", id="B056 naive datetime"),
-        pytest.param({"at": time(1, tzinfo=UTC)}, "/at", id="B056 aware time"),
-        pytest.param({"tags": {"a", "b"}}, "/tags", id="B056 set"),
-        pytest.param([b"bytes"], "/0", id="B056 bytes"),
-        pytest.param({"user": User(username="x")}, "/user", id="B056 model instance"),
-        pytest.param({"f": FieldFile(None, FileField(), "a.txt")}, "/f", id="B056 FieldFile"),
-        pytest.param({"f": ContentFile(b"x")}, "/f", id="B056 file"),
-        pytest.param({"label": gettext_lazy("yes")}, "/label", id="B056 lazy text without a hook"),
-        pytest.param({"q": (n for n in range(3))}, "/q", id="B056 generator"),
+        pytest.param({"x": Decimal("sNaN")}, "/x", id="signalling"),
+        pytest.param({"x": Decimal("-Infinity")}, "/x", id="decimal infinity"),
+        pytest.param({"n": 10**5000}, "/n", id="huge integer"),
+        pytest.param({"a": {10**5000: 1}}, "/a/int", id="huge integer key"),
+        pytest.param({"at": NAIVE}, "/at", id="naive datetime"),
+        pytest.param({"at": time(1, tzinfo=UTC)}, "/at", id="aware time"),
+        pytest.param({"tags": {"a", "b"}}, "/tags", id="set"),
+        pytest.param([b"bytes"], "/0", id="bytes"),
+        pytest.param({"user": User(username="x")}, "/user", id="model instance"),
+        pytest.param({"f": FieldFile(None, FileField(), "a.txt")}, "/f", id="FieldFile"),
+        pytest.param({"f": ContentFile(b"x")}, "/f", id="file"),
+        pytest.param({"label": gettext_lazy("yes")}, "/label", id="lazy text without a hook"),
+        pytest.param({"q": (n for n in range(3))}, "/q", id="generator"),
         pytest.param({"m": UserDict(a=1)}, "/m", id="mapping that is no dict"),
         pytest.param({"t": str}, "/t", id="class"),
         pytest.param({"a": {1.5: 1}}, "/a/float", id="float key"),
@@ -128,7 +130,7 @@ def test_what_is_written(value: object, body: bytes) -> None:
         pytest.param({1}, "", id="the value itself"),
     ],
 )
-def test_what_cannot_travel_is_named(value: object, path: str) -> None:
+def test_error_has_path_of_invalid_value(value: object, path: str) -> None:
     error = refused(value)
     assert (error.path, error.code) == (path, "invalid_payload")
     assert error.message
@@ -136,7 +138,7 @@ def test_what_cannot_travel_is_named(value: object, path: str) -> None:
     str(error).encode()
 
 
-def test_no_message_holds_the_value() -> None:
+def test_errors_omit_value() -> None:
     for value in ("hunter2\0", "hunter2\ud83d", {"hunter2"}, b"hunter2", Decimal("NaN7062")):
         assert "hunter2" not in str(refused([value]))
         assert "7062" not in str(refused([value]))
@@ -151,17 +153,17 @@ def test_no_message_holds_the_value() -> None:
         (time(1, tzinfo=UTC), "time"),
     ],
 )
-def test_values_that_say_nothing_certain_are_refused(value: object, why: str) -> None:
+def test_ambiguous_values_are_rejected(value: object, why: str) -> None:
     error = refused({"at": [value]}, default=json_form)
     assert error.path == "/at/0"
     assert why in error.message
 
 
-def test_the_first_fault_in_document_order_is_named() -> None:
+def test_first_error_in_document_order_is_reported() -> None:
     assert refused({"a": [1, {"b": "\0"}], "c": {1}, "d": float("nan")}).path == "/a/1/b"
 
 
-def test_a_long_key_is_cut_in_the_path() -> None:
+def test_long_key_is_truncated_in_path() -> None:
     assert len(refused({"k" * 100_000: {1}}).path) < 100
 
 
@@ -175,7 +177,7 @@ def test_depth_has_one_limit(kind: type) -> None:
 
 @pytest.mark.parametrize("levels", [5_000, 100_000])
 @pytest.mark.parametrize("kind", [list, dict])
-def test_b060_absurd_depth_is_a_payload_error(levels: int, kind: type) -> None:
+def test_extreme_depth_raises_payload_error(levels: int, kind: type) -> None:
     assert "100 levels" in refused({"x": nested(levels, kind)}).message
 
 
@@ -185,7 +187,7 @@ def test_depth_counts_branches_not_containers() -> None:
     assert refused([*wide, nested(MAX_DEPTH)]).path.startswith("/1000/0/0")
 
 
-def test_cycles_are_refused_and_shared_parts_are_not() -> None:
+def test_cycles_are_rejected_and_shared_parts_are_not() -> None:
     loop: dict[str, Any] = {"a": [1]}
     loop["a"].append(loop)
     assert (refused(loop).path, refused(loop).message) == ("/a/1", "contains itself")
@@ -193,7 +195,7 @@ def test_cycles_are_refused_and_shared_parts_are_not() -> None:
     assert encode([shared, shared]) == encode([copy.copy(shared), copy.copy(shared)])
 
 
-def test_the_hook_writes_what_is_unknown() -> None:
+def test_default_hook_converts_unknown_types() -> None:
     assert encode({"label": gettext_lazy("yes")}, default=json_form) == b'{"label":"yes"}'
     assert refused({"tags": {1}}, default=json_form).path == "/tags"
 
@@ -201,12 +203,12 @@ def test_the_hook_writes_what_is_unknown() -> None:
 @pytest.mark.parametrize(
     "given_back", ["a\0", "\ud83d", float("nan"), 10**5000, [1], {"a": 1}, b"", Decimal(1)], ids=type_name
 )
-def test_what_the_hook_gives_is_held_to_the_same_rules(given_back: Any) -> None:
+def test_default_hook_result_is_validated(given_back: Any) -> None:
     assert refused({"x": {1}}, default=lambda value: given_back).path == "/x"
 
 
 @pytest.mark.parametrize("error", [TypeError("hunter2"), ValueError("hunter2")])
-def test_a_hook_that_fails_refuses_the_value(error: Exception) -> None:
+def test_failing_default_hook_rejects_value(error: Exception) -> None:
     def fail(value: object) -> str:
         raise error
 
@@ -215,7 +217,7 @@ def test_a_hook_that_fails_refuses_the_value(error: Exception) -> None:
     assert "hunter2" not in str(refusal)
 
 
-def test_a_fault_that_is_gone_when_looked_for_is_still_refused() -> None:
+def test_value_is_rejected_even_if_error_cannot_be_located() -> None:
     answers: list[Any] = [float("nan"), "fine"]
     assert refused({"x": {1}}, default=lambda value: answers.pop(0)).path == ""
 
@@ -275,14 +277,14 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return dict(pairs)
 
 
-def test_members_of_one_name_are_refused_wherever_they_are():
+def test_duplicate_keys_are_rejected_at_any_depth():
     assert loads('{"a": {"b": 1}, "c": [{}]}') == {"a": {"b": 1}, "c": [{}]}
     for text, name in (('{"a": 1, "b": 2, "a": 3}', "a"), ('{"x": [{"y": 1, "y": 1}]}', "y")):
         with pytest.raises(PayloadError, match=f"The key {name} appears more than once"):
             loads(text)
 
 
-def test_many_doubled_members_cost_little():
+def test_duplicate_key_is_found_in_large_object():
     body = b"{" + b",".join(b'"k%d":1' % n for n in range(20_000)) + b',"k19999":1}'
     with pytest.raises(PayloadError, match="k19999 appears more than once"):
         loads(body)
@@ -293,14 +295,14 @@ def test_integers_stay_exact():
 
 
 @pytest.mark.parametrize("before", [[0, 1.5, "x", None, True] * 10_000, [[0]] * 4_000, [{}] * 60_000])
-def test_the_search_for_a_fault_ends_early(before: list[Any]) -> None:
-    """Strangers choose how much stands before it: then the fault is told without its place."""
+def test_error_search_is_bounded(before: list[Any]) -> None:
+    """Untrusted input can be large, so an error beyond the search limit is reported without its path."""
     few = len(before) < strict_json.MOST_SEARCHED or not isinstance(before[0], dict)
     fault = refused({"a": before, "b": "\0"})
     assert (fault.path, fault.message) == ("/b" if few else "", "contains the character NUL (U+0000)")
 
 
-def test_an_escaped_backslash_before_u0000_is_innocent() -> None:
+def test_escaped_backslash_before_u0000_is_accepted() -> None:
     for count in range(1, 6):
         assert encode({"a": "\\" * count + "u0000"})
         assert refused({"a": "\\" * count + "\0"}).path == "/a"

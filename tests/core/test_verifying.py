@@ -1,4 +1,4 @@
-"""The receiver's side: published verdicts, and every way of being refused."""
+"""Signature verification, checked against published vectors and invalid requests."""
 
 import base64
 import time
@@ -16,7 +16,7 @@ from webhooks_app.core.verifying import VerificationError, verify
 
 
 @of_kind("verify")
-def test_published_verdicts_are_ours(vector: dict[str, Any]) -> None:
+def test_results_match_published_vectors(vector: dict[str, Any]) -> None:
     """Where libraries differ over white space, the signature itself decides."""
     given = vector["headers"], vector.get("secret") or vector["whpk"]
     body = base64.b64decode(vector["body_b64"])
@@ -42,8 +42,8 @@ def test_message_signatures_are_verified_too(kind: Any) -> None:
             verify(body, headers, public, **options)
 
 
-def test_a_hash_is_taken_only_where_it_is_asked_for() -> None:
-    """It covers no time, so it must not stand in for a signature that does."""
+def test_sha256_requires_opt_in() -> None:
+    """The sha256 scheme has no timestamp, so it must not substitute for a scheme that has one."""
     headers = signed(key(SECRET, "sha256"))
     assert verify(BODY, headers, SECRET, now=NOW, schemes=["sha256"]).scheme == "sha256"
     with pytest.raises(VerificationError) as caught:
@@ -53,7 +53,7 @@ def test_a_hash_is_taken_only_where_it_is_asked_for() -> None:
         verify(BODY + b" ", headers, SECRET, now=NOW, schemes=["sha256"])
 
 
-def test_the_older_secret_is_good_for_a_hash_until_it_ends() -> None:
+def test_previous_secret_verifies_sha256_during_rotation() -> None:
     new = "whsec_" + "QUJD" * 8
     headers = signed(key(new, "sha256"), key(SECRET, "sha256"))
     for secret in (new, SECRET):
@@ -76,21 +76,21 @@ def test_the_older_secret_is_good_for_a_hash_until_it_ends() -> None:
         ({SIGNATURE: "v1,!!!! v1 ,, é"}, "no_match"),
     ],
 )
-def test_b069_each_refusal_has_a_code(changes: dict[str, str], code: str) -> None:
+def test_each_verification_failure_has_code(changes: dict[str, str], code: str) -> None:
     with pytest.raises(VerificationError) as caught:
         verify(BODY, {**signed(), **changes}, SECRET, now=NOW)
     assert caught.value.code == code
 
 
 @pytest.mark.parametrize("keys", ["", [], "v1,whsec_x", "whpk_x", "whsk_" + "A" * 43 + "=", ["whsec_"]])
-def test_what_is_no_key_is_an_error_of_the_receiver(keys: Any) -> None:
-    """Decoded in silence, a wrong key would only say that nothing matches."""
+def test_malformed_key_raises_secret_error(keys: Any) -> None:
+    """Otherwise, a malformed key would be reported as a signature mismatch."""
     with pytest.raises(SecretError):
         verify(BODY, signed(), keys, now=NOW)
 
 
 @given(st.dictionaries(st.sampled_from([ID, TIMESTAMP, SIGNATURE]), st.text()), st.binary())
-def test_whatever_comes_is_refused(changes: dict[str, str], body: bytes) -> None:
+def test_arbitrary_input_is_rejected(changes: dict[str, str], body: bytes) -> None:
     headers = {**signed(), **changes}
     if headers == signed() and body == BODY:
         return

@@ -16,7 +16,7 @@ from tests.e2e.choice import choice
 if choice().broker.startswith("filesystem"):
     file_broker.install()
 
-# Whoever waits in vain for a process asks it where it is; a pool's processes inherit this.
+# A test that times out requests a stack dump from the process. Pool processes inherit this handler.
 faulthandler.register(signal.SIGUSR2)
 
 app = Celery("e2e")
@@ -24,11 +24,11 @@ app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
 app.set_default()
 
-# Celery looks for dead pool processes every 5 s; tests that kill them are in a hurry.
+# Celery checks for dead pool processes every 5 seconds, which is too slow for these tests.
 AsynPool.timers = property(lambda pool: {pool.maintain_pool: 0.5})
 
 
 @signals.import_modules.connect
 def tune(**_: object) -> None:
-    """Once Django is set up: shorten times and set the faults."""
+    """Shorten timeouts and install fault injection after Django is set up."""
     tuning.apply(choice())

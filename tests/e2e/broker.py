@@ -15,7 +15,7 @@ from webhooks_app.pipeline.publisher import TICK
 
 @dataclass(frozen=True, slots=True)
 class Broker:
-    """Where wakes go. `options` are the transport's."""
+    """The broker for wake-up messages. `options` are its transport options."""
 
     url: str
     queue: str = "webhooks"
@@ -50,7 +50,7 @@ def celery_uses(app: Celery, broker: Broker) -> Iterator[None]:
 
 
 class Ticker:
-    """Sends the tick's message again and again, as beat does; a broker that is away only delays it."""
+    """Publishes the periodic task repeatedly, as beat does, and keeps trying during a broker outage."""
 
     def __init__(self, app: Celery, broker: Broker, seconds: float) -> None:
         self._app, self._broker, self._seconds = app, broker, seconds

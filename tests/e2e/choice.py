@@ -1,4 +1,4 @@
-"""What a test chooses for the processes it starts, and how they are told: one variable, E2E, with JSON."""
+"""The configuration that a test passes to its subprocesses as JSON in the E2E environment variable."""
 
 import json
 import os
@@ -10,7 +10,7 @@ VARIABLE = "E2E"
 
 @dataclass(slots=True)
 class Choice:
-    """`constants` maps "module:NAME" to the value that the process uses instead; `faults` see tuning.py."""
+    """`constants` maps "module:NAME" to a replacement value. `faults` is described in tuning.py."""
 
     database: str = "sqlite:///unused.sqlite3"
     broker: str = "memory://"
@@ -23,7 +23,7 @@ class Choice:
     faults: list[dict[str, Any]] = field(default_factory=list)
 
     def environment(self) -> dict[str, str]:
-        """Return the environment of a process that makes this choice."""
+        """Return the environment for a process with this configuration."""
         return {
             **os.environ,
             VARIABLE: json.dumps(asdict(self)),
@@ -33,5 +33,5 @@ class Choice:
 
 
 def choice() -> Choice:
-    """Return what the test that started this process chose."""
+    """Return the configuration that was passed to this process."""
     return Choice(**json.loads(os.environ.get(VARIABLE, "{}")))

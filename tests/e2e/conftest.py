@@ -20,7 +20,7 @@ MakeStage = Callable[..., Stage]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark what is in this folder."""
+    """Mark all tests in this directory."""
     here = Path(__file__).parent
     for item in items:
         if here in item.path.parents:
@@ -56,7 +56,7 @@ def make_stage(
 
 
 def forget_process_state() -> None:
-    """A publisher and a transport belong to the settings they were made with."""
+    """Reset the publisher and the transport, which cache their settings."""
     if publisher._publisher is not None:
         queue = publisher._publisher._queue
         with contextlib.suppress(AttributeError):

@@ -23,7 +23,7 @@ def url_in(server_url: str, name: str) -> str:
 
 @contextlib.contextmanager
 def alias_for(url: str) -> Iterator[None]:
-    """Let the alias `e2e` of this process mean the database at `url`."""
+    """Point this process's `e2e` alias at the database at `url`."""
     settings: dict[str, Any] = connections.settings
     settings[ALIAS] = connections.configure_settings({"default": database(url)})["default"]
     try:
@@ -52,7 +52,7 @@ def fresh_database(server_url: str) -> Iterator[str]:
 
 
 def _make_template(admin: psycopg.Connection, server_url: str) -> None:
-    """Migrate the template unless another process of the run has; who copies it holds the lock too."""
+    """Migrate the template once per run. The same lock is held while the template is copied."""
     admin.execute("SELECT pg_advisory_lock(%s)", [_LOCK])
     if admin.execute("SELECT 1 FROM pg_database WHERE datname = %s", [TEMPLATE]).fetchone():
         return

@@ -4,4 +4,4 @@ from celery.concurrency import solo
 
 
 class TaskPool(solo.TaskPool):
-    """No green threads either; only the name counts."""
+    """Only the module name matters. This pool does not use green threads."""

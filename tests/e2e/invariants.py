@@ -1,4 +1,4 @@
-"""What must hold after every fault, read from the tables and from the receiver's memory."""
+"""Invariants that must hold after any failure, checked against the database and the received requests."""
 
 import threading
 from collections import Counter
@@ -16,7 +16,7 @@ from webhooks_app.core.ids import format_id
 
 @dataclass(slots=True)
 class Report:
-    """What the checks counted. `unrecorded` are requests that a crash fell after."""
+    """Counts from the checks. `unrecorded` requests were sent but not recorded before a crash."""
 
     deliveries: int
     attempts: int
@@ -36,8 +36,8 @@ def rows(sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(cursor.fetchall()) if cursor.description else []
 
 
-# Deliveries whose endpoint's alarm is missing, or rings later than gates and open requests explain. The half
-# second is for rate limits, and for an endpoint where nothing could be taken.
+# Finds deliveries whose endpoint has no next poll time, or a later one than admission checks and requests in
+# flight explain. The half second allows for rate limits and for endpoints where nothing could be leased.
 _LATE_ALARMS = """SELECT w.url, d.id, d.due_at, s.next_at, now() FROM webhooks_app_delivery d
 JOIN webhooks_app_endpointstate s ON s.endpoint_id = d.endpoint_id
 JOIN webhooks_app_endpoint w ON w.id = d.endpoint_id
@@ -48,7 +48,7 @@ WHERE l.endpoint_id = s.endpoint_id AND l.lease_token IS NOT NULL))) LIMIT 5"""
 
 
 class AlarmWatch(threading.Thread):
-    """Looks for late alarms, each time in one snapshot, while its block runs."""
+    """A context manager that repeatedly checks a database snapshot for late poll times."""
 
     def __init__(self) -> None:
         super().__init__(daemon=True)
@@ -79,7 +79,7 @@ def check(
     ends: Collection[str] = ("delivered",),
     rude: Collection[str] = (),
 ) -> Report:
-    """Check that nothing is lost, nothing invented, and every number used once.
+    """Check that no event is lost or spurious, and that each sequence number is used once.
 
     Args:
         posts: everything the receiver saw.
@@ -96,10 +96,9 @@ def check(
 
 
 def check_order(receiver: Receiver, name: str) -> int:
-    """Check that at path `/name` no event was sent before its predecessor in the lane was accepted.
+    """Check that no event reached `/name` before its predecessor was accepted.
 
-    Returns:
-        How many lanes there were.
+    Return the number of ordering groups.
     """
     first: dict[str, float] = {}
     for post in receiver.at(name):

@@ -17,7 +17,7 @@ from tests.e2e.choice import Choice
 
 ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS = 120.0
-# As faulthandler begins each thread's.
+# The start of each thread's stack in faulthandler output.
 STACK = "most recent call first"
 
 _numbers = itertools.count(1)
@@ -82,7 +82,7 @@ class Process:
 
     @property
     def running(self) -> bool:
-        """Whether the main process lives (a frozen one does)."""
+        """Whether the main process exists, even if it is frozen."""
         return self._process is not None and self._process.poll() is None
 
     @property
@@ -91,7 +91,7 @@ class Process:
         return descendants(self.pid)[1:]
 
     def kill(self) -> None:
-        """SIGKILL all of it: the machine is gone."""
+        """Send SIGKILL to all processes, as if the machine had failed."""
         for pid in [*self.children, self.pid]:
             _signal(pid, signal.SIGKILL)
         self.close()
@@ -101,11 +101,11 @@ class Process:
         _signal(self.pid, signal.SIGKILL)
 
     def freeze(self) -> None:
-        """SIGSTOP all of it."""
+        """Send SIGSTOP to all processes."""
         signal_tree(self.pid, signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """SIGCONT all of it."""
+        """Send SIGCONT to all processes."""
         signal_tree(self.pid, signal.SIGCONT)
 
     def terminate(self) -> None:
@@ -113,11 +113,11 @@ class Process:
         _signal(self.pid, signal.SIGTERM)
 
     def terminate_all(self) -> None:
-        """SIGTERM to all of it at once."""
+        """Send SIGTERM to all processes."""
         signal_tree(self.pid, signal.SIGTERM)
 
     def wait(self, seconds: float) -> int:
-        """Wait for the end and return the exit code; ProcessError when it does not come."""
+        """Wait for the process to exit and return its exit code. Raises ProcessError on timeout."""
         if self._process is None:
             return 0
         try:
@@ -149,7 +149,7 @@ class Process:
                     self.start(wait=False)
 
     def close(self) -> None:
-        """End it and everything it started, also what is frozen or lost its parent."""
+        """Stop the process and its descendants, including frozen and orphaned ones."""
         with self._restarting:
             self._closed.set()
             self._end_session()

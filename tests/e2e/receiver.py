@@ -1,4 +1,4 @@
-"""A receiver on loopback that remembers every request and answers by script."""
+"""A receiver on loopback that records requests and sends scripted responses."""
 
 import contextlib
 import socket
@@ -28,7 +28,7 @@ class Post:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What to answer, and when: after `delay` seconds, or when `gate` opens. `drop`: not at all."""
+    """A response that is sent after `delay` seconds or when `gate` opens. `drop` disconnects instead."""
 
     status: int = 200
     delay: float = 0.0
@@ -76,7 +76,7 @@ class Receiver:
         return len(self.at(name))
 
     def answer(self, post: Post) -> Reply | None:
-        """Remember a request, wait as its script says, return the reply; None = hang up."""
+        """Record a request and return its response after the scripted delay. None means disconnect."""
         with self._lock:
             self.posts.append(post)
             self.in_flight[post.path] += 1
@@ -119,7 +119,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.disconnected(self.connection)
 
     def handle(self) -> None:
-        # A sender that was killed hangs up in the middle of anything.
+        # A killed sender can disconnect at any point.
         with contextlib.suppress(OSError, ValueError):
             super().handle()
 
@@ -150,7 +150,7 @@ class _Handler(BaseHTTPRequestHandler):
     do_PUT = do_PATCH = do_POST
 
     def log_message(self, format: str, *args: object) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 class _Server(ThreadingHTTPServer):
@@ -182,4 +182,4 @@ class _Server(ThreadingHTTPServer):
                 connection.shutdown(socket.SHUT_RDWR)
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """A sender that was killed is no error of ours."""
+        """Ignore errors caused by a killed sender."""

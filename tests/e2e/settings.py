@@ -36,7 +36,8 @@ def webhooks(port: int, **changes: Any) -> dict[str, Any]:
         "ALLOW_NETWORKS": ["127.0.0.0/8"],
         "STATIC_HOSTS": {"*.e2e": ["127.0.0.1"]},
         "TESTING": True,
-        # All receivers are one host, which gets thousands at once, and many refuse from the beginning.
+        # All receivers share one host, which gets thousands of requests in a burst, and many fail from the
+        # start.
         "HOST_RATE_LIMIT": None,
         "TENANT_RATE_LIMIT": None,
         "UNPROVEN_RATE_LIMIT": None,

@@ -24,7 +24,7 @@ from webhooks_app.actions.access.actor import operator
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.models import Endpoint
 
-# A claim lasts the total time-out and two seconds, so that one lapses while a test looks on.
+# A lease lasts only two seconds longer than the total timeout, so tests can wait for it to expire.
 SHORT: dict[str, Any] = {
     "webhooks_app.pipeline.lease.claim:MARGIN": 2.0,
     "webhooks_app.pipeline.send:SPARE_SECONDS": 0.5,
@@ -35,7 +35,10 @@ AGENT = "webhooks_app.destinations.https:USER_AGENT"
 
 
 class Stage:
-    """What a test acts on. Emits and acts in pytest's own process, as a web process would."""
+    """The environment of a test.
+
+    It emits events and runs actions in the pytest process, like a web process.
+    """
 
     def __init__(self, folder: Path, app: Celery, broker: Broker, receiver: Receiver, database: str) -> None:
         self.folder, self.broker, self.receiver = folder, broker, receiver
@@ -81,7 +84,7 @@ class Stage:
     def worker(
         self, *, wait: bool = True, name: str = "", faults: Sequence[dict[str, Any]] = (), **options: Any
     ) -> Worker:
-        """Start a worker; `faults` are its own. With a `name` it says so in each request's User-Agent."""
+        """Start a worker with its own injected `faults`. Its `name` appears in each request's User-Agent."""
         self.choice.faults = [{"flag": self.flag(fault), **fault} for fault in faults]
         constants = {**self.choice.constants, **({AGENT: name} if name else {})}
         worker = Worker(self.folder, replace(self.choice, constants=constants), **options)
@@ -100,7 +103,7 @@ class Stage:
         self._stack.callback(process.close)
 
     def flag(self, fault: dict[str, Any]) -> str:
-        """Return where a fault leaves its marks."""
+        """Return the path of an injected fault's marker file."""
         return str(self.folder / f"{fault['at']}-{fault['when']}-{fault['do']}".replace("/", "_"))
 
     def struck(self, fault: dict[str, Any], place: int = 0) -> int | None:
@@ -122,7 +125,7 @@ class Stage:
         return ticker
 
     def send(self, task: str, *args: Any) -> None:
-        """Publish one wake, as the product does."""
+        """Publish one wake-up message."""
         self._app.send_task(task, args, queue=self.broker.queue, ignore_result=True, expires=60)
 
     def pause_until(self, moment: float) -> None:
@@ -152,7 +155,7 @@ class Stage:
         )
 
     def settle(self, seconds: float = PATIENCE) -> None:
-        """Wait until nothing is open; fail with the workers' logs."""
+        """Wait until no work is pending. On timeout, fail with the workers' logs."""
         self.until(lambda: self.open() == 0, "everything has ended", seconds=seconds, every=0.05)
 
     def until(
@@ -163,7 +166,7 @@ class Stage:
             pytest.fail(f"not within {seconds} s: {what}\n{self.logs()}")
 
     def logs(self) -> str:
-        """Return the ends of the workers' logs but for the ticks, and what is open."""
+        """Return the pending work and the end of each worker's log, without periodic task lines."""
         ends = []
         for worker in self.workers:
             lines = [line for line in worker.text().splitlines() if "webhooks_app.tick[" not in line]

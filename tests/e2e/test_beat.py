@@ -1,4 +1,4 @@
-"""Celery beat across the changes of summer time, in a host project that runs on Berlin time (B048)."""
+"""Celery beat across daylight saving transitions in a project that uses Berlin time."""
 
 import re
 import statistics
@@ -12,7 +12,7 @@ from tests.e2e.processes import Beat
 SPEED = 20
 TICK = 5.0
 
-# The hour that Berlin lives twice, and the one that it skips.
+# The repeated hour and the skipped hour in Berlin.
 CHANGES = {"to winter": "2026-10-25 00:57:00", "to summer": "2027-03-28 00:57:00"}
 
 
@@ -22,7 +22,7 @@ def faketime_library():
 
 
 @pytest.mark.parametrize(("change", "enable_utc"), [("to winter", True), ("to summer", False)])
-def test_the_tick_keeps_its_interval(stage, change, enable_utc):
+def test_periodic_task_keeps_interval(stage, change, enable_utc):
     library = faketime_library()
     if library is None:
         pytest.skip("not run, optional: beat in summer time (package faketime)")
@@ -42,7 +42,7 @@ def test_the_tick_keeps_its_interval(stage, change, enable_utc):
     stage.until(lambda: past_the_change(beat), f"half a minute of ticks after it:\n{beat.text()[-1500:]}")
     seen = ticks(beat)
     gaps = [(later - earlier) % 3600 for earlier, later in pairwise(seen)]
-    # A second of ours is twenty of theirs, so a busy machine delays a tick; it must not lose one.
+    # Beat's clock runs twenty times as fast, so machine load can delay a run. No run may be skipped.
     assert statistics.median(gaps) == TICK
     assert max(gaps) < 60, gaps
     assert seen[0] % 3600 > 1800, "the change lies within"

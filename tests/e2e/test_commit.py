@@ -1,4 +1,4 @@
-"""Only what commits is sent, and all of it: also when the process dies before it published a wake (B018)."""
+"""Exactly the committed events are sent, even if the process dies before publishing a wake-up message."""
 
 import subprocess
 import sys
@@ -23,7 +23,7 @@ def lose_an_event():
 
 
 @pytest.mark.chaos
-def test_only_what_commits_is_sent_and_only_once(stage):
+def test_only_committed_events_are_sent_once(stage):
     stage.endpoint()
     stage.worker(concurrency=1)
     stage.tick()
@@ -45,7 +45,7 @@ def test_only_what_commits_is_sent_and_only_once(stage):
 
 
 def test_the_emitting_process_is_killed_right_after_its_commit(stage):
-    """No message was published: a worker finds the events when it looks, and none that had not committed."""
+    """No message is published, so a worker finds the committed events by polling."""
     stage.endpoint()
     stage.worker(concurrency=1)
     script = """

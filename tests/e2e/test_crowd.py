@@ -1,4 +1,4 @@
-"""Many workers at once, and bad neighbours: caps hold over all processes, healthy endpoints stay quick."""
+"""Limits hold across concurrent workers, and failing endpoints do not slow healthy ones."""
 
 import threading
 
@@ -10,8 +10,8 @@ from tests.e2e.stage import QUICK
 from webhooks_app.pipeline.publisher import FAN_OUT
 
 
-def test_two_fan_outs_and_four_deliverers(stage):
-    """Every step runs in several processes at once; nobody sends twice, no cap is exceeded."""
+def test_concurrent_fan_out_and_delivery(stage):
+    """Every stage runs in several processes without duplicate requests or exceeded limits."""
     for name in "abc":
         stage.receiver.on(name, lambda post: Reply(500 if post.attempt == 1 else 200, delay=0.01))
         stage.endpoint(name, max_in_flight=3)
@@ -30,8 +30,8 @@ def test_two_fan_outs_and_four_deliverers(stage):
     assert stage.value("SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()") == 0
 
 
-def test_hanging_neighbours_hold_up_nobody(stage):
-    """Four dead endpoints with much waiting, one after another, then a healthy one (B122)."""
+def test_hanging_endpoints_do_not_block_others(stage):
+    """A healthy endpoint is served after four unresponsive endpoints have built up backlogs."""
     hang, over = {**QUICK, "waits": [60], "total_timeout": 60.0}, threading.Event()
     dead = ("h1", "h2", "h3", "h4")
     for name in dead:
@@ -54,7 +54,7 @@ def test_hanging_neighbours_hold_up_nobody(stage):
 
 @pytest.mark.chaos
 def test_memory_stays_flat(stage):
-    """Eight hundred more deliveries need no more memory than the first four hundred (B162)."""
+    """Eight hundred more deliveries need no more memory than the first four hundred."""
     stage.receiver.on("a", Reply(body=b"x" * 8192))
     stage.endpoint(policy_overrides={**QUICK, "total_timeout": 5.0})
     worker = stage.worker(concurrency=1)

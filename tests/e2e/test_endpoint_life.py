@@ -1,4 +1,4 @@
-"""Endpoints that change, stop or vanish while deliveries wait for them (B013, B022)."""
+"""Endpoints that change, stop or vanish while deliveries wait for them."""
 
 import pytest
 
@@ -17,8 +17,8 @@ def queue_without_sending(stage, count):
     return events
 
 
-def test_disabled_deleted_and_moved_while_twenty_wait(stage):
-    """What was queued before is judged by what the endpoint is now; enabled again, it gets it by replay."""
+def test_endpoints_change_with_pending_deliveries(stage):
+    """Pending deliveries use the endpoint's current state. They can be replayed after it is enabled again."""
     off, gone, moved = (stage.endpoint(name) for name in ("off", "gone", "old"))
     events = queue_without_sending(stage, 20)
     disable(stage.actor, off)
@@ -59,8 +59,8 @@ def test_disabled_between_two_attempts(stage):
 
 
 @pytest.mark.chaos
-def test_vanished_events_end_once_and_hold_up_nobody(stage):
-    """Of five, one lost its row and its body, one only its body."""
+def test_missing_events_fail_once_without_blocking_others(stage):
+    """Of five events, one has lost its row and body, and another only its body."""
     stage.endpoint()
     events = queue_without_sending(stage, 5)
     stage.rows("DELETE FROM webhooks_app_event WHERE public_id = %s", events[0])

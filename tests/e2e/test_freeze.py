@@ -1,4 +1,4 @@
-"""SIGSTOP: a worker that sleeps past its claim records nothing; one that holds locks is cut off."""
+"""A frozen worker records nothing after its lease expires, and is disconnected if it holds locks."""
 
 import signal
 
@@ -13,8 +13,8 @@ SHORT_GUARD = "SET LOCAL idle_in_transaction_session_timeout = '2s'"
 GUARD = "webhooks_app.db.dialect:_GUARD"
 
 
-def test_outcomes_of_a_lapsed_claim_are_refused(stage):
-    """Its requests were answered, but its claims were taken over: it must not record (nor count) them."""
+def test_results_of_expired_lease_are_rejected(stage):
+    """The worker got responses, but must not record or count them after another worker took over."""
     stage.receiver.on("a", Reply(delay=0.4))
     stage.endpoint()
     frozen = stage.worker(concurrency=1)
@@ -27,7 +27,7 @@ def test_outcomes_of_a_lapsed_claim_are_refused(stage):
     before = stage.rows("SELECT id, delivery_id, number FROM webhooks_app_attempt ORDER BY id")
     other.close()
     frozen.thaw()
-    # The sleeper alone serves these, after it tried to record what it had sent before.
+    # Only the resumed worker delivers these, after it has tried to record its earlier attempts.
     later = stage.emit(2)
     stage.settle()
     report = check(stage.receiver.posts, events + later, endpoints=1)
@@ -40,8 +40,8 @@ def test_outcomes_of_a_lapsed_claim_are_refused(stage):
     assert stage.value("SELECT consecutive_failures FROM webhooks_app_endpointstate") == 0
 
 
-def test_a_worker_frozen_inside_a_lease_is_cut_off(stage):
-    """Its locks are freed by the server, and the others deliver; thawed, it goes on with a new connection."""
+def test_worker_frozen_while_leasing_is_disconnected(stage):
+    """The server releases the locks so that other workers can deliver. The worker reconnects on resuming."""
     fault = {"at": "webhooks_app.pipeline.lease.claim:find_candidates", "when": "before", "do": "stop"}
     stage.choice.constants[GUARD] = SHORT_GUARD
     stage.endpoint("a")
@@ -63,7 +63,7 @@ def test_a_worker_frozen_inside_a_lease_is_cut_off(stage):
 
 
 def test_one_locked_endpoint_does_not_stop_the_others(stage):
-    """A person's open transaction on one row, e.g. in psql, holds up that endpoint only (B161)."""
+    """A person's open transaction on one row, e.g. in psql, holds up that endpoint only."""
     stuck = stage.endpoint("stuck")
     stage.endpoint("free")
     stage.worker(concurrency=1)
@@ -80,8 +80,8 @@ def test_one_locked_endpoint_does_not_stop_the_others(stage):
 
 
 @pytest.mark.parametrize("place", [0, pytest.param(1, marks=pytest.mark.chaos)])
-def test_requests_of_a_batch_are_recorded_beside_a_locked_endpoint(stage, place):
-    """The row is locked while requests are open: the other endpoint's outcomes are recorded all the same."""
+def test_batch_is_recorded_despite_locked_endpoint(stage, place):
+    """A row is locked while requests are in flight. The other endpoint's results are still recorded."""
     names = ["first", "second"]
     for name in names:
         stage.receiver.on(name, Reply(delay=0.6))

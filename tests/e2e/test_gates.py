@@ -1,6 +1,6 @@
-"""What the lease holds back, with real workers: breakers, limits, pauses, suspensions, slow endpoints.
+"""Admission checks with real workers: breakers, limits, pauses, suspensions and slow endpoints.
 
-What is held uses no attempt, and leaves by itself once its gate opens.
+Held deliveries use no attempts and are sent automatically when the hold ends.
 """
 
 import threading
@@ -27,7 +27,7 @@ BREAKER = {"failures": 3, "open_seconds": 1, "probe_seconds": 1, "probes": 2, "s
         pytest.param(2, id="half-open by probes"),
     ],
 )
-def test_a_breaker_holds_what_comes_while_the_receiver_is_down(stage, good_probes):
+def test_breaker_holds_deliveries_during_outage(stage, good_probes):
     up = threading.Event()
     stage.receiver.on("a", lambda post: Reply() if up.is_set() else Reply(500, delay=0.2))
     breaker = {**BREAKER, "probes_to_half_open": good_probes}
@@ -63,7 +63,7 @@ def probes(stage):
     return [post for post in list(stage.receiver.posts) if (post.event_id, post.attempt) in found]
 
 
-def test_a_rate_is_kept_by_two_workers_together(stage):
+def test_rate_limit_is_shared_by_two_workers(stage):
     rate, burst = 40, 10
     stage.endpoint(rate_limit={"per_second": rate, "burst": burst})
     stage.crew("one", "two")
@@ -79,7 +79,7 @@ def test_a_rate_is_kept_by_two_workers_together(stage):
     assert len({post.headers["user-agent"] for post in stage.receiver.posts}) == 2
 
 
-def test_paused_and_suspended_ones_send_nothing_and_then_everything(stage):
+def test_paused_and_suspended_endpoints_catch_up_on_resume(stage):
     paused = stage.endpoint("paused", tenant="t")
     stage.endpoint("suspended", tenant="u")
     stage.endpoint("free", tenant="v")
@@ -109,7 +109,7 @@ def last_tick(stage):
 
 
 @pytest.mark.chaos
-def test_a_tenants_one_event_does_not_wait_for_anothers_twenty_thousand(stage):
+def test_tenant_backlog_does_not_delay_other_tenant(stage):
     stage.receiver.on("many", Reply(delay=0.02))
     stage.endpoint("many", tenant="a")
     one = stage.endpoint("one", tenant="b")
@@ -141,7 +141,7 @@ def senders(stage, name, events):
 
 
 def test_two_hundred_failures_at_once_disable_once(make_stage, redis_url):
-    """From two workers, which record in turn what they sent at the same time."""
+    """Two workers send concurrently and record their results one after the other."""
     # Of 135 requests in flight one owner gets over 100.
     stage = make_stage(redis_broker(redis_url), MAX_OPEN_REQUESTS=135, MAX_SENDER_THREADS=135)
     gate = threading.Event()

@@ -1,7 +1,7 @@
-"""SIGKILL of a pool process or of the whole worker, at every step of the path: nothing is lost (B006, B010).
+"""No event is lost if a pool process or a whole worker is killed at any stage of the pipeline.
 
-The kills fall at chosen calls of the product, so that each step is really hit. An event is sent twice only
-where the crash fell between a request and its record.
+Each kill is injected at a specific call. An event is sent twice only if the crash happens after the request
+is sent and before the attempt is recorded.
 """
 
 import os
@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
 
-# What an endpoint may have in flight at first; a record doubles it.
+# An endpoint's initial concurrency limit. Each recorded batch doubles it.
 WINDOW = 4
 
 # Each row: the call, and whether the process dies before or after it.
@@ -38,7 +38,7 @@ def faults_at(steps):
 
 def run_with_faults(stage, faults, **fields):
     stage.endpoint(**fields)
-    # Celery gives up when a child dies while it starts: no fault strikes before it takes messages.
+    # Celery exits if a child dies during startup, so faults are injected only after it consumes messages.
     marks = [Path(f"{stage.flag(fault)}.0") for fault in faults]
     for mark in marks:
         mark.touch()
@@ -54,19 +54,19 @@ def run_with_faults(stage, faults, **fields):
     return check(stage.receiver.posts, events, endpoints=1)
 
 
-def test_child_dies_where_no_request_is_open(stage):
-    # One at a time: with several a record may come while others are open.
+def test_child_dies_with_no_request_in_flight(stage):
+    # Send sequentially, so that no request is in flight while another is recorded.
     assert run_with_faults(stage, faults_at(OUTSIDE_OF_REQUESTS), max_in_flight=1).doubled == 0
 
 
 def test_child_dies_around_a_request(stage):
     faults = faults_at(AROUND_REQUESTS)
-    # Two kills come before the first record, so only the last can hit a window that has grown.
+    # Two kills precede the first recorded batch, so only the last can see an increased concurrency limit.
     assert 1 <= run_with_faults(stage, faults).doubled <= len(faults) * 2 * WINDOW
 
 
 @pytest.mark.chaos
-def test_child_dies_while_the_receiver_thinks(stage):
+def test_child_dies_while_awaiting_response(stage):
     worker = stage.worker(concurrency=1)
     killed = []
 
@@ -115,7 +115,7 @@ def test_worker_dies(stage, orphans):
     assert orphans or report.doubled >= 1
 
 
-def test_a_delivery_that_kills_its_worker_ends_and_spares_its_neighbours(stage):
+def test_delivery_that_crashes_worker_fails_without_affecting_others(stage):
     fault = {
         "at": "webhooks_app.destinations.https:exchange",
         "when": "before",

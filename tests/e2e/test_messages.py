@@ -1,4 +1,4 @@
-"""What lies in the broker: messages that say "there is work", never where, and never a payload (B058)."""
+"""Broker messages only wake workers. They contain no identifiers or payloads."""
 
 import base64
 import json
@@ -15,7 +15,7 @@ def raw_messages(stage):
         return client.lrange(stage.broker.queue, 0, -1)
 
 
-def test_a_message_says_only_that_there_is_work(stage):
+def test_wakeup_message_has_no_payload(stage):
     """Twenty events of 200 kB for an endpoint, and a job."""
     stage.endpoint()
     stage.emit(20, data={"text": "secret " * 28_000})
@@ -29,7 +29,7 @@ def test_a_message_says_only_that_there_is_work(stage):
         assert len(message) < LIMIT
 
 
-def test_wakes_of_a_burst_are_merged(stage):
+def test_wakeups_are_coalesced(stage):
     """A thousand commits need a few messages, not a thousand."""
     for _ in range(1000):
         publisher.wake()

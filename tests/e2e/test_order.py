@@ -1,4 +1,4 @@
-"""Ordered endpoints with real workers: what fails or dies blocks its own lane only, and nothing overtakes."""
+"""With real workers, a failure blocks only its own ordering group, and order is preserved."""
 
 import threading
 
@@ -21,8 +21,8 @@ def status_of(stage, endpoint):
     return Health(ALIAS, fresh, transactions.db_now(ALIAS))
 
 
-def test_a_lane_is_taken_over_when_its_process_is_killed(stage):
-    """SIGKILL in the middle of a chain: the other worker goes on once the claim has lapsed, not before."""
+def test_ordering_group_is_taken_over_after_kill(stage):
+    """After a SIGKILL during a send group, the other worker continues only when the lease has expired."""
     reached, gate = threading.Event(), threading.Event()
 
     def answer(post):
@@ -60,8 +60,8 @@ def test_a_lane_is_taken_over_when_its_process_is_killed(stage):
 
 
 @pytest.mark.chaos
-def test_an_owner_that_fails_holds_up_no_other(stage):
-    """Fifty-five wait behind the failing one, more than a chain has; they follow once it is accepted."""
+def test_failing_owner_does_not_block_others(stage):
+    """Fifty-five events, more than one send group, wait until the failing event is accepted."""
     well = threading.Event()
 
     def answer(post):

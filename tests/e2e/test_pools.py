@@ -1,4 +1,4 @@
-"""Celery's pools: prefork, threads and solo end in an orderly way; gevent and eventlet are refused (B161)."""
+"""The prefork, threads and solo pools shut down gracefully. The gevent and eventlet pools are rejected."""
 
 import os
 import signal
@@ -17,7 +17,7 @@ HANG = {**QUICK, "total_timeout": 5.0}
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", pytest.param("solo", marks=pytest.mark.chaos)])
 def test_deploy_in_the_middle_of_a_batch(stage, pool):
-    """SIGTERM while eight requests hang: all are recorded before the worker leaves (B004, B021)."""
+    """After SIGTERM with eight requests in flight, the worker records all of them before it exits."""
     release = threading.Event()
     for name in ("a", "b"):
         stage.receiver.on(name, Reply(gate=release))
@@ -27,7 +27,7 @@ def test_deploy_in_the_middle_of_a_batch(stage, pool):
     stage.until(lambda: len(stage.receiver.posts) == 8, "eight requests hang")
     worker.terminate()
     stage.until(lambda: worker.said("Warm shutdown"), "the worker knows")
-    # Longer than an idle worker takes to leave: this one must wait for its requests.
+    # An idle worker would have exited by now, but this one must wait for its requests.
     assert not wait_until(lambda: not worker.running, seconds=1.5)
     release.set()
     assert worker.wait(30) == 0
@@ -45,7 +45,7 @@ def test_deploy_in_the_middle_of_a_batch(stage, pool):
 
 @pytest.mark.chaos
 def test_parked_deliveries_survive_a_deploy(stage):
-    """What waits behind max_in_flight 1 uses no attempt, and leaves in order after the restart (B021)."""
+    """Deliveries held by `max_in_flight=1` use no attempts and are sent in order after the restart."""
     stage.receiver.on("a", Reply(delay=0.2))
     stage.endpoint(max_in_flight=1)
     worker = stage.worker(concurrency=1)
@@ -66,7 +66,7 @@ def test_parked_deliveries_survive_a_deploy(stage):
 
 
 def test_every_process_of_a_pool_finds_work_by_itself(stage):
-    """While there is little to do Celery gives each message to the same one, which may be slow, or frozen."""
+    """Under light load, Celery sends every message to the same process, which may be slow or frozen."""
     stage.endpoint()
     worker = stage.worker(concurrency=2)
     for frozen in worker.children:
@@ -78,8 +78,8 @@ def test_every_process_of_a_pool_finds_work_by_itself(stage):
             os.kill(frozen, signal.SIGCONT)
 
 
-def test_green_threads_are_refused(stage):
-    """A pool of green threads ends at once with a sentence that says what to do instead."""
+def test_green_threads_are_rejected(stage):
+    """The worker exits immediately with a message that names an alternative."""
     pool = "tests.e2e.green_pool_like_gevent:TaskPool"
     stage.choice.celery["worker_pool"] = pool
     with pytest.raises(ProcessError, match=r"cannot send webhooks\. Serve the queue webhooks"):

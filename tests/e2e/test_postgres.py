@@ -52,10 +52,10 @@ def test_crash_under_load(make_stage, own_postgres, redis_url):
     emitter.stop()
     stage.settle()
     assert all(worker.running for worker in workers)
-    # A COMMIT that was cut off may have happened: the table decides. What was confirmed must be there.
+    # An interrupted COMMIT may have succeeded, so read the table. Every confirmed event must be in it.
     committed = {row[0] for row in rows("SELECT event_id FROM webhooks_app_outboxentry")}
     assert set(emitter.sure) <= committed
     report = check(stage.receiver.posts, committed, endpoints=2)
-    # Each crash may cut off the record of what two processes had in flight at two endpoints.
+    # Each crash can lose the records of requests that two processes had in flight to two endpoints.
     assert report.doubled <= 2 * 2 * 2 * 100
     assert report.doubled < report.posts / 2

@@ -58,7 +58,7 @@ def test_a_worker_that_dies_in_a_job_loses_nothing(stage):
 
 
 @pytest.mark.chaos
-def test_a_job_waits_for_no_beat(stage):
+def test_job_starts_without_beat(stage):
     row, events = missed(stage)
     stage.worker(concurrency=1)
     stage.until(lambda: fanned_out(stage), "the events are fanned out")

@@ -1,4 +1,4 @@
-"""Redis down, frozen, emptied: the caller notices nothing, and everything arrives afterwards (B011, B019).
+"""Redis down, frozen, emptied: the caller notices nothing, and everything arrives afterwards.
 
 Workers are supervised where Redis dies: Celery 5.7 ends with an AttributeError of kombu's when the broker is
 lost while it holds unacknowledged messages, and relies on being started again.
@@ -11,7 +11,7 @@ from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
 from tests.e2e.stage import QUICK, timed
 
-# What a caller may be held up by a broker that does not answer.
+# The longest time for which an unresponsive broker may block a caller.
 PATIENCE = 0.5
 
 
@@ -48,8 +48,8 @@ def test_stopped_while_emitting(redis_stage, own_redis):
 
 
 @pytest.mark.chaos
-def test_never_there(redis_stage, own_redis):
-    """The first events of a process fall into the outage."""
+def test_redis_is_unavailable_at_startup(redis_stage, own_redis):
+    """The process emits its first events during the outage."""
     own_redis.kill()
     redis_stage.endpoint()
     events, longest = emit_timed(redis_stage, 5)
@@ -61,8 +61,8 @@ def test_never_there(redis_stage, own_redis):
     assert check(redis_stage.receiver.posts, events, endpoints=1).doubled == 0
 
 
-def test_frozen(redis_stage, own_redis):
-    """It accepts connections and answers nothing; thawed, the same worker goes on by itself."""
+def test_redis_is_frozen(redis_stage, own_redis):
+    """Redis accepts connections but does not respond. The same worker continues when Redis resumes."""
     stage = redis_stage
     stage.endpoint()
     worker = stage.worker()
@@ -77,8 +77,8 @@ def test_frozen(redis_stage, own_redis):
     assert check(stage.receiver.posts, events + more, endpoints=1).doubled == 0
 
 
-def test_emptied(redis_stage, own_redis):
-    """FLUSHALL with 30 deliveries waiting for a retry and 5 events queued (B019)."""
+def test_redis_is_flushed(redis_stage, own_redis):
+    """FLUSHALL with 30 deliveries waiting for a retry and 5 events queued."""
     stage = redis_stage
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt == 1 else 200))
     stage.endpoint(policy_overrides={**QUICK, "waits": [2], "jitter": 0.2})
@@ -115,7 +115,7 @@ def test_restarted_empty(redis_stage, own_redis):
 
 @pytest.mark.parametrize("state", ["down", "frozen"])
 def test_a_process_without_threads_is_held_up_once(redis_stage, own_redis, state, monkeypatch):
-    """Under uWSGI without threads the caller publishes itself: at most half a second, then silence."""
+    """Under uWSGI without threads, the caller publishes. It blocks for at most half a second, only once."""
     from webhooks_app.pipeline import publisher
 
     monkeypatch.setattr(publisher, "threads_work", lambda: False)

@@ -1,4 +1,4 @@
-"""`webhooks_run`: the whole path in one process, without Celery and without a broker."""
+"""`webhooks_run` runs the whole pipeline in one process, without Celery or a broker."""
 
 import sys
 
@@ -26,7 +26,7 @@ def run_command(stage):
     return command.start()
 
 
-def test_two_of_them_deliver_everything_once(stage):
+def test_two_processes_deliver_each_event_once(stage):
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt == 1 else 200))
     stage.endpoint()
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""Rows are the schedule: doubled wakes, overdue rows, restarts and slow receivers change nothing about it."""
+"""The schedule is stored in rows, so duplicate messages, restarts and slow receivers do not affect it."""
 
 import statistics
 from itertools import pairwise
@@ -13,8 +13,8 @@ from webhooks_app.pipeline.publisher import DELIVER
 from webhooks_app.worker import inline
 
 
-def test_messages_may_come_many_times(stage):
-    """Every copy of a message is harmless, as a broker that redelivers makes them (B001, B014)."""
+def test_duplicate_messages_are_harmless(stage):
+    """Messages that the broker redelivers do not cause additional attempts."""
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt < 3 else 200, delay=0.05))
     endpoint = stage.endpoint()
     workers = [stage.worker(concurrency=2), stage.worker(concurrency=2)]
@@ -35,8 +35,8 @@ def test_messages_may_come_many_times(stage):
 
 
 @pytest.mark.chaos
-def test_retries_depend_on_no_worker(stage):
-    """Forty wait for their retry; the worker that failed them dies, another one sends them (B004)."""
+def test_retries_survive_worker_death(stage):
+    """A worker dies with forty retries pending, and another worker sends them."""
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt == 1 else 200))
     stage.endpoint(policy_overrides={**QUICK, "waits": [3], "jitter": 0.1})
     worker = stage.worker(concurrency=1)
@@ -51,8 +51,8 @@ def test_retries_depend_on_no_worker(stage):
 
 
 @pytest.mark.chaos
-def test_overdue_deliveries_leave_at_once_oldest_first(stage):
-    """Nobody ran for an hour after they were due (B016)."""
+def test_overdue_deliveries_are_sent_oldest_first(stage):
+    """No worker ran for an hour after the deliveries were due."""
     stage.endpoint(max_in_flight=1)
     events = stage.emit(5)
     inline.fan_out()
@@ -71,8 +71,8 @@ def test_overdue_deliveries_leave_at_once_oldest_first(stage):
     assert [(post.event_id,) for post in stage.receiver.posts] == oldest_first
 
 
-def test_a_look_leaves_alone_what_is_running(stage):
-    """A receiver slower than the tick, more deliveries than places: one request each (B008)."""
+def test_polling_skips_deliveries_in_flight(stage):
+    """Each delivery is sent once, even if responses outlast the sweep interval and all slots are busy."""
     stage.receiver.on("a", Reply(delay=0.9))
     stage.endpoint(max_in_flight=8, policy_overrides={**QUICK, "total_timeout": 3.0})
     stage.worker(concurrency=2)
@@ -84,8 +84,8 @@ def test_a_look_leaves_alone_what_is_running(stage):
     assert stage.receiver.peak["/a"] <= 8
 
 
-def test_one_at_a_time_burns_no_attempt(stage):
-    """max_in_flight 1 and a slow first: the others follow one by one, in order, at once (B042)."""
+def test_waiting_for_slot_does_not_use_attempts(stage):
+    """With `max_in_flight=1`, deliveries wait for a slow first request and then follow in order."""
     stage.receiver.on("a", lambda post: Reply(delay=1.5 if b'"place":0' in post.body else 0.0))
     stage.endpoint(max_in_flight=1, policy_overrides={**QUICK, "total_timeout": 4.0})
     stage.worker(concurrency=2)
@@ -101,7 +101,7 @@ def test_one_at_a_time_burns_no_attempt(stage):
 
 @pytest.mark.chaos
 def test_retries_of_a_burst_are_spread(stage):
-    """Two hundred fail in the same second; their second attempts are due over ±10 % of the wait (B125)."""
+    """Two hundred fail in the same second; their second attempts are due over ±10 % of the wait."""
     stage.receiver.on("a", Reply(500))
     stage.endpoint(policy_overrides={"waits": [60], "total_timeout": 5.0})
     stage.worker(concurrency=1)
@@ -119,7 +119,7 @@ def test_retries_of_a_burst_are_spread(stage):
 
 @pytest.mark.chaos
 def test_a_fan_out_that_fails_in_the_middle_skips_nothing(stage):
-    """The fourth of ten raises twice, beside the others and alone: all go, it a bit later (B040)."""
+    """The fourth of ten events raises twice, in the batch and by itself. All ten are still delivered."""
     fault = {
         "at": "webhooks_app.pipeline.fan_out.batch:plan",
         "when": "before",
@@ -142,7 +142,7 @@ def test_a_fan_out_that_fails_in_the_middle_skips_nothing(stage):
 
 
 def test_receivers_that_close_idle_connections_cost_no_attempt(make_stage, redis_url):
-    """Events come just after the receiver has closed the kept connection (B103)."""
+    """Events come just after the receiver has closed the kept connection."""
     stage = make_stage(redis_broker(redis_url), receiver=Receiver(idle_seconds=0.3))
     stage.endpoint()
     stage.worker(concurrency=1)

@@ -1,4 +1,4 @@
-"""The short form of the chaos suite, a few seconds of it with every `make test`; and what alarms promise."""
+"""A chaos run of a few seconds, which also checks that endpoints are always scheduled on time."""
 
 import pytest
 
@@ -8,12 +8,12 @@ from tests.e2e.broker import Broker
 from tests.e2e.invariants import AlarmWatch
 from webhooks_app.worker import inline
 
-# Whoever waits for a row gets it, and no tick mends what has no alarm: so none may be late at any moment.
+# Lock waits always succeed and no sweep repairs missing poll times, so no poll time may ever be late.
 STRICT = {"webhooks_app.db.dialect:BRIEF_WAIT": "8s", "webhooks_app.worker.tick:SWEPT": 0}
 
 
 @pytest.mark.parametrize("seconds", [6, pytest.param(60, marks=pytest.mark.chaos)])
-def test_everything_breaks_and_no_alarm_is_late(make_stage, own_redis, own_postgres, seconds):
+def test_poll_times_stay_correct_under_random_failures(make_stage, own_redis, own_postgres, seconds):
     stage = make_stage(Broker(own_redis.url), postgres=own_postgres.url)
     stage.choice.constants |= STRICT
     with AlarmWatch() as watch:
@@ -22,7 +22,7 @@ def test_everything_breaks_and_no_alarm_is_late(make_stage, own_redis, own_postg
     assert watch.late == []
 
 
-def test_the_watch_sees_a_late_alarm(stage):
+def test_monitor_detects_late_poll_time(stage):
     stage.endpoint()
     stage.emit()
     inline.fan_out()

@@ -1,4 +1,4 @@
-"""The whole path in real processes: beat, worker, broker, database, receiver."""
+"""The whole pipeline with a real beat, worker, broker, database and receiver."""
 
 import ssl
 

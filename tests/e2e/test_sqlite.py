@@ -1,4 +1,4 @@
-"""SQLite and the demo's filesystem broker: two processes on one machine, without any server (B136)."""
+"""SQLite and the demo's filesystem broker: two processes on one machine, without any server."""
 
 import pytest
 from django.core.management import call_command

@@ -151,7 +151,7 @@ def test_promises_are_kept_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixtu
     event_type("order.paid", schema=Order)
     call_command("webhooks_schemas", "lock", file)
     call_command("webhooks_schemas", "check", file)
-    assert "Nothing that receivers were promised is broken." in capsys.readouterr().out
+    assert "No breaking changes found." in capsys.readouterr().out
     event_types._types.clear()
     event_type("order.paid", schema=Model)
     with pytest.raises(CommandError, match="total was removed"):
@@ -159,9 +159,9 @@ def test_promises_are_kept_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixtu
     event_types._types.clear()
     event_type("order.paid", schema=Model, version=2)
     call_command("webhooks_schemas", "check", file)
-    assert "Keep them with: webhooks_schemas lock" in capsys.readouterr().out
+    assert "Update it with: webhooks_schemas lock" in capsys.readouterr().out
     event_types._types.clear()
-    with pytest.raises(CommandError, match="paid is gone"):
+    with pytest.raises(CommandError, match="paid was removed"):
         call_command("webhooks_schemas", "check", file)
 
 

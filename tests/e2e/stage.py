@@ -26,7 +26,7 @@ from webhooks_app.models import Endpoint
 
 # A lease lasts only two seconds longer than the total timeout, so tests can wait for it to expire.
 SHORT: dict[str, Any] = {
-    "webhooks_app.pipeline.lease.claim:MARGIN": 2.0,
+    "webhooks_app.pipeline.lease.claim:LEASE_MARGIN": 2.0,
     "webhooks_app.pipeline.send:SPARE_SECONDS": 0.5,
 }
 QUICK: dict[str, Any] = {"waits": [1] * 12, "jitter": 0.0, "connect_timeout": 0.5, "total_timeout": 1.0}

@@ -33,7 +33,7 @@ def test_results_of_expired_lease_are_rejected(stage):
     report = check(stage.receiver.posts, events + later, endpoints=1)
     after = stage.rows("SELECT id, delivery_id, number FROM webhooks_app_attempt ORDER BY id")
     assert set(before) < set(after)
-    assert not frozen.said("was refused"), "only the unique numbers stopped it, not the fence"
+    assert not frozen.said("Could not record a batch"), "only the unique numbers stopped it, not the fence"
     assert len(after) == 6
     assert report.doubled == 4
     assert {post.attempt for post in stage.receiver.posts} == {1}

@@ -18,12 +18,12 @@ WINDOW = 4
 
 # Each row: the call, and whether the process dies before or after it.
 OUTSIDE_OF_REQUESTS = [
-    ("webhooks_app.worker.polling:look", "after"),
+    ("webhooks_app.worker.polling:poll_database", "after"),
     ("webhooks_app.pipeline.fan_out.batch:mark_dispatched", "before"),
     ("webhooks_app.worker.loop:fan_out_batch", "after"),
-    ("webhooks_app.pipeline.lease.claim:_mark", "after"),
+    ("webhooks_app.pipeline.lease.claim:_mark_claimed", "after"),
     ("webhooks_app.worker.loop:claim_deliveries", "after"),
-    ("webhooks_app.pipeline.announce:recorded", "before"),
+    ("webhooks_app.pipeline.announce:report_recorded", "before"),
 ]
 AROUND_REQUESTS = [
     ("webhooks_app.destinations.https:exchange", "before"),

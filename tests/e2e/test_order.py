@@ -31,7 +31,7 @@ def test_ordering_group_is_taken_over_after_kill(stage):
         reached.set()
         return Reply(gate=gate)
 
-    stage.choice.constants["webhooks_app.pipeline.lease.claim:MARGIN"] = 1.0
+    stage.choice.constants["webhooks_app.pipeline.lease.claim:LEASE_MARGIN"] = 1.0
     stage.receiver.on("a", answer)
     endpoint = stage.endpoint(ordering="fifo", policy_overrides={**QUICK, "total_timeout": 2.0})
     events = stage.emit_many(60)

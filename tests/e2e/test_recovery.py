@@ -11,8 +11,8 @@ from webhooks_app.actions.jobs.recover import recover
 
 HASTE = {
     "webhooks_app.actions.jobs.recover:BATCH": 10,
-    "webhooks_app.worker.jobs:PATIENCE": 1.0,
-    "webhooks_app.worker.jobs:CLAIM": 1.0,
+    "webhooks_app.worker.jobs:LOCK_SECONDS": 1.0,
+    "webhooks_app.worker.jobs:CLAIM_SECONDS": 1.0,
     "webhooks_app.beat:JOBS_SECONDS": 0.3,
     "webhooks_app.beat:TICK_SECONDS": 0.3,
 }

@@ -16,21 +16,26 @@ RESULTS = Path(__file__).with_name("results")
 
 
 def arguments(given: Sequence[str]) -> argparse.Namespace:
-    """Read the command line."""
-    parser = argparse.ArgumentParser(prog="python -m bench", description="Measurements, one JSON line each.")
-    parser.add_argument("--quick", action="store_true", help="smaller numbers, under a minute")
+    """Parse the command-line arguments."""
+    parser = argparse.ArgumentParser(
+        prog="python -m bench", description="Run benchmarks and print JSON lines."
+    )
+    parser.add_argument("--quick", action="store_true", help="use smaller workloads (under a minute)")
     parser.add_argument("--only", action="append", metavar="NAME", help=f"one of: {', '.join(ROWS)}")
-    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="run each measurement N times")
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="run each benchmark N times")
     parser.add_argument("--profile", action="store_true", help="sample the worker with py-spy, if installed")
     options = parser.parse_args(given)
     for name in options.only or ():
         if name not in ROWS:
-            parser.error(f"no measurement is called {name}; there are: {', '.join(ROWS)}")
+            parser.error(f"unknown benchmark {name}; choose from: {', '.join(ROWS)}")
     return options
 
 
 def main(given: Sequence[str]) -> int:
-    """Run the measurements; a missed target is shown, not an error: the machine may be busy."""
+    """Run the benchmarks.
+
+    A missed target is reported but is not an error, because the machine may be busy.
+    """
     options = arguments(given)
     names = options.only or [name for name, row in ROWS.items() if not options.quick or row.in_quick]
     if absent([*PACKAGES, *(package for name in names for package in ROWS[name].packages)]):
@@ -41,7 +46,7 @@ def main(given: Sequence[str]) -> int:
         for name in [name for name in names for _ in range(options.repeat)]:
             try:
                 missed += measure(name, run)
-            except Exception:  # the others may still be measured
+            except Exception:  # Continue with the other benchmarks.
                 traceback.print_exc()
                 failed.append(name)
     for text in missed:
@@ -52,7 +57,7 @@ def main(given: Sequence[str]) -> int:
 
 
 def measure(name: str, run: Run) -> list[str]:
-    """Run one measurement, print and keep its results; return the targets it missed."""
+    """Run one benchmark, print and save its results, and return the targets it missed."""
     missed, started = [], time.monotonic()
     for result in load(name)(run):
         result.figures["took_s"] = round(time.monotonic() - started, 1)

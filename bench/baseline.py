@@ -1,8 +1,8 @@
-"""The bare loop: sign, POST, read the answer, with libcurl and nothing else.
+"""The baseline: a loop that signs, sends a POST request and reads the response, using only libcurl.
 
-`python -m bench.baseline URL COUNT [new]` prints the CPU microseconds of one round; `new`: each on a
-connection of its own. `measured` runs two of them at once, because the product works in two processes and a
-busy neighbour slows both alike.
+`python -m bench.baseline URL COUNT [new]` prints the CPU microseconds per request. With `new`, each request
+opens a new connection. `measured` runs two loops concurrently to match the worker's two processes, so that
+CPU contention affects the baseline and the worker equally.
 """
 
 import json
@@ -21,7 +21,7 @@ WARM_UP = 200
 
 
 def loop(url: str, count: int, *, new: bool = False) -> float:
-    """Return the CPU microseconds of one request, of `count` after a warm-up."""
+    """Send `count` requests after a warm-up, and return the CPU microseconds per request."""
     one = _request(url, new=new)
     for _ in range(WARM_UP):
         one()
@@ -55,18 +55,18 @@ def _request(url: str, *, new: bool) -> Callable[[], None]:
         curl.setopt(pycurl.POSTFIELDS, body)
         curl.perform()
         if curl.getinfo(pycurl.RESPONSE_CODE) != 200:
-            raise RuntimeError("the receiver is out of order")
+            raise RuntimeError("The receiver returned an unexpected response.")
 
     return one
 
 
 def measured(url: str, count: int, *, new: bool = False, processes: int = 2) -> int:
-    """Return the mean of several loops in processes of their own, run at the same time."""
+    """Run several loops concurrently in separate processes, and return their mean."""
     command = [sys.executable, "-m", "bench.baseline", url, str(count), *(["new"] if new else [])]
     loops = [subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT) for _ in range(processes)]
     outputs = [each.communicate()[0] for each in loops]
     if any(each.returncode for each in loops):
-        raise RuntimeError("the bare loop failed; what it said is above")
+        raise RuntimeError("The baseline loop failed. See its output above.")
     return round(mean(float(output) for output in outputs))
 
 

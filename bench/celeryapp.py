@@ -1,4 +1,4 @@
-"""The Celery app of the worker under measurement, as a host project has one."""
+"""The Celery app of the benchmark worker, set up as in a typical project."""
 
 import hmac
 import os
@@ -21,7 +21,7 @@ _session = requests.Session()
 
 @app.task(name="bench.simple", ignore_result=True)  # type: ignore[untyped-decorator]
 def simple(url: str, key: int) -> None:
-    """Load an order, sign it, post it, note that: what a project writes before it takes a package."""
+    """Load, sign and send an order, and record the result. This is a typical hand-written webhook task."""
     from bench.models import Order
 
     order = Order.objects.get(pk=key)
@@ -33,6 +33,6 @@ def simple(url: str, key: int) -> None:
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
 def tell(**_: Any) -> None:
-    """Make the file that says the worker listens."""
+    """Create the file that signals that the worker is ready."""
     if path := os.environ.get("BENCH_READY"):
         Path(path).touch()

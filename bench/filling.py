@@ -1,4 +1,4 @@
-"""Endpoints and committed events, made quickly but like the product makes them."""
+"""Bulk creation of realistic endpoints and committed events."""
 
 import os
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ CHUNK = 1_000
 
 
 def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]:
-    """Register an endpoint for each (tenant, URL), with these values of its fields; return their keys."""
+    """Register an endpoint with these field values for each (tenant, URL), and return the primary keys."""
     now = timezone.now()
     fields = {"events": ["*"], "created_at": now, "updated_at": now, **values}
     endpoints = [
@@ -38,9 +38,10 @@ def _secret(endpoint: Endpoint) -> EndpointSecret:
 
 
 def commit_events(tenants: Sequence[str], *, owners: int = 0) -> None:
-    """Emit an event for each tenant named, in one transaction, or workers would begin before the clock does.
+    """Emit one event for each listed tenant.
 
-    Nobody is woken: whoever measures does that. The events belong to so many `owners` in turn; 0: to none.
+    A single transaction keeps workers from starting before the timer does. The caller sends the wake-up
+    message. Events are assigned round-robin to `owners` sequence owners, or have no owner if it is 0.
     """
     publisher.install(PollQueue())
     try:

@@ -1,10 +1,10 @@
-"""The business row that `emit` is compared with."""
+"""An application model. The cost of inserting it is the baseline for `emit()`."""
 
 from django.db import models
 
 
 class Order(models.Model):
-    """A plain row of ordinary width."""
+    """A row of typical size."""
 
     name = models.CharField(max_length=100)
     number = models.IntegerField(default=0)

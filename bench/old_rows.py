@@ -1,4 +1,4 @@
-"""A database that has seen many deliveries: events, outbox, deliveries, attempts, all ended."""
+"""Generates delivery history: events, outbox entries, finished deliveries and attempts."""
 
 from datetime import timedelta
 from typing import Any
@@ -32,7 +32,7 @@ SELECT endpoint_id, e.id, %(state)s, 0, 1, 0, 0, 0, row_number() OVER (), e.occu
 FROM webhooks_app_event e CROSS JOIN unnest(%(endpoints)s::bigint[]) AS endpoint_id
 ORDER BY e.id, endpoint_id"""
 
-# Keys rise with time, like those of real attempts.
+# Primary keys increase with time, as they do for real attempts.
 _ATTEMPTS = """INSERT INTO webhooks_app_attempt
 (id, delivery_id, endpoint_id, event_id, event_type, number, trigger, status, error, detail, http_status,
  duration_ms, url, target_ip, body_sha256, signature, reply_headers, reply_body, created_at)
@@ -51,12 +51,12 @@ def fill(
     state: str = "delivered",
     attempts: bool = True,
 ) -> None:
-    """Write ended deliveries of `tenant`, evenly to its endpoints.
+    """Insert finished deliveries for `tenant`, distributed evenly across its endpoints.
 
     Args:
-        days: how old the oldest and the newest event are.
-        state: how they ended; `delivered`, or dead.
-        attempts: whether each has one attempt in evidence.
+        days: The ages of the oldest and the newest event.
+        state: The final state: `delivered` or a dead state.
+        attempts: Whether to record one attempt for each delivery.
     """
     values: dict[str, Any] = {
         "body": sample.body("evt_old").decode(),

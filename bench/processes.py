@@ -1,4 +1,4 @@
-"""The processes of a measurement that run this checkout: the receiver and the worker."""
+"""The receiver and worker processes of a benchmark."""
 
 import http.client
 import json
@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 class OwnProcess(Server):
-    """A process of this checkout, under our own account and with our environment."""
+    """A process that runs code from this checkout with the current user and environment."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,7 +28,7 @@ class OwnProcess(Server):
 
 
 class Receiver(OwnProcess):
-    """The receiving process, and the questions one can ask it."""
+    """The receiver process, with methods to query its statistics."""
 
     name = "receiver"
 
@@ -38,7 +38,7 @@ class Receiver(OwnProcess):
         self.ca = self.folder / "ca.pem"
         authority = trustme.CA()
         authority.cert_pem.write_to_path(self.ca)
-        # A wildcard below a top-level name, such as *.bench, is matched by nobody.
+        # TLS clients reject a wildcard directly below a top-level domain, such as *.bench.
         pair = authority.issue_cert("receiver.bench", "*.receiver.bench")
         self._files = [self.folder / "certificate.pem", self.folder / "key.pem"]
         pair.cert_chain_pems[0].write_to_path(self._files[0])
@@ -52,7 +52,7 @@ class Receiver(OwnProcess):
         return ask(self.port, b"GET /-/count HTTP/1.1\r\n\r\n").startswith(b"HTTP/1.1 200")
 
     def endpoint(self, group: str, *, wait_ms: int = 0, host: str = "receiver", tls: bool = False) -> str:
-        """Return an endpoint's URL; its answers come after `wait_ms`, its figures are kept under `group`."""
+        """Return an endpoint URL that responds after `wait_ms` and counts its requests under `group`."""
         scheme, port = ("https", self.tls_port) if tls else ("http", self.port)
         return f"{scheme}://{host}.bench:{port}/{group}/{wait_ms}/"
 
@@ -61,11 +61,11 @@ class Receiver(OwnProcess):
         return int(self._ask("count"))
 
     def stats(self, group: str) -> dict[str, Any]:
-        """Return the figures of a group."""
+        """Return the statistics of a group."""
         return dict(self._ask("stats").get(group, {"count": 0, "timed": 0}))
 
     def reset(self) -> None:
-        """Forget what has arrived."""
+        """Reset the statistics."""
         self._ask("reset")
 
     def _ask(self, question: str) -> Any:
@@ -78,10 +78,10 @@ class Receiver(OwnProcess):
 
 
 class Worker(OwnProcess):
-    """A Celery worker with two prefork processes on the one queue, as the compose file starts it."""
+    """A Celery worker with two prefork processes and one queue, as in the Compose file."""
 
     name = "worker"
-    stop_seconds = 0.1  # nobody waits for requests that hang; the database is thrown away
+    stop_seconds = 0.1  # Do not wait for hanging requests. The database is discarded anyway.
 
     def __init__(self, database_url: str, *, processes: int) -> None:
         super().__init__()
@@ -102,9 +102,9 @@ class Worker(OwnProcess):
 
     @property
     def children(self) -> list[int]:
-        """The processes that do the work."""
+        """The worker's pool processes."""
         return [pid for pid in descendants(self.pid) if pid != self.pid]
 
     def are_warm(self) -> bool:
-        """Whether every child has sent something: its sender threads are there."""
+        """Return whether every pool process has started its sender threads, which it does on first use."""
         return all(usage.threads(pid) > 2 for pid in self.children)

@@ -1,8 +1,8 @@
-"""Samples the worker's processes with py-spy while something is measured, and prints where the time went.
+"""Profiles the worker's processes with py-spy during a benchmark.
 
-py-spy is no dependency: `pip install py-spy` in the environment. It counts the function that holds the
-interpreter lock, so system calls are not in it; the CPU of each kind of thread is printed beside that. The
-figures of a profiled run are not comparable: sampling costs CPU of its own.
+Install py-spy separately with `pip install py-spy`. It samples only the function that holds the GIL, which
+excludes system calls, so the CPU time of each kind of thread is printed too. Sampling uses CPU, so do not
+compare a profiled run with other runs.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ _LINE = re.compile(r":[0-9]+\)")
 
 @contextlib.contextmanager
 def sampled(pids: Sequence[int]) -> Iterator[None]:
-    """Sample the processes for the length of the block, then print what was found to stderr."""
+    """Sample the processes while the block runs, then print the profile to stderr."""
     if not PROGRAM.exists():
         print("--profile needs py-spy: pip install py-spy", file=sys.stderr)
         yield
@@ -76,7 +76,7 @@ def _print_stacks(lines: Iterable[str]) -> None:
         total += times
         own[frames[-1]] += times
         within.update(dict.fromkeys(frames, times))
-    for title, counter in (("own", own), ("with callees", within)):
+    for title, counter in (("self", own), ("with callees", within)):
         print(f"-- {title}, % of {total} samples", file=sys.stderr)
         for frame, samples in counter.most_common(SHOWN):
             print(f"{100 * samples / max(1, total):6.1f}  {frame}", file=sys.stderr)

@@ -1,11 +1,12 @@
-"""The receiver, a process of its own: `python -m bench.receiver PORT TLS_PORT CERTIFICATE KEY`.
+"""The benchmark receiver: `python -m bench.receiver PORT TLS_PORT CERTIFICATE KEY`.
 
-    POST /{group}/{milliseconds}/{anything}   answers 200 after that time; counted under the group
-    GET  /-/count                             requests received so far
-    GET  /-/stats                             figures of each group
-    GET  /-/reset                             forget everything
+    POST /{group}/{milliseconds}/{anything}   Respond with 200 after the delay. Counted under the group.
+    GET  /-/count                             Return the number of requests received.
+    GET  /-/stats                             Return the statistics of each group.
+    GET  /-/reset                             Reset the statistics.
 
-A body with `"t":<monotonic seconds>` gives a latency; all processes of a machine share that clock.
+If a body contains `"t":<monotonic seconds>`, the receiver records its latency. All processes on a machine
+share the monotonic clock.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ _OK = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\n
 
 @dataclass(slots=True)
 class Group:
-    """What arrived under one first path segment. Latencies in seconds, `last_at` monotonic."""
+    """Statistics for one group of requests. Latencies are in seconds, and `last_at` is a monotonic time."""
 
     count: int = 0
     open: int = 0
@@ -33,7 +34,7 @@ class Group:
     latencies: list[float] = field(default_factory=list)
 
     def stats(self) -> dict[str, Any]:
-        """Return the figures; latencies in milliseconds."""
+        """Return the statistics, with latencies in milliseconds."""
         ordered = sorted(self.latencies)
         figures = {f"p{share}_ms": round(percentile(ordered, share) * 1000, 1) for share in (50, 95, 99, 100)}
         counts = {"count": self.count, "timed": len(ordered), "open": self.open, "peak": self.peak}
@@ -49,7 +50,7 @@ def percentile(ordered: list[float], share: float) -> float:
 
 
 class Book:
-    """Everything received."""
+    """The statistics of all groups."""
 
     def __init__(self) -> None:
         self.groups: dict[str, Group] = {}
@@ -68,7 +69,7 @@ class Book:
         return group
 
     def answer(self, question: str) -> object:
-        """Answer a request about the book itself."""
+        """Respond to a control request under `/-/`."""
         if question == "reset":
             self.groups = {}
         if question == "count":
@@ -77,7 +78,7 @@ class Book:
 
 
 class Connection(asyncio.Protocol):
-    """One kept connection; just enough HTTP/1.1 for requests with a Content-Length."""
+    """A keep-alive connection with a minimal HTTP/1.1 parser that relies on Content-Length."""
 
     def __init__(self, book: Book) -> None:
         self._book = book
@@ -123,7 +124,7 @@ class Connection(asyncio.Protocol):
 
 
 async def serve(port: int, tls_port: int, certificate: str, key: str) -> None:
-    """Serve both ports for ever."""
+    """Serve both ports until the process is stopped."""
     book, loop = Book(), asyncio.get_running_loop()
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate, key)

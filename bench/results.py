@@ -1,4 +1,4 @@
-"""A measurement's result: figures, targets, one line of JSON."""
+"""Benchmark results, their targets and their JSON output."""
 
 import json
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A bound for one figure."""
+    """A lower or upper bound for one metric."""
 
     figure: str
     bound: float
@@ -17,7 +17,7 @@ class Target:
         return f"{self.figure} {'>=' if self.at_least else '<='} {self.bound:g}"
 
     def is_reached(self, figures: dict[str, Any]) -> bool:
-        """Whether the figure is there and keeps the bound."""
+        """Return whether the metric is present and within the bound."""
         value = figures.get(self.figure)
         if value is None:
             return False
@@ -25,18 +25,18 @@ class Target:
 
 
 def at_least(figure: str, bound: float) -> Target:
-    """The figure may not be smaller."""
+    """Return a target with an inclusive lower bound."""
     return Target(figure, bound, True)
 
 
 def at_most(figure: str, bound: float) -> Target:
-    """The figure may not be larger."""
+    """Return a target with an inclusive upper bound."""
     return Target(figure, bound, False)
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one measurement found."""
+    """The metrics and targets of one benchmark."""
 
     name: str
     figures: dict[str, Any]

@@ -1,4 +1,4 @@
-"""The event that every measurement sends: an envelope of about 800 bytes."""
+"""The sample event for all benchmarks. Its envelope is about 800 bytes."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -15,7 +15,7 @@ def data(**extra: Any) -> dict[str, Any]:
 
 
 def body(event_id: str) -> bytes:
-    """Return the envelope that the product makes of `data()`."""
+    """Return the envelope that `emit()` builds for `data()`."""
     parts = envelope.build_parts(
         id=event_id,
         type=TYPE,

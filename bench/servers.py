@@ -1,4 +1,4 @@
-"""The servers that all measurements of a run share."""
+"""The servers that all benchmarks in a run share."""
 
 import contextlib
 import os
@@ -14,23 +14,23 @@ TEMPLATE = "bench_template"
 
 @dataclass(frozen=True, slots=True)
 class Servers:
-    """What runs for the whole run."""
+    """The servers that stay up for the whole run."""
 
     postgres: Postgres
     redis: Redis
     receiver: Receiver
 
     def copy_database(self, template: str, name: str) -> str:
-        """Make a database like another one and return its URL; nobody may be connected to `template`."""
+        """Copy the database `template`, which must have no open connections, and return the copy's URL."""
         self._admin(f"CREATE DATABASE {name} TEMPLATE {template} STRATEGY file_copy")
         return self.postgres.url_of(name)
 
     def drop_database(self, name: str) -> None:
-        """Remove a database, whoever is connected."""
+        """Drop a database, even if it has open connections."""
         self._admin(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
 
     def checkpoint(self) -> None:
-        """Write everything out now, so that earlier work does not disturb what comes."""
+        """Flush pending writes so that they do not affect the next benchmark."""
         self._admin("CHECKPOINT")
 
     def _admin(self, statement: str) -> None:
@@ -39,7 +39,7 @@ class Servers:
 
 @contextlib.contextmanager
 def started() -> Iterator[Servers]:
-    """Start the servers, set Django up and make the empty database that measurements copy."""
+    """Start the servers, set up Django and create the empty template database."""
     postgres = Postgres(settings={"shared_buffers": "512MB", "max_wal_size": "4GB"})
     with postgres, Redis() as redis, Receiver() as receiver:
         servers = Servers(postgres, redis, receiver)

@@ -1,7 +1,7 @@
-"""Django settings of the worker under measurement and of the process that measures it.
+"""Django settings for the benchmark runner and its worker.
 
-`bench.servers` sets the variables: BENCH_DATABASE_URL, BENCH_BROKER_URL, BENCH_PORTS (the receiver's, comma
-separated) and BENCH_CA (the file that certifies its https port).
+`bench.servers` sets BENCH_DATABASE_URL, BENCH_BROKER_URL, BENCH_PORTS (the receiver's ports, separated by
+commas) and BENCH_CA (the CA certificate file for its HTTPS port).
 """
 
 import base64
@@ -70,13 +70,13 @@ WEBHOOKS = {
     "TOPIC_SOURCES": os.environ.get("BENCH_TOPICS", "").split(),
     "MAX_ENDPOINTS": 1_000_000,
     "ACTOR_RESOLVER": "bench.urls.actor_of",
-    # Asked as often as by default, and never reached.
+    # This limit is checked as often as the default one, but is never reached.
     "HOST_RATE_LIMIT": {"per_second": 100_000, "burst": 1_000},
     "TENANT_RATE_LIMIT": {"per_second": 100_000, "burst": 1_000},
-    # Counted, as everywhere, but never full.
+    # Usage is still counted, but never reaches the limit.
     "API_RATE_LIMITS": {"key": 1_000_000, "tenant": 1_000_000, "partner": 1_000_000, "operation": 1_000_000},
-    # Room for thousands of requests that hang, which get no more than a part.
+    # Allow thousands of hanging requests, even though they can use only a share of the slots.
     "MAX_OPEN_REQUESTS": int(os.environ.get("BENCH_OPEN", "4096")),
-    # BENCH_TRANSPORT=requests measures the other one.
+    # Set BENCH_TRANSPORT=requests to measure the requests transport.
     "TRANSPORT": os.environ.get("BENCH_TRANSPORT", "auto"),
 }

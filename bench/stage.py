@@ -1,4 +1,4 @@
-"""One isolated measurement: a database, an empty broker and a warmed-up worker of its own."""
+"""An isolated benchmark environment with its own database, an empty broker and a warmed-up worker."""
 
 import contextlib
 import itertools
@@ -23,13 +23,13 @@ _numbers = itertools.count(1)
 
 
 class BenchError(RuntimeError):
-    """A measurement that cannot be finished; the message holds what the worker said last."""
+    """A benchmark could not finish. If the worker stalled, the message includes the end of its log."""
 
 
 class Stage:
-    """Use as a context manager: inside, the database is there and `connection` leads to it.
+    """A context manager that creates a database and points Django's `connection` at it.
 
-    Fill it, `start_worker()`, commit what is to be measured, `measure(...)`.
+    Populate the database, call `start_worker()`, commit the events to measure, then call `measure()`.
     """
 
     def __init__(self, servers: Servers, *, template: str = TEMPLATE, profile: bool = False) -> None:
@@ -64,7 +64,7 @@ class Stage:
     def worker(self) -> Worker:
         """The worker under measurement."""
         if self._worker is None:
-            raise BenchError("start_worker() comes first")
+            raise BenchError("Call start_worker() first.")
         return self._worker
 
     def start_worker(self, *, processes: int = 2) -> None:
@@ -83,12 +83,12 @@ class Stage:
         self.receiver.reset()
 
     def keep_as(self, name: str) -> None:
-        """Keep what was filled in as a template for other stages."""
+        """Save the populated database as a template for other stages."""
         connection.close()
         self.servers.copy_database(self._name, name)
 
     def ring(self) -> None:
-        """Wake the fan-out, as the commit of an event does."""
+        """Publish a wake-up message, as committing an event does."""
         publisher.wake()
 
     def messages(self) -> int:
@@ -99,7 +99,7 @@ class Stage:
             return int(broker.default_channel._size("webhooks"))
 
     def meter(self) -> Meter:
-        """Return a meter of all processes, started now."""
+        """Start and return a CPU meter for all processes."""
         pids = {
             "product": self.worker.pid,
             "postgres": self.servers.postgres.pid,
@@ -113,9 +113,9 @@ class Stage:
         return profile.sampled(self.worker.children) if self._profile else contextlib.nullcontext()
 
     def measure(self, deliveries: int, *, arrived: Callable[[], int] | None = None) -> dict[str, Any]:
-        """Wake the worker for what is committed; return the figures once all of it is recorded.
+        """Wake the worker, wait until all deliveries are recorded, and return the metrics.
 
-        `arrived` counts what does not go to the run's receiver.
+        Pass `arrived` to count deliveries to a destination other than the shared receiver.
         """
         count = arrived or self.receiver.count
         before = count()
@@ -129,10 +129,12 @@ class Stage:
         return {**figures, "posts": posts, "ticks_needed": self.ticks}
 
     def wait(self, done: Callable[[], bool], *, progress: Callable[[], int] | None = None) -> None:
-        """Wait until `done()`. Where nothing moves for 5 s a tick is sent, and counted in `ticks`.
+        """Wait until `done()` is true.
+
+        After 5 seconds without progress, send a tick and count it in `ticks`.
 
         Raises:
-            BenchError: nothing has moved for 40 s, or the worker died.
+            BenchError: There was no progress for 40 seconds, or the worker died.
         """
         moved_at = ticked_at = time.monotonic()
         last = -1
@@ -145,31 +147,31 @@ class Stage:
                 self.ticks, ticked_at = self.ticks + 1, now
                 send_tick()
             if now - moved_at > GIVE_UP or not self.worker.running:
-                raise BenchError(f"no progress at {last}; the worker says:\n{self.worker.tail(40)}")
+                raise BenchError(f"Progress stalled at {last}. Worker log:\n{self.worker.tail(40)}")
             time.sleep(POLL)
 
     def _is_idle(self) -> bool:
-        # Order matters: what leaves the outbox is a delivery from then on.
+        # Check the outbox first, because fan-out can turn an entry into a delivery between the queries.
         if OutboxEntry.objects.filter(dispatched_at=None, set_aside_at=None).exists():
             return False
         return not Delivery.objects.filter(state="pending").exists()
 
 
 def use_database(name: str) -> None:
-    """Let Django's connection lead to another database of the same server."""
+    """Point Django's connection at another database on the same server."""
     connection.close()
     connection.settings_dict["NAME"] = name
 
 
 def send_tick() -> None:
-    """Do what Celery beat does every 5 s."""
+    """Publish the tick task, as Celery beat does every 5 seconds."""
     from celery import current_app
 
     current_app.send_task(publisher.TICK, queue="webhooks")
 
 
 def per_delivery(meter: Meter, deliveries: int, seconds: float) -> dict[str, Any]:
-    """Return rate and CPU figures of a span of `seconds`."""
+    """Return the throughput and CPU metrics for a period of `seconds`."""
     used = meter.used()
     others = used.pop("others")
     left = max(0.01, (os.cpu_count() or 1) * seconds - others)
@@ -182,6 +184,6 @@ def per_delivery(meter: Meter, deliveries: int, seconds: float) -> dict[str, Any
         "redis_cpu_us_per_delivery": round(used["redis"] / deliveries * 1e6),
         "receiver_cpu_us_per_delivery": round(used["receiver"] / deliveries * 1e6),
         "other_cores": round(others / seconds, 2),
-        # Near 1: there was no more CPU to have. Clearly below: the product waited for something else.
+        # A value near 1 means that the run was CPU-bound. A much lower value indicates another bottleneck.
         "share_of_free_cpu": round(sum(used.values()) / left, 2),
     }

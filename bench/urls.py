@@ -1,4 +1,4 @@
-"""The API at the root, the admin, and the portal, which the user `customer` has for one tenant."""
+"""URLs for the API, the admin and the portal. The user `customer` can access one tenant's portal."""
 
 from django.contrib import admin
 from django.http import HttpRequest
@@ -10,7 +10,7 @@ CUSTOMER = "customer"
 
 
 def actor_of(request: HttpRequest) -> Actor | None:
-    """Return the customer; all others are known by their sessions and keys."""
+    """Identify the `customer` user. Other callers use the default session and API key authentication."""
     is_customer = getattr(request, "user", None) is not None and request.user.get_username() == CUSTOMER
     return (
         Actor("user", CUSTOMER, "tenant", "tenant", permissions={"webhooks:manage"}) if is_customer else None

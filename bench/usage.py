@@ -1,4 +1,4 @@
-"""What processes use, from /proc: CPU seconds, resident memory, threads."""
+"""Reads the CPU time, resident memory and thread count of processes from /proc."""
 
 import contextlib
 import os
@@ -12,12 +12,12 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the CPU seconds of a process and all below it, those that ended included."""
+    """Return the CPU seconds of a process and its descendants, including those that have exited."""
     return sum(cpu_of(Path(f"/proc/{each}/stat")) for each in descendants(pid))
 
 
 def machine_seconds() -> float:
-    """Return the CPU seconds that all processors were busy since the machine started."""
+    """Return the total busy CPU seconds of all processors since boot."""
     values = [int(value) for value in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
     idle, waiting = values[3], values[4]
     return (sum(values) - idle - waiting) / _TICKS
@@ -34,10 +34,10 @@ def threads(pid: int) -> int:
 
 
 def cpu_of(stat: Path) -> float:
-    """Return the CPU seconds that a `stat` file of a process or thread tells; 0 when it is gone."""
+    """Return the CPU seconds from a process's or thread's `stat` file, or 0 if it no longer exists."""
     with contextlib.suppress(OSError):
         fields = stat.read_text().rpartition(")")[2].split()
-        # User and system time, own and of children that were waited for (proc(5), fields 14 to 17).
+        # User and system time of the process and its reaped children (proc(5), fields 14 to 17).
         return sum(int(value) for value in fields[11:15]) / _TICKS
     return 0.0
 
@@ -51,7 +51,7 @@ class Meter:
         self._machine = machine_seconds()
 
     def used(self) -> dict[str, float]:
-        """Return the CPU seconds of each tree, and under `others` those of everything else."""
+        """Return the CPU seconds of each process tree. The key `others` covers all other processes."""
         now = self._read()
         used = {name: now[name] - self._begun[name] for name in now}
         used["others"] = max(0.0, machine_seconds() - self._machine - sum(used.values()))

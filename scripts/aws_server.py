@@ -1,4 +1,4 @@
-"""An imitation of AWS (moto), which takes any login and keeps everything in memory."""
+"""A mock AWS server (moto) that accepts any credentials and stores everything in memory."""
 
 import importlib.util
 import sys
@@ -8,7 +8,7 @@ from scripts.processes import Server, ServerError, ask
 
 
 class Aws(Server):
-    """All services of AWS on one free loopback port. Takes 2 s to start."""
+    """All AWS services on one free loopback port. Takes about 2 seconds to start."""
 
     name = "aws"
 
@@ -16,14 +16,14 @@ class Aws(Server):
         if importlib.util.find_spec("moto") is None:
             raise ServerError("moto is not installed")
         super().__init__()
-        self.account = None  # others may not get to this interpreter
+        self.account = None  # Other users may be unable to run this interpreter.
         self.url = f"http://127.0.0.1:{self.port}"
 
     def command(self) -> Sequence[str]:
         return [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(self.port)]
 
     def environment(self) -> Mapping[str, str]:
-        # Else the first part of the host's name would be taken for a bucket.
+        # Otherwise, moto treats the first label of the hostname as a bucket name.
         return {"S3_IGNORE_SUBDOMAIN_BUCKETNAME": "true"}
 
     def ready(self) -> bool:

@@ -1,4 +1,4 @@
-"""Ends a server when the process that started it is gone: `guard.py PID FOLDER`, watching stdin."""
+"""Stops a server when the process that started it exits: `guard.py PID FOLDER`."""
 
 import contextlib
 import os
@@ -14,7 +14,7 @@ from scripts.processes import signal_tree
 
 
 def main(pid: int, folder: Path) -> None:
-    """Wait for the end of stdin; "done" means that the server was stopped in an orderly way."""
+    """Wait for stdin to close, then clean up. The input "done" means that the server already stopped."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     if os.read(0, 16) == b"done":

@@ -1,6 +1,6 @@
-"""The program of `kafka_server`: librdkafka's mock cluster, and a port where it is told what to do.
+"""Runs librdkafka's mock cluster with a control port, for `kafka_server`.
 
-Each connection there brings one line, a command and its arguments, and gets one back.
+Each control connection sends one line with a command and its arguments, and receives one line in response.
 """
 
 import ctypes
@@ -14,7 +14,7 @@ _ERROR = ctypes.c_int
 
 
 def library() -> ctypes.CDLL:
-    """Return the librdkafka of confluent-kafka, whose wheel brings it along."""
+    """Load the librdkafka library that is bundled in the confluent-kafka wheel."""
     found = [each for each in files("confluent-kafka") or () if each.name.startswith("librdkafka")]
     mock = ctypes.CDLL(str(found[0].locate()))
     for name in ("rd_kafka_conf_new", "rd_kafka_new", "rd_kafka_mock_cluster_new"):
@@ -24,7 +24,7 @@ def library() -> ctypes.CDLL:
 
 
 class MockCluster:
-    """Brokers on ports that the system chooses; they are numbered from 1."""
+    """Mock brokers, numbered from 1, on ports assigned by the operating system."""
 
     def __init__(self, brokers: int) -> None:
         self._mock, fault = library(), ctypes.create_string_buffer(512)
@@ -41,15 +41,15 @@ class MockCluster:
         return " ".join(self._ports)
 
     def topic(self, name: str, partitions: str) -> None:
-        """Make a topic."""
+        """Create a topic."""
         self._mock.rd_kafka_mock_topic_create(self._cluster, name.encode(), int(partitions), 1)
 
     def fault(self, name: str, code: str) -> None:
-        """Answer every question about a topic with an error; 0: no more."""
+        """Return an error for every metadata request about a topic. Error code 0 clears the error."""
         self._mock.rd_kafka_mock_topic_set_error(self._cluster, name.encode(), int(code))
 
     def errors(self, api: str, *codes: str) -> None:
-        """Answer the next requests of a kind with these errors; 0: as usual."""
+        """Return these errors for the next requests of one type. Error code 0 means a normal response."""
         array = (_ERROR * len(codes))(*map(int, codes))
         count = ctypes.c_size_t(len(codes))
         self._mock.rd_kafka_mock_push_request_errors_array(
@@ -57,7 +57,7 @@ class MockCluster:
         )
 
     def advertise(self, broker: str, host: str, port: str) -> None:
-        """Tell clients another address of a broker."""
+        """Change the address that a broker advertises to clients."""
         self._mock.rd_kafka_mock_broker_set_host_port(self._cluster, int(broker), host.encode(), int(port))
 
 

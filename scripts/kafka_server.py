@@ -1,4 +1,4 @@
-"""Private brokers of Kafka's protocol: librdkafka's mock cluster, with errors on demand, and Tansu."""
+"""Private Kafka-compatible brokers: librdkafka's mock cluster, which can inject errors, and Tansu."""
 
 import importlib.util
 import shutil
@@ -17,19 +17,19 @@ class OptionalServerError(ServerError):
 
 
 class Kafka(Server):
-    """Brokers on loopback ports, which are others after each start. They keep events in memory.
+    """In-memory brokers on loopback ports. The ports change on every start.
 
     Args:
-        brokers: how many; `port` is that of the first.
+        brokers: The number of brokers. `port` is the port of the first one.
     """
 
     name = "kafka"
 
     def __init__(self, *, brokers: int = 1) -> None:
         if importlib.util.find_spec("confluent_kafka") is None:
-            raise ServerError("Kafka's mock is not installed (Python package confluent-kafka)")
+            raise ServerError("The Kafka mock is not installed (Python package confluent-kafka)")
         super().__init__()
-        self.account = None  # a program of the checkout, which other accounts may be unable to read
+        self.account = None  # Other users may be unable to read the checkout.
         self.brokers = brokers
         self.ports: list[int] = []
         self._commands = self.port
@@ -44,17 +44,17 @@ class Kafka(Server):
         return bool(self.ports)
 
     def tell(self, command: str, *arguments: object) -> None:
-        """Give the cluster a command; see `kafka_mock.MockCluster`."""
+        """Send a command to the cluster. See `kafka_mock.MockCluster`."""
         line = " ".join(map(str, (command, *arguments)))
         if ask(self._commands, f"{line}\n".encode()) != b"done\n":
-            raise ServerError(f"{self.name} does not take {line}:\n{self.tail()}")
+            raise ServerError(f"{self.name} rejected the command {line}:\n{self.tail()}")
 
 
 class Tansu(Server):
     """Tansu on a free loopback port. It keeps events in memory."""
 
     name = "tansu"
-    # ApiVersions, version 0, without a client's name.
+    # An ApiVersions request, version 0, without a client ID.
     GREETING = struct.pack(">ihhih", 10, 18, 0, 1, -1)
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Tansu(Server):
                 "tests against Tansu (opt in with: .venv/bin/pip install --group tansu)"
             )
         super().__init__()
-        # A copy, for the server's account may be unable to read the checkout.
+        # Copy the binary, because the server's user may be unable to read the checkout.
         self.program = Path(shutil.copy(Path(package.origin).with_name("bin") / "tansu", self.folder))
         self.program.chmod(0o755)
 
@@ -80,7 +80,7 @@ class Tansu(Server):
         return bool(ask(self.port, self.GREETING))
 
     def make(self, topic: str) -> None:
-        """Make a topic of one partition."""
+        """Create a topic with one partition."""
         from confluent_kafka.admin import AdminClient
         from confluent_kafka.cimpl import NewTopic
 

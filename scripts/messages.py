@@ -1,7 +1,7 @@
-"""The portal's texts in other languages: `python -m scripts.messages`; with --check nothing is written.
+"""Updates the portal's translations: `python -m scripts.messages [--check]`.
 
-Finds every text in code and templates, brings the catalogues up to date with them, and compiles these. Ends
-with 1 when a text lacks its translation. It needs none of gettext's programs.
+The script extracts messages from code and templates, then updates and compiles the catalogs. With `--check`,
+it writes nothing. It exits with status 1 if a translation is missing. The gettext tools are not required.
 """
 
 import ast
@@ -19,19 +19,19 @@ from django.templatetags.i18n import BlockTranslateNode, TranslateNode
 
 APP = Path(__file__).resolve().parent.parent / "webhooks_app"
 LANGUAGES = ("ar", "de", "tr")
-# Of Arabic: none, one, two, few, many, others.
+# Arabic has six plural forms: zero, one, two, few, many and other.
 PLURALS = {
     "ar": "nplurals=6; plural=n==0 ? 0 : n==1 ? 1 : n==2 ? 2 : "
     "n%100>=3 && n%100<=10 ? 3 : n%100>=11 ? 4 : 5;",
     "de": "nplurals=2; plural=(n != 1);",
     "tr": "nplurals=2; plural=(n > 1);",
 }
-# Functions whose first argument is a text, and the one whose second is.
+# Translation functions take the message as their first argument, except one that takes it second.
 MARKS = {"_", "say", "gettext", "gettext_lazy"}
 
 
 class Message(NamedTuple):
-    """A text as catalogues have it."""
+    """A translatable message as it appears in a catalog."""
 
     text: str
     plural: str = ""
@@ -39,7 +39,7 @@ class Message(NamedTuple):
 
 
 def of_code(source: str) -> Iterator[Message]:
-    """Yield the texts of a module."""
+    """Yield the translatable messages in a Python module."""
     for node in ast.walk(ast.parse(source)):
         if not (isinstance(node, ast.Call) and isinstance(node.func, ast.Name)):
             continue
@@ -51,7 +51,7 @@ def of_code(source: str) -> Iterator[Message]:
 
 
 def of_template(source: str) -> Iterator[Message]:
-    """Yield the texts of a template, as Django will look them up."""
+    """Yield the translatable messages in a template, in the form that Django looks up."""
     engine = Engine(
         libraries={
             "i18n": "django.templatetags.i18n",
@@ -61,7 +61,7 @@ def of_template(source: str) -> Iterator[Message]:
     )
     nodes: Any = engine.from_string(source).nodelist
     for node in nodes.get_nodes_by_type(TranslateNode):
-        # As Django's templates look them up: a sign of per cent is doubled.
+        # Django templates double each percent sign before the lookup.
         yield Message(str(node.filter_expression.var.literal).replace("%", "%%"))
     for node in nodes.get_nodes_by_type(BlockTranslateNode):
         plural = node.render_token_list(node.plural)[0] if node.plural else ""
@@ -69,7 +69,7 @@ def of_template(source: str) -> Iterator[Message]:
 
 
 def messages() -> dict[Message, list[str]]:
-    """Return every text with the files that have it."""
+    """Return every message with the files that contain it."""
     found: dict[Message, list[str]] = {}
     for path in sorted(APP.rglob("*")):
         read = {".py": of_code, ".html": of_template}.get(path.suffix)
@@ -83,7 +83,7 @@ def messages() -> dict[Message, list[str]]:
 
 
 def brought_up_to_date(old: polib.POFile, language: str) -> polib.POFile:
-    """Return a catalogue of today's texts with the translations that there are."""
+    """Return a catalog of the current messages with their existing translations."""
     known = {(each.msgid, each.msgctxt): each for each in old}
     new = polib.POFile(wrapwidth=100)
     new.metadata = {
@@ -109,7 +109,7 @@ def brought_up_to_date(old: polib.POFile, language: str) -> polib.POFile:
 
 
 def faults(catalogue: polib.POFile) -> Iterator[str]:
-    """Yield the texts without a translation, and those whose parts are not the same in it."""
+    """Yield an error for each missing translation or mismatched placeholder."""
     for entry in catalogue:
         said = list(entry.msgstr_plural.values()) or [entry.msgstr]
         if not all(said):
@@ -117,18 +117,18 @@ def faults(catalogue: polib.POFile) -> Iterator[str]:
         elif unknown := {part for text in said for part in parts(text)} - parts(
             entry.msgid + entry.msgid_plural
         ):
-            yield f"{', '.join(sorted(unknown))} is not in: {entry.msgid}"
+            yield f"unknown placeholder {', '.join(sorted(unknown))} in the translation of: {entry.msgid}"
 
 
 def parts(text: str) -> set[str]:
-    """Return the names that a text has in place of values: `{name}`, in templates `%(name)s`."""
+    """Return a message's placeholder names: `{name}` in code, or `%(name)s` in templates."""
     if "%(" in text:
         return {each.partition(")")[0] for each in text.split("%(")[1:]}
     return {name for _, name, _, _ in Formatter().parse(text) if name}
 
 
 def main() -> int:
-    """Bring every catalogue up to date, or only look whether it is."""
+    """Update every catalog, or only verify them with `--check`."""
     is_check, told = "--check" in sys.argv, 0
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
     django.setup()

@@ -8,7 +8,7 @@ from scripts.processes import Server, ServerError, ask
 
 
 def find_program() -> str | None:
-    """Return the path of the server program, which Debian keeps where only root looks."""
+    """Return the path of the server. Debian installs it outside an ordinary user's PATH."""
     return shutil.which("nats-server", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
 
 
@@ -16,7 +16,7 @@ class Nats(Server):
     """NATS with JetStream on a free loopback port. Its streams survive a restart.
 
     Args:
-        configuration: more lines of its configuration, such as users.
+        configuration: Additional configuration lines, for example to define users.
     """
 
     name = "nats"

@@ -1,4 +1,4 @@
-"""A private PostgreSQL."""
+"""A private PostgreSQL server."""
 
 import shutil
 import signal
@@ -9,12 +9,12 @@ from scripts.processes import Server, ServerError
 
 USER = "webhooks"
 UNSAFE = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
-# No statistics that change while a test looks at plans.
+# Disable autovacuum so that statistics do not change while a test inspects query plans.
 STILL = {"autovacuum": "off"}
 
 
 def find_bin() -> Path | None:
-    """Return the folder of the newest PostgreSQL programs; Debian keeps them off the PATH."""
+    """Return the directory of the newest PostgreSQL binaries, which Debian installs outside the PATH."""
     folders = [path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
     if folders:
         return max(folders, key=lambda folder: float(folder.parent.name))
@@ -23,15 +23,15 @@ def find_bin() -> Path | None:
 
 
 class Postgres(Server):
-    """PostgreSQL on a free loopback port, without a password, database and role `webhooks`.
+    """PostgreSQL on a free loopback port. The database and role are named `webhooks`, with no password.
 
     Args:
-        durable: keep fsync and autovacuum on (default). Off is for tests that never kill the server.
-        settings: further server settings, e.g. {"max_connections": "50"}.
+        durable: Keep fsync and autovacuum on (the default). Disable only if the server is never killed.
+        settings: Additional server settings, such as {"max_connections": "50"}.
     """
 
     name = "postgres"
-    stop_signal = signal.SIGINT  # "fast shutdown": open sessions are ended
+    stop_signal = signal.SIGINT  # Fast shutdown, which terminates open sessions.
 
     def __init__(self, *, durable: bool = True, settings: Mapping[str, str] | None = None) -> None:
         found = find_bin()
@@ -71,7 +71,7 @@ class Postgres(Server):
         return [str(self.bin / "postgres"), "-D", str(self.data), *settings]
 
     def ready(self) -> bool:
-        """Whether queries are answered; makes the database the first time."""
+        """Return whether the server accepts queries. Create the database on the first start."""
         process = self.spawn([str(self.bin / "pg_isready"), "-q", *self._where()])
         if process.wait():
             return False
@@ -81,7 +81,7 @@ class Postgres(Server):
         return True
 
     def create_database(self, name: str) -> str:
-        """Make an empty database and return its URL."""
+        """Create an empty database and return its URL."""
         self.run([str(self.bin / "createdb"), *self._where(), "-U", USER, name])
         return self.url_of(name)
 

@@ -1,4 +1,4 @@
-"""A server process of our own: private folder, private port, and surely gone afterwards."""
+"""Runs a server process with a private directory and port, and guarantees its cleanup."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Self
 
 GUARD = Path(__file__).with_name("guard.py")
-# Below the kernel's range for outgoing connections, so that a restart finds its port still free.
+# These ports are below the kernel's ephemeral range, so a restarted server finds its port still free.
 PORTS = range(20_000, 32_000)
 
 
@@ -25,7 +25,7 @@ class ServerError(RuntimeError):
 
 
 def free_port() -> int:
-    """Return a loopback port nobody listens on."""
+    """Return an unused loopback port."""
     for port in random.SystemRandom().sample(PORTS, 200):
         with contextlib.closing(socket.socket()) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -42,11 +42,11 @@ def account() -> pwd.struct_passwd | None:
     for name in ("postgres", "nobody"):
         with contextlib.suppress(KeyError):
             return pwd.getpwnam(name)
-    raise ServerError("root needs an account named postgres or nobody to run servers under")
+    raise ServerError("Starting servers as root requires a user named 'postgres' or 'nobody'.")
 
 
 def descendants(pid: int) -> list[int]:
-    """Return `pid` and every process below it; PostgreSQL's backends leave the process group."""
+    """Return `pid` and its descendants. A process group would miss PostgreSQL's backends."""
     children: dict[int, list[int]] = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):
@@ -59,14 +59,14 @@ def descendants(pid: int) -> list[int]:
 
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
-    """Send a signal to a process and everything below it, parents first."""
+    """Send a signal to a process and its descendants, parents first."""
     for each in descendants(pid):
         with contextlib.suppress(ProcessLookupError):
             os.kill(each, number)
 
 
 def wait_until(check: Callable[[], bool], *, seconds: float, every: float = 0.02) -> bool:
-    """Poll until `check` is true; return False when `seconds` went by first."""
+    """Poll until `check()` is true. Return False after a timeout of `seconds`."""
     deadline = time.monotonic() + seconds
     while not check():
         if time.monotonic() >= deadline:
@@ -76,11 +76,11 @@ def wait_until(check: Callable[[], bool], *, seconds: float, every: float = 0.02
 
 
 class Server:
-    """One private server. Use as a context manager, or `start()` and `close()`.
+    """A private server. Use it as a context manager, or call `start()` and `close()`.
 
-    `stop`, `kill` and `start` keep the folder and the port: a server comes back where it was.
-    `close` also removes the folder. When this process dies, even by SIGKILL, a guard process
-    ends the server and removes the folder.
+    The directory and port are preserved across `stop()`, `kill()` and `start()`. `close()` removes the
+    directory. If the current process dies, even from SIGKILL, a guard process stops the server and removes
+    the directory.
     """
 
     name = "server"
@@ -108,10 +108,10 @@ class Server:
         return {}
 
     def prepare(self) -> None:
-        """Make what must exist before every start."""
+        """Create the files that the server needs. Called before every start."""
 
     def ready(self) -> bool:
-        """Whether the server answers."""
+        """Return whether the server responds."""
         raise NotImplementedError
 
     @property
@@ -123,14 +123,14 @@ class Server:
 
     @property
     def running(self) -> bool:
-        """Whether the main process lives (frozen counts)."""
+        """Whether the main process is alive, even if it is suspended."""
         return self._process is not None and self._process.poll() is None
 
     def start(self) -> Self:
-        """Start and wait until the server answers.
+        """Start the server and wait until it responds.
 
         Raises:
-            ServerError: it ended, or did not answer in time; the message holds the end of its log.
+            ServerError: The server exited or timed out. The message includes the end of its log.
         """
         if self.running:
             return self
@@ -145,7 +145,7 @@ class Server:
         return self
 
     def stop(self) -> None:
-        """Stop in an orderly way; SIGKILL when that takes too long."""
+        """Stop the server gracefully, and send SIGKILL if that times out."""
         if self._process is None:
             return
         if self.running:
@@ -156,7 +156,7 @@ class Server:
         self.kill()
 
     def kill(self) -> None:
-        """SIGKILL the server and everything below it: a crash."""
+        """Simulate a crash by sending SIGKILL to the server and its descendants."""
         if self._process is None:
             return
         signal_tree(self._process.pid, signal.SIGKILL)
@@ -170,16 +170,16 @@ class Server:
         return self.start()
 
     def freeze(self) -> None:
-        """Stop the clock of the whole server: connections stay open, nothing answers."""
+        """Suspend the server with SIGSTOP. Connections stay open but get no response."""
         signal_tree(self.pid, signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """Let a frozen server go on."""
+        """Resume a suspended server."""
         signal_tree(self.pid, signal.SIGCONT)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        """Freeze for the length of a block."""
+        """Suspend the server while the block runs."""
         self.freeze()
         try:
             yield
@@ -187,7 +187,7 @@ class Server:
             self.thaw()
 
     def close(self) -> None:
-        """Stop and remove the folder."""
+        """Stop the server and remove its directory."""
         self.stop()
         shutil.rmtree(self.folder, ignore_errors=True)
 
@@ -198,7 +198,7 @@ class Server:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
 
     def spawn(self, command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-        """Start a program the way the server itself is started: own session, unprivileged."""
+        """Start a program in a new session as the server's unprivileged user."""
         if self.account is not None:
             options |= {"user": self.account.pw_uid, "group": self.account.pw_gid, "extra_groups": []}
         environment = {
@@ -247,7 +247,7 @@ class Server:
 
 
 def ask(port: int, question: bytes, *, seconds: float = 1.0) -> bytes:
-    """Send bytes to a loopback port and return the first reply, b"" when there is none."""
+    """Send bytes to a loopback port and return the first response, or empty bytes if there is none."""
     address = ("127.0.0.1", port)
     with contextlib.suppress(OSError), socket.create_connection(address, timeout=seconds) as connection:
         connection.sendall(question)

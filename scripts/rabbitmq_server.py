@@ -1,4 +1,4 @@
-"""A private RabbitMQ node with its own name server (epmd)."""
+"""A private RabbitMQ node with its own Erlang port mapper (epmd)."""
 
 import os
 import shutil
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from scripts.processes import Server, ServerError, ask, free_port
 
-# The plain script; Debian's /usr/sbin/rabbitmq-server insists on the account of the system's own node.
+# Use the upstream script. Debian's wrapper, /usr/sbin/rabbitmq-server, requires the system's RabbitMQ user.
 SCRIPTS = Path("/usr/lib/rabbitmq/bin")
 
 
@@ -18,7 +18,7 @@ def find_program() -> str | None:
 
 
 class Epmd(Server):
-    """Erlang's name server on a port of our own; it would otherwise be shared and outlive the node."""
+    """The Erlang port mapper on a private port. The default one is shared and would outlive the node."""
 
     name = "epmd"
 
@@ -46,7 +46,7 @@ class RabbitMQ(Server):
         self.program = program
         self.dist_port = free_port()
         self.epmd = Epmd()
-        # More lines of its configuration.
+        # Additional configuration lines.
         self.options = options
         self.url = f"amqp://guest:guest@127.0.0.1:{self.port}//"
 

@@ -15,8 +15,8 @@ class Redis(Server):
     """Redis on a free loopback port.
 
     Args:
-        persist: keep an append-only file, so that a restart brings the data back. Default: no.
-        user: the rules of a user besides the default one, as `ACL SETUSER` takes them.
+        persist: Use an append-only file so that data survives a restart. Off by default.
+        user: The rules for an additional user, in `ACL SETUSER` syntax.
     """
 
     name = "redis"
@@ -46,5 +46,5 @@ class Redis(Server):
         return ask(self.port, b"PING\r\n").startswith(b"+PONG")
 
     def flush(self) -> None:
-        """Forget everything, as an operator's FLUSHALL does."""
+        """Delete all data with FLUSHALL."""
         ask(self.port, b"FLUSHALL\r\n")

@@ -1,10 +1,10 @@
-"""The servers of tests, benches and the chaos suite, each private to the process that starts it.
+"""Servers for tests and benchmarks. Each server is private to the process that starts it.
 
     with Postgres(durable=False) as postgres, Redis() as redis:
         postgres.url, redis.url
         redis.freeze(); redis.thaw(); redis.kill(); redis.start()
 
-Command line: `python -m scripts.services` names the servers that can run here.
+Run `python -m scripts.services` to see which servers are installed.
 """
 
 from collections.abc import Sequence
@@ -43,7 +43,7 @@ __all__ = [
     "missing",
 ]
 
-# Debian's package of each server.
+# The Debian package of each server.
 PACKAGES = {
     "postgresql": "PostgreSQL",
     "redis-server": "Redis",
@@ -68,7 +68,7 @@ def missing() -> list[str]:
 
 
 def absent(wanted: Sequence[str]) -> list[str]:
-    """Install the missing servers among `wanted`; return the packages that stay missing."""
+    """Install the missing servers in `wanted`, and return the packages that are still missing."""
     lacking = [package for package in missing() if package in wanted]
     if lacking:
         packages.install(lacking)

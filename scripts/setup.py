@@ -1,4 +1,7 @@
-"""Makes or updates `.venv` and `.tools`: `python3 -m scripts.setup`. Stdlib only; run by make."""
+"""Creates or updates `.venv` and `.tools`: `python3 -m scripts.setup`.
+
+The Makefile runs this script before any dependency is installed, so it uses only the standard library.
+"""
 
 import hashlib
 import importlib.util
@@ -18,7 +21,7 @@ VENV = ROOT / ".venv"
 WHEELS = ROOT / ".tools" / "wheels"
 NODE = ROOT / "tests" / "node"
 CONSTRAINTS = ["-c", str(ROOT / "constraints.txt")]
-# What the environment is made from; the Makefile has the same list.
+# The files that define the environment. The Makefile has the same list.
 SOURCES = (
     "pyproject.toml",
     "requirements.txt",
@@ -30,7 +33,7 @@ PIP = ["-m", "pip", "--disable-pip-version-check", "--quiet"]
 
 
 def run(command: Sequence[str | Path], *, cwd: Path = ROOT) -> None:
-    """Run a command quietly; end with its output shown when it fails."""
+    """Run a command silently. If it fails, print its output and exit."""
     words = [str(part) for part in command]
     done = subprocess.run(words, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode:
@@ -38,7 +41,7 @@ def run(command: Sequence[str | Path], *, cwd: Path = ROOT) -> None:
 
 
 def require_venv(python: str) -> None:
-    """Install Debian's package of the venv module when this interpreter lacks it; end when that fails."""
+    """Install Debian's venv package if this interpreter needs it. Exit if the installation fails."""
     package = f"python{sys.version_info.major}.{sys.version_info.minor}-venv"
     lacking = python == sys.executable and importlib.util.find_spec("ensurepip") is None
     if lacking and not packages.install([package]):
@@ -46,18 +49,18 @@ def require_venv(python: str) -> None:
 
 
 def make_venv(folder: Path, python: str = sys.executable) -> Path:
-    """Make a virtual environment unless it is there; return its interpreter."""
+    """Create a virtual environment if it does not exist, and return its interpreter."""
     interpreter = folder / "bin" / "python"
     if not interpreter.exists():
         require_venv(python)
         run([python, "-m", "venv", folder])
-    # `pip install --group` exists since 25.1.
+    # `pip install --group` requires pip 25.1.
     run([interpreter, *PIP, "install", "--upgrade", "pip>=25.1"])
     return interpreter
 
 
 def install_project(interpreter: Path, *what: str, groups: Sequence[str]) -> None:
-    """Install the project and some dependency groups; `what` goes to pip: requirements, constraints."""
+    """Install the project and dependency groups. `what` holds requirements and constraints for pip."""
     options = [word for group in groups for word in ("--group", group)]
     run([interpreter, *PIP, "install", *options, *what])
 
@@ -72,7 +75,7 @@ def fetch_wheels(interpreter: Path) -> None:
 
 
 def install_verifiers() -> None:
-    """Install the official npm verifiers into tests/node when node and npm are there."""
+    """Install the official npm verifiers into tests/node if node and npm are available."""
     if not (shutil.which("node") and shutil.which("npm")):
         print("node or npm is missing: tests that use the npm verifiers will not run")
         return
@@ -81,13 +84,13 @@ def install_verifiers() -> None:
 
 
 def digest() -> str:
-    """Return a fingerprint of everything the environment is made from."""
+    """Return a fingerprint of the inputs that define the environment."""
     parts = [(ROOT / name).read_bytes() for name in SOURCES]
     return hashlib.sha256(b"\0".join([sys.version.encode(), *parts])).hexdigest()
 
 
 def main() -> None:
-    """Bring the environment up to date; does nothing when it is."""
+    """Update the environment if it is out of date."""
     stamp = VENV / "webhooks-setup"
     if stamp.exists() and stamp.read_text() == digest():
         stamp.touch()

@@ -24,16 +24,16 @@ from scripts import packages
 from scripts.services import PACKAGES, Postgres, Redis, Server, absent
 
 ROOT = Path(__file__).resolve().parent.parent
-NO_TESTS = 5  # pytest's exit code when it collected none
-# How the reason of a skip begins when something is not installed; the optional fails nothing.
+NO_TESTS = 5  # pytest's exit code when it collects no tests.
+# Prefixes of the skip reasons for missing programs. An optional skip never fails the run.
 REQUIRED, OPTIONAL = "not run: ", "not run, optional: "
 WORKERS = str(min(3, (os.cpu_count() or 1) + 1))
-# Compiled code is kept whatever the shell says: hundreds of processes import the same.
+# Always cache bytecode, because hundreds of processes import the same modules.
 UNWANTED = "PYTHONDONTWRITEBYTECODE"
-# One hash seed for all test processes of a run, another for the next run.
+# All test processes in a run share one hash seed, which changes between runs.
 HASHING = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
 SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not once"
-# Where the app's statements are. What lies above them is the same on every database.
+# The tests of the layers that contain SQL. Higher layers behave the same on every database.
 SQLITE_TESTS = (
     "tests/actions",
     "tests/admin/test_lists.py",
@@ -51,7 +51,7 @@ FAST_TESTS = ("tests/core", "tests/actions", "tests/management", "tests/ops", "t
 LANGUAGES = {"php-cli": "php", "ruby": "ruby", "golang-go": "go"}
 # A skip reason names the Debian packages that it needs, as in "(packages nodejs and npm)".
 DEBIAN_PACKAGES = re.compile(r"\((?:Debian )?packages? ([a-z0-9 +.-]+)\)")
-# The servers that tests share. The one that needs RabbitMQ kills it, and starts its own.
+# The servers that tests share. The RabbitMQ test kills its server, so it starts its own.
 SERVERS: dict[str, tuple[str, Callable[[], Server]]] = {
     "postgresql": ("TEST_DATABASE_URL", lambda: Postgres(durable=False)),
     "redis-server": ("TEST_REDIS_URL", Redis),
@@ -60,7 +60,7 @@ SERVERS: dict[str, tuple[str, Callable[[], Server]]] = {
 
 @contextlib.contextmanager
 def servers(names: Sequence[str]) -> Iterator[dict[str, str]]:
-    """Start servers side by side; yield the variables that name them to the tests."""
+    """Start the servers concurrently, and yield the environment variables that contain their URLs."""
     with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
         chosen = [(SERVERS[name][0], SERVERS[name][1]()) for name in names]
         for _, server in chosen:
@@ -70,7 +70,7 @@ def servers(names: Sequence[str]) -> Iterator[dict[str, str]]:
 
 
 def pytest(arguments: Sequence[str], environment: Mapping[str, str], out: IO[bytes] | None = None) -> int:
-    """Run pytest and return its exit code; `out` takes what it prints."""
+    """Run pytest, write its output to `out`, and return its exit code."""
     command = [sys.executable, "-m", "pytest", *arguments]
     variables = {**os.environ, **environment}
     variables.pop(UNWANTED, None)
@@ -89,9 +89,9 @@ def run_fast(arguments: Sequence[str]) -> int:
 
 
 def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
-    """Run everything on PostgreSQL and, in one process beside it, the SQLite part; return the exit codes.
+    """Run all tests on PostgreSQL and the SQLite subset in a parallel process. Return the exit codes.
 
-    `names` are the servers that there are, `variables` what every test process is told.
+    `names` lists the available servers. `variables` is added to the environment of every test process.
     """
     parallel = ["-q", "-n", WORKERS, "--dist", "loadgroup"]
     if "postgresql" not in names:
@@ -102,7 +102,7 @@ def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
         on_sqlite = pool.submit(pytest, ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS)], without, out)
         print("== all tests on PostgreSQL ==", flush=True)
         codes = [pytest(parallel, {**variables, **urls}), on_sqlite.result()]
-        print("== the tests that hold on SQLite too ==", flush=True)
+        print("== database tests on SQLite ==", flush=True)
         out.seek(0)
         print(out.read().decode(errors="replace"), flush=True)
     return codes
@@ -115,7 +115,7 @@ def run_some(arguments: Sequence[str], names: Sequence[str], variables: Mapping[
 
 
 def report(not_run: Sequence[str], codes: Sequence[int]) -> int:
-    """Print what was not run and return the exit code of the whole."""
+    """Print the skipped tests and return the overall exit code."""
     for reason in not_run:
         print(f"NOT RUN: {reason.removeprefix(REQUIRED).removeprefix(OPTIONAL)}", flush=True)
     needed = {name for text in DEBIAN_PACKAGES.findall("\n".join(not_run)) for name in text.split(" and ")}
@@ -136,7 +136,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run the tests and return the exit code."""
     if arguments and arguments[0] == "--fast":
         return run_fast(arguments[1:])
-    # One run of a few tests needs the database only; fixtures start the other servers on demand.
+    # A partial run needs only the database. Fixtures start the other servers on demand.
     wanted = list(PACKAGES)[:1] if arguments else list(PACKAGES)
     lacking = absent(wanted)
     languages = [package for package, program in LANGUAGES.items() if shutil.which(program) is None]

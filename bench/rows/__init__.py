@@ -1,4 +1,4 @@
-"""The measurements by name; each is a function in a module of this package."""
+"""The registry of benchmarks. Each benchmark is a function in a module of this package."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What a measurement is given."""
+    """The context that is passed to each benchmark."""
 
     servers: Servers
     quick: bool = False
     profile: bool = False
 
     def size(self, full: int, quick: int) -> int:
-        """Return the number for this run."""
+        """Return the workload size for a full or a quick run."""
         return quick if self.quick else full
 
     @contextlib.contextmanager
     def stage(self, template: str = TEMPLATE) -> Iterator["Stage"]:
-        """Prepare an isolated measurement."""
+        """Create an isolated environment for a benchmark."""
         from bench.stage import Stage
 
         with Stage(self.servers, template=template, profile=self.profile) as stage:
@@ -36,7 +36,7 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """Where a measurement is, whether the quick run has it, and the packages of servers it starts itself."""
+    """A benchmark's location, whether `--quick` includes it, and the extra server packages it needs."""
 
     module: str
     function: str
@@ -76,7 +76,7 @@ ROWS = {
 
 
 def load(name: str) -> Callable[[Run], Iterator[Result]]:
-    """Return the function of a measurement; Django must be set up."""
+    """Import and return a benchmark function. Django must already be set up."""
     row = ROWS[name]
     function: Callable[[Run], Iterator[Result]] = getattr(
         import_module(f"bench.rows.{row.module}"), row.function

@@ -1,4 +1,4 @@
-"""Events per second into brokers, beside HTTPS in the same run, and out of them into the outbox."""
+"""Throughput of sending to brokers, compared with HTTPS, and of reading from brokers into the outbox."""
 
 import json
 import os
@@ -30,7 +30,7 @@ CLOUDEVENTS = [{"format": "cloudevents", "source": "/bench", "since": 0.0}]
 
 
 def beside_https(run: Run) -> Iterator[Result]:
-    """One webhook of each kind, which gets all events; two processes send. HTTPS is sent by both clients."""
+    """Send all events to one endpoint of each kind from two processes. HTTPS uses each client in turn."""
     count, url = run.size(10_000, 3_000), run.servers.receiver.endpoint("fast", tls=True)
     https = {}
     for client in ("requests", "curl"):
@@ -46,7 +46,7 @@ def beside_https(run: Run) -> Iterator[Result]:
 
 
 def topics(run: Run) -> Iterator[Result]:
-    """A subscription reads what a webhook has put into a topic; the same worker fans the events out."""
+    """Consume the events that an endpoint published to a topic. The same worker fans them out."""
     count = run.size(10_000, 3_000)
     for name, place in PLACES.items():
         with ExitStack() as stack:
@@ -58,7 +58,7 @@ def topics(run: Run) -> Iterator[Result]:
 
 
 def _redis(stack: ExitStack) -> str:
-    """Make a stream in a Redis of its own: the run's is emptied before each measurement."""
+    """Create a stream in a separate Redis, because the shared one is flushed before each benchmark."""
     server = stack.enter_context(Redis())
     with redis.Redis.from_url(server.url) as client:
         client.xgroup_create(STREAM, "readers", mkstream=True)
@@ -81,9 +81,9 @@ def _nats(stack: ExitStack) -> str:
 
 
 def _kafka(stack: ExitStack) -> str:
-    """Make a topic in a mock: its figures say what writing costs us, not what Kafka can take."""
+    """Create a topic in a mock cluster. This measures the producer's cost, not Kafka's capacity."""
     server = stack.enter_context(Kafka())
-    server.tell("topic", STREAM, 8)  # it keeps 5 MB of each partition
+    server.tell("topic", STREAM, 8)  # The mock retains 5 MB per partition.
     server.tell("advertise", 1, "kafka.bench", server.port)
     return _url(server, f"kafka://kafka.bench:{{}}/{STREAM}")
 
@@ -92,13 +92,13 @@ PLACES = {"redis": _redis, "rabbitmq": _rabbitmq, "nats": _nats, "kafka": _kafka
 
 
 def _url(server: Server, pattern: str) -> str:
-    """Return the URL of a place; the worker, which starts later, may use its port."""
+    """Return a destination URL, and allow its port for the worker that starts later."""
     os.environ["BENCH_PORTS"] += f",{server.port}"
     return pattern.format(server.port)
 
 
 def _rate(run: Run, url: str, count: int) -> dict[str, float]:
-    """Have a worker send so many events to a webhook."""
+    """Measure a worker sending events to one endpoint."""
     with run.stage() as stage:
         (key,) = filling.add_endpoints([(TENANT, url)], formats=CLOUDEVENTS)
         if url.startswith("amqp"):
@@ -116,7 +116,7 @@ def _delivered(key: int) -> int:
 
 
 def _reading_rate(run: Run, kind: str, url: str, count: int) -> dict[str, float]:
-    """Have a worker read so many records; the time runs from its claim of the subscription."""
+    """Measure a worker consuming records. The timer starts when it claims the subscription."""
     allowed = {"TOPIC_SOURCES": [kind], "EXTRA_PORTS": [urlsplit(url).port]}
     access = {"login": {"username": GUEST, "password": GUEST}} if kind == "rabbitmq" else None
     with run.stage() as stage:

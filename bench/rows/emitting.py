@@ -1,4 +1,4 @@
-"""What `emit` costs its caller, beside the INSERT of the business row it tells of."""
+"""The cost of `emit()` for its caller, compared with inserting an application row."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ OWNERS = 1_000
 
 
 def emit_beside_insert(run: Run) -> Iterator[Result]:
-    """Alternate a bare INSERT, an INSERT with an emit, and an emit alone, each in a transaction."""
+    """Alternate between an INSERT, an INSERT with `emit()`, and `emit()` only, each in a transaction."""
     with run.stage():
         figures = _alternate(run.size(1_500, 400)) | _many(run.size(80, 25))
     targets = (

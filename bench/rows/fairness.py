@@ -1,4 +1,4 @@
-"""One tenant's event now and then beside another tenant's backlog."""
+"""Latency for a low-volume tenant while another tenant has a backlog."""
 
 import time
 from collections.abc import Iterator
@@ -16,13 +16,13 @@ EVERY = 0.1
 
 
 def beside_a_backlog(run: Run) -> Iterator[Result]:
-    """A tenant's one event every 100 ms: alone, then while another tenant's backlog is worked off."""
+    """Emit one event every 100 ms, first on an idle system and then during another tenant's backlog."""
     backlog, span = run.size(200_000, 20_000), run.size(20, 3)
     without, beside = _arm(run, 0, span), _arm(run, backlog, span)
     figures: dict[str, Any] = {"backlog": backlog}
     for name, arm in (("without", without), ("beside", beside)):
         figures |= {f"{name}_{key}": arm[key] for key in ("count", "p50_ms", "p95_ms", "max_ms")}
-    # What was fanned out, and what was delivered, of the backlog when the last of the few had arrived.
+    # How much of the backlog was fanned out and delivered when the small tenant's last event arrived.
     figures |= {key: beside[key] for key in ("backlog_fanned_out", "backlog_delivered_per_s", "ticks_needed")}
     yield Result("fairness", figures, (at_most("beside_p95_ms", 500),))
 

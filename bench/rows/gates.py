@@ -1,4 +1,4 @@
-"""What limits cost that are set and never reached: a rate, a breaker, a cap of requests in flight."""
+"""The overhead of a rate limit, circuit breaker and concurrency limit that never trigger."""
 
 from collections.abc import Iterator
 from statistics import median
@@ -11,7 +11,7 @@ from bench.stage import Stage
 
 PLAIN, GATED = "plain", "gated"
 FAR_ABOVE = {"per_second": 100_000, "burst": 100_000}
-# Those of the preset strict.
+# The values of the `strict` preset.
 BREAKER = {
     "failures": 10,
     "open_seconds": 30,
@@ -24,7 +24,7 @@ KEYS = ("deliveries_per_s", "cpu_us_per_delivery", "pg_cpu_us_per_delivery")
 
 
 def gates_beside_none(run: Run) -> Iterator[Result]:
-    """One and ten endpoints without and with limits, in turns, in one worker."""
+    """Alternate between runs with and without limits in one worker, for one and for ten endpoints."""
     figures: dict[str, Any] = {}
     for endpoints in (1, 10):
         arms = _arms(run, endpoints)
@@ -33,7 +33,7 @@ def gates_beside_none(run: Run) -> Iterator[Result]:
                 f"{name}_{endpoints}_{key}": round(median(one[key] for one in rounds)) for key in KEYS
             }
         pairs = list(zip(arms[GATED], arms[PLAIN], strict=True))
-        # Of rounds next to each other, whatever else the machine did meanwhile.
+        # Compare adjacent rounds to cancel out changes in background load.
         ratio = median(gated["deliveries_per_s"] / plain["deliveries_per_s"] for gated, plain in pairs)
         spent = median(_cpu(gated) / _cpu(plain) for gated, plain in pairs)
         figures[f"cost_{endpoints}"] = round(1 - ratio, 3)
@@ -64,7 +64,7 @@ def _arms(run: Run, endpoints: int) -> dict[str, list[dict[str, Any]]]:
         for name in arms:
             _measure(stage, name, 500, endpoints)
         for number in range(rounds):
-            # Whoever goes second finds the machine a little different.
+            # Alternate the order, because running second affects the result slightly.
             for name in list(arms)[:: 1 if number % 2 else -1]:
                 arms[name].append(_measure(stage, name, deliveries, endpoints))
     return arms

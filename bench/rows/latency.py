@@ -1,4 +1,4 @@
-"""From the call of `emit` to the receiver's first sight of the request."""
+"""Latency from the `emit()` call until the request reaches the receiver."""
 
 import json
 import random
@@ -23,7 +23,7 @@ PER_SECOND = 200
 
 
 def emit_to_received(run: Run) -> Iterator[Result]:
-    """One endpoint: events one by one, then at a steady 200 a second."""
+    """Send events to one endpoint, first one at a time and then at a steady 200 per second."""
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
         stage.start_worker()
@@ -35,12 +35,12 @@ def emit_to_received(run: Run) -> Iterator[Result]:
 
 
 def _idle(stage: Stage, count: int) -> dict[str, Any]:
-    """Emit events one by one, in turns with a Celery task of a few lines that signs and posts."""
+    """Emit events one at a time, alternating with a minimal Celery task that signs and sends a request."""
     stage.receiver.reset()
     for _ in range(count):
         for send in (emit_now, lambda: _call_simple(stage)):
             send()
-            # Not a multiple of any beat of the product.
+            # This interval is not a multiple of any of the worker's polling intervals.
             time.sleep(random.uniform(0.04, 0.08))
     stage.wait(lambda: stage.receiver.count() >= 2 * count)
     figures, other = stage.receiver.stats("fast"), stage.receiver.stats("simple")
@@ -78,7 +78,7 @@ def _steady(stage: Stage, count: int) -> dict[str, Any]:
 
 
 def emit_now(tenant: str = TENANT) -> float:
-    """Emit one event that carries its time; return the seconds until its commit returned."""
+    """Emit an event that contains the current time, and return the seconds taken to commit it."""
     started = time.monotonic()
     with transaction.atomic():
         emit(sample.TYPE, sample.data(t=started), tenant=tenant)

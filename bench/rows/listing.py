@@ -1,4 +1,4 @@
-"""Pages of one endpoint's deliveries among millions, through the API's view."""
+"""Latency of listing one endpoint's deliveries through the API, with millions of rows."""
 
 import time
 from collections.abc import Iterator, Mapping
@@ -20,7 +20,7 @@ from webhooks_app.models import Endpoint
 
 DEPTHS = (1, 10, 100, 1_000)
 ENDPOINTS, RARE = 10, "order.cancelled"
-# One delivery in a thousand died, one event in five hundred is of another type.
+# One delivery in 1,000 is dead, and one event in 500 has a different type.
 _RARITIES = (
     """UPDATE webhooks_app_delivery SET state = 'exhausted', last_error = 'status_5xx',
     first_delivered_at = NULL WHERE event_id % 1000 = 0""",
@@ -30,7 +30,7 @@ _RARITIES = (
 
 
 def deliveries_of_one(run: Run) -> Iterator[Result]:
-    """Latencies of pages at several depths, and of first pages by each filter, also one that nothing fits."""
+    """Measure pages at several depths, and the first page for each filter, including one with no matches."""
     deliveries, times = run.size(5_000_000, 100_000), run.size(100, 10)
     with run.stage() as stage:
         url = stage.receiver.endpoint("fast")
@@ -72,7 +72,7 @@ def _filters() -> dict[str, dict[str, str]]:
 
 
 class Pages:
-    """The list of one webhook's deliveries, read by a key of the platform, in this process."""
+    """An in-process API client that lists one endpoint's deliveries with a platform key."""
 
     def __init__(self, webhook: str) -> None:
         actor = operator("command", "bench")
@@ -81,7 +81,7 @@ class Pages:
         self._path = f"/v1/webhooks/{webhook}/deliveries"
 
     def get(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Read a page. Raises RuntimeError for anything but a page."""
+        """Fetch a page. Raise RuntimeError if the request fails."""
         answer = self._client.get(self._path, query)
         if answer.status_code != 200:
             raise RuntimeError(f"{query}: {answer.status_code} {answer.content.decode()}")
@@ -89,7 +89,7 @@ class Pages:
         return page
 
     def p95(self, times: int, query: Mapping[str, str]) -> float:
-        """Return the latency in milliseconds that 95 % of so many requests do not exceed."""
+        """Repeat a request and return the 95th percentile latency in milliseconds."""
         spent = []
         for _ in range(times):
             started = time.perf_counter()
@@ -98,7 +98,7 @@ class Pages:
         return round(percentile(sorted(spent), 95) * 1000, 1)
 
     def walk(self, depth: int) -> Iterator[tuple[int, dict[str, str]]]:
-        """Walk the pages; yield how deep, and the query, of those of DEPTHS."""
+        """Follow the pagination, and yield the depth and query of each page in DEPTHS."""
         query: dict[str, str] = {}
         for number in range(1, depth + 1):
             if number in DEPTHS:

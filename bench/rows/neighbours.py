@@ -1,4 +1,4 @@
-"""Healthy endpoints beside endpoints that hang."""
+"""The effect of hanging endpoints on healthy ones."""
 
 import os
 import time
@@ -17,7 +17,7 @@ HEALTHY, HANGING = 80, 20
 
 
 def four_hanging(run: Run) -> Iterator[Result]:
-    """Four hanging endpoints with 200 events each are woken one after another; then a healthy one gets 20."""
+    """Send 200 events to each of four hanging endpoints in sequence, then 20 to a healthy endpoint."""
     hang_ms, events = run.size(15_000, 8_000), 20
     with run.stage() as stage:
         bad = stage.receiver.endpoint("hanging", wait_ms=hang_ms)
@@ -43,7 +43,10 @@ def four_hanging(run: Run) -> Iterator[Result]:
 
 
 def beside_hanging(run: Run) -> Iterator[Result]:
-    """A fifth of the endpoints hang: latencies of the others, first unknown, then known, and without them."""
+    """Measure the latency of healthy endpoints while a fifth of all endpoints hang.
+
+    Measure before and after the hanging endpoints are classified as slow, and without them.
+    """
     hang, span = run.size(15, 2), run.size(10, 2)
     without = _arm(run, hanging=0, hang=0, span=span)
     beside = _arm(run, hanging=HANGING, hang=hang, span=span)
@@ -57,7 +60,7 @@ def beside_hanging(run: Run) -> Iterator[Result]:
 
 
 def beside_thousands(run: Run) -> Iterator[Result]:
-    """5,000 requests hang at once in one process: its memory, and what a healthy endpoint notices of them."""
+    """Measure memory use and a healthy endpoint's latency while 5,000 requests hang in one process."""
     owners, each, hang_ms = 250, 20, 14_000
     os.environ["BENCH_OPEN"] = "16384"
     with run.stage() as stage:
@@ -79,7 +82,7 @@ def beside_thousands(run: Run) -> Iterator[Result]:
         _stream(stage, 1)
         beside = _stream(stage, 5)
         if time.monotonic() - started > hang_ms / 1000:
-            raise BenchError("they hung for less time than it took to look beside them")
+            raise BenchError("The hanging requests finished before the measurement did.")
     figures = {
         "hanging_open": hanging_open,
         "more_memory_mb": round(more, 1),
@@ -97,7 +100,7 @@ def _memory(stage: Stage) -> float:
 
 
 def _arm(run: Run, *, hanging: int, hang: int, span: int) -> dict[str, dict[str, Any]]:
-    """Send every event to all endpoints: for `span` seconds to unknown ones, again once they are known."""
+    """Send to all endpoints for `span` seconds while they are new, and again once their speed is known."""
     with run.stage() as stage:
         good = stage.receiver.endpoint("healthy")
         bad = stage.receiver.endpoint("hanging", wait_ms=hang * 1000)
@@ -105,7 +108,7 @@ def _arm(run: Run, *, hanging: int, hang: int, span: int) -> dict[str, dict[str,
         stage.start_worker()
         cold = _stream(stage, span)
         if hang:
-            # Until the first round of hanging requests has ended and is recorded.
+            # Wait until the first hanging requests have finished and been recorded.
             _stream(stage, max(0, hang - span) + 2)
         return {"cold": cold, "warm": _stream(stage, span)}
 

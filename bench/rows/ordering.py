@@ -1,4 +1,4 @@
-"""What order costs: one endpoint with strict order, with order by owner, and with none."""
+"""The cost of ordered delivery: strict ordering, ordering by owner, and no ordering."""
 
 from collections.abc import Iterator
 from statistics import median
@@ -14,7 +14,7 @@ OWNERS = 100
 
 
 def orders_beside_none(run: Run) -> Iterator[Result]:
-    """The same events of a hundred owners to endpoints of each order, in turns, in one worker."""
+    """Send the same events from 100 owners with each ordering mode, alternating in one worker."""
     events, rounds = run.size(5_000, 1_000), run.size(3, 2)
     found: dict[str, list[dict[str, Any]]] = {kind: [] for kind in KINDS}
     with run.stage() as stage:

@@ -1,4 +1,4 @@
-"""The pages of admin and portal among millions of attempts and thousands of webhooks, some of which fail."""
+"""Admin and portal performance with millions of attempts and thousands of endpoints, some failing."""
 
 import time
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ from bench.urls import CUSTOMER
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.models import Delivery
 
-# What the deliveries of the last month have left in the counts, and one webhook in a hundred that fails.
+# A month of delivery counters, with one endpoint in 100 failing.
 _STATEMENTS = (
     """INSERT INTO webhooks_app_statistic
     (endpoint_id, at, event_type, outcome, error, http_status, latency, count)
@@ -37,7 +37,7 @@ _STATEMENTS = (
 
 
 def of_the_admin(run: Run) -> Iterator[Result]:
-    """Latencies and queries of the pages that operators and customers open most."""
+    """Measure the latency and query count of the most frequently used pages."""
     attempts, endpoints, times = run.size(10_000_000, 50_000), run.size(5_000, 500), run.size(50, 10)
     with run.stage() as stage:
         url = stage.receiver.endpoint("fast")
@@ -76,7 +76,7 @@ def _pages(failing: int) -> dict[str, str]:
 
 
 def _measure(page: str, times: int) -> dict[str, float]:
-    """Return how long a page takes, and how many queries, two of which are for the session and its user."""
+    """Return a page's latency and query count, which includes two queries for the session and the user."""
     client, spent = Client(headers={"host": "localhost"}), []
     is_staff = page.startswith("/admin/")
     values = {"is_superuser": is_staff, "is_staff": is_staff}

@@ -27,7 +27,7 @@ FROM pg_locks WHERE NOT granted"""
 
 
 def beside_emits(run: Run) -> Iterator[Result]:
-    """Prune a million rows: the slowest `emit` and the longest wait for a lock meanwhile, and without."""
+    """Measure the slowest `emit()` and the longest lock wait, with and without pruning a million rows."""
     deliveries, span = run.size(455_000, 20_000), run.size(20, 3)
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
@@ -39,12 +39,12 @@ def beside_emits(run: Run) -> Iterator[Result]:
         started = time.monotonic()
         with _pruning(stage) as process:
             beside = _emit_while(stage, 0.0, lambda: process.poll() is None)
-            told = process.communicate()[1]
+            output = process.communicate()[1]
         seconds = time.monotonic() - started
         if process.returncode:
-            raise RuntimeError(f"webhooks_prune ended with {process.returncode}:\n{told}")
+            raise RuntimeError(f"webhooks_prune exited with status {process.returncode}:\n{output}")
         emitted = without["emits"] + beside["emits"]
-        # What each event that was emitted has left: an entry, an event, a delivery and an attempt.
+        # Each emitted event adds four rows: an outbox entry, an event, a delivery and an attempt.
         pruned = before + emitted * len(_TABLES) - _count()
     figures: dict[str, Any] = {"pruned_rows": pruned, "prune_s": round(seconds, 1)}
     for name, arm in (("without", without), ("beside", beside)):
@@ -54,7 +54,7 @@ def beside_emits(run: Run) -> Iterator[Result]:
 
 
 def _emit_while(stage: Stage, seconds: float, goes_on: Callable[[], bool]) -> dict[str, Any]:
-    """Emit at a steady rate for so many seconds, and on while `goes_on()`; wait until all is delivered."""
+    """Emit at a steady rate for a minimum time and while `goes_on()` is true, then wait for delivery."""
     spent: list[float] = []
     stage.receiver.reset()
     started = time.monotonic()
@@ -78,7 +78,7 @@ def _emit_while(stage: Stage, seconds: float, goes_on: Callable[[], bool]) -> di
 def _pruning(stage: Stage) -> subprocess.Popen[str]:
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "BENCH_DATABASE_URL": stage.url}
     command = [sys.executable, "-m", "django", "webhooks_prune"]
-    # It tells little of its progress: the pipe never fills.
+    # The command prints too little to fill the pipe.
     return subprocess.Popen(
         command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
     )
@@ -89,7 +89,7 @@ def _count() -> int:
 
 
 class LockWaits:
-    """Looks every 10 ms, inside the `with` block, for how long somebody has waited for a lock of any kind."""
+    """A context manager that samples the longest database lock wait every 10 ms."""
 
     def __init__(self) -> None:
         self.longest = 0.0

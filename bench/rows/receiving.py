@@ -1,4 +1,4 @@
-"""What it costs to take a provider's webhook, beside a view that only inserts the body."""
+"""The cost of receiving a provider's webhook, compared with a view that only stores the body."""
 
 import hmac
 import json
@@ -24,7 +24,7 @@ SETTINGS = {"INBOUND_SECRETS": {"stripe": SECRET}, "QUEUE": "poll", "TESTING": T
 
 @csrf_exempt
 def insert(request: HttpRequest) -> HttpResponse:
-    """Write the body into a row, and nothing else."""
+    """Store the request body without verifying it."""
     Order.objects.create(name="order", note=request.body.decode(), placed_at=timezone.now())
     return HttpResponse()
 
@@ -33,7 +33,7 @@ urlpatterns = [path("insert/", insert), path("in/", include("webhooks_app.inboun
 
 
 def beside_an_insert(run: Run) -> Iterator[Result]:
-    """Alternate the two, with Django's test client."""
+    """Call the two views alternately with Django's test client."""
     rounds = run.size(2_000, 500)
     with run.stage(), override_settings(ROOT_URLCONF=__name__, WEBHOOKS=SETTINGS):
         client = Client(SERVER_NAME="localhost")
@@ -64,6 +64,6 @@ def _send(client: Client, url: str, number: int) -> None:
     body = json.dumps({"id": f"evt_{number}", "type": "invoice.paid", "data": "d" * 1_500}).encode()
     signature = hmac.digest(SECRET.encode(), f"{now}.".encode() + body, "sha256").hex()
     headers = {"stripe-signature": f"t={now},v1={signature}"}
-    answer = client.post(url, body, content_type="application/json", headers=headers)
-    if answer.status_code != 200:
-        raise RuntimeError(f"{url} has answered {answer.status_code}")
+    response = client.post(url, body, content_type="application/json", headers=headers)
+    if response.status_code != 200:
+        raise RuntimeError(f"{url} returned HTTP {response.status_code}")

@@ -1,4 +1,4 @@
-"""Recovery of a long outage beside another tenant's live traffic."""
+"""Recovery from a long outage while another tenant has live traffic."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -19,15 +19,15 @@ from webhooks_app.models import Endpoint, Job
 
 LIVE, DOWN = "live", "down"
 PER_SECOND = 50
-GIVE_UP = 300.0
+TIMEOUT_SECONDS = 300.0
 ACTOR = operator("command", "bench")
 
 
 def beside_live_traffic(run: Run) -> Iterator[Result]:
-    """Recover deliveries that died: seconds until all are queued, latency of another endpoint meanwhile.
+    """Measure the time to requeue dead deliveries, and another endpoint's latency during that time.
 
-    First for a paused endpoint, which is queueing alone, then for one that gets them as they are queued, and
-    on while they are sent.
+    The first run uses a paused endpoint to measure only the queueing. The second uses an active endpoint,
+    which receives deliveries as they are queued, and keeps measuring while they are sent.
     """
     dead, span = run.size(100_000, 5_000), run.size(20, 4)
     with run.stage() as stage:
@@ -53,14 +53,14 @@ def beside_live_traffic(run: Run) -> Iterator[Result]:
 
 
 def _arm(stage: Stage, endpoint_id: int, seconds: float) -> dict[str, Any]:
-    """Recover one endpoint beside live traffic; return the latencies meanwhile, and how the job went."""
+    """Recover one endpoint during live traffic, and return the live latencies and the job's metrics."""
     started = time.monotonic()
     job = recover(ACTOR, Endpoint.objects.get(pk=endpoint_id), since=timezone.now() - timedelta(days=30))
     answered = time.monotonic() - started
     stats = _stream(stage, seconds, lambda: _has_ended(job))
     job.refresh_from_db()
     if job.state != Job.State.SUCCEEDED or job.started_at is None or job.finished_at is None:
-        raise RuntimeError(f"the job {job.state}: {job.error}")
+        raise RuntimeError(f"The recovery job ended in state {job.state}: {job.error}")
     return {
         **stats,
         "queued": job.done,
@@ -71,17 +71,17 @@ def _arm(stage: Stage, endpoint_id: int, seconds: float) -> dict[str, Any]:
 
 
 def _stream(stage: Stage, seconds: float, is_over: Callable[[], bool]) -> dict[str, Any]:
-    """Emit at a steady rate for so many seconds, and on until `is_over()`; return the latencies."""
+    """Emit at a steady rate for a minimum time and until `is_over()`, and return the latencies."""
     stage.receiver.reset()
     meter, started, count = stage.meter(), time.monotonic(), 0
     while count < seconds * PER_SECOND or count % PER_SECOND or not is_over():
-        if time.monotonic() - started > GIVE_UP:
-            raise TimeoutError(f"not over after {GIVE_UP:.0f} s")
+        if time.monotonic() - started > TIMEOUT_SECONDS:
+            raise TimeoutError(f"The recovery did not finish within {TIMEOUT_SECONDS:.0f} seconds.")
         time.sleep(max(0.0, started + count / PER_SECOND - time.monotonic()))
         emit_now(LIVE)
         count += 1
     used, took = meter.used(), time.monotonic() - started
-    # How many cores were busy for the measurement, and how many for somebody else.
+    # The number of cores used by the benchmark and by unrelated processes.
     others = used.pop("others") / took
     cores = {"cores": round(sum(used.values()) / took, 2), "other_cores": round(others, 2)}
     sent = stage.receiver.stats(DOWN)["count"]

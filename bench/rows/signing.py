@@ -1,4 +1,4 @@
-"""What a delivery costs before it leaves: its form and its signature, beside the bare cryptography."""
+"""The cost of rendering and signing a request, compared with the cryptographic operations only."""
 
 import base64
 import hmac
@@ -16,7 +16,7 @@ EVENT_ID = "evt_01JZ8QK3T7V9X2B4D6F8H0J2M4"
 
 
 def beside_cryptography(run: Run) -> Iterator[Result]:
-    """Sign and render in turns with what any sender has to do; no server is needed."""
+    """Time signing and rendering, alternating with a minimal implementation. This needs no server."""
     from webhooks_app.core.formats import Event, Shape, render
     from webhooks_app.core.signing import KEYS, SigningKey, Unsigned, sign_request
     from webhooks_app.event_types import EventType
@@ -56,7 +56,7 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
 
 
 def _alternate(work: dict[str, Callable[[], object]], rounds: int, each: int = 200) -> dict[str, float]:
-    """Return the CPU that each takes, in microseconds: the least of many rounds."""
+    """Return each function's CPU time in microseconds, as the minimum over many rounds."""
     least = dict.fromkeys(work, float("inf"))
     for _ in range(rounds):
         for name, one in work.items():

@@ -1,4 +1,4 @@
-"""Deliveries per second, and the CPU of each."""
+"""Deliveries per second and CPU time per delivery."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -13,26 +13,26 @@ CHEAP = (at_most("cpu_ratio", 2.0), at_most("cpu_s_per_1000", 0.6))
 
 
 def one_endpoint(run: Run) -> Iterator[Result]:
-    """All events to one endpoint."""
+    """Send all events to one endpoint."""
     events = run.size(10_000, 3_000)
     figures = fan(run, endpoints=1, events=events)
     yield Result("throughput_1", figures, (at_least("deliveries_per_s", 2500), *CHEAP))
 
 
 def ten_endpoints(run: Run) -> Iterator[Result]:
-    """Every event to ten endpoints."""
+    """Send every event to ten endpoints."""
     figures = fan(run, endpoints=10, events=run.size(2_000, 400))
     yield Result("throughput_10", figures, (at_least("deliveries_per_s", 2500), *CHEAP))
 
 
 def https(run: Run) -> Iterator[Result]:
-    """One endpoint over TLS."""
+    """Send all events to one endpoint over TLS."""
     figures = fan(run, endpoints=1, events=run.size(10_000, 2_000), tls=True)
     yield Result("https", figures, (at_most("cpu_ratio", 2.0),))
 
 
 def slow_receivers(run: Run) -> Iterator[Result]:
-    """Twenty endpoints whose answers take 100 ms."""
+    """Send to twenty endpoints that each take 100 ms to respond."""
     figures = fan(run, endpoints=20, events=run.size(500, 150), wait_ms=100)
     yield Result("slow_receivers", figures, (at_least("deliveries_per_s", 1200),))
 
@@ -45,7 +45,7 @@ def fan(
     wait_ms: int = 0,
     tls: bool = False,
 ) -> dict[str, Any]:
-    """Measure `events` of one tenant, each to all of its endpoints."""
+    """Measure the delivery of `events` events to every endpoint of one tenant."""
     url = run.servers.receiver.endpoint("fast", wait_ms=wait_ms, tls=tls)
     before = _baseline(run, tls=tls)
     with run.stage() as stage:
@@ -58,7 +58,7 @@ def fan(
 
 
 def many_endpoints(run: Run) -> Iterator[Result]:
-    """One event to each of many endpoints: first on one host, then each on a host of its own."""
+    """Send one event to each of many endpoints, first on a shared host and then on separate hosts."""
     count = run.size(10_000, 2_500)
     yield Result("many_endpoints", _scattered(run, count, "receiver"), (at_least("deliveries_per_s", 2000),))
     if not run.quick:
@@ -66,7 +66,7 @@ def many_endpoints(run: Run) -> Iterator[Result]:
 
 
 def https_hosts(run: Run) -> Iterator[Result]:
-    """One event to each of 2,000 endpoints at 500 hosts over TLS: nearly every request opens a connection."""
+    """Send one event to each of 2,000 TLS endpoints on 500 hosts. Most requests open a new connection."""
     figures = _scattered(run, run.size(2_000, 500), "host-{}.receiver", hosts=500, tls=True)
     url = run.servers.receiver.endpoint("baseline", tls=True)
     bare = baseline.measured(url, run.size(1_000, 300), new=True)
@@ -96,7 +96,7 @@ def _baseline(run: Run, *, tls: bool) -> int:
 
 
 def compared(figures: dict[str, Any], baseline_us: float) -> dict[str, Any]:
-    """Add the baseline and what follows from it."""
+    """Add the baseline and the metrics derived from it."""
     product, postgres = figures["cpu_us_per_delivery"], figures["pg_cpu_us_per_delivery"]
     return {
         **figures,

@@ -1,4 +1,4 @@
-"""What many rows and many deliveries do to speed and memory."""
+"""The effect of large tables and long runs on throughput and memory."""
 
 import contextlib
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ HOSTS, PER_TENANT = 500, 10
 
 
 def old_rows_beside_none(run: Run) -> Iterator[Result]:
-    """The same work in an empty database and beside a million finished deliveries, twice in turns."""
+    """Alternate twice between an empty database and one with a million finished deliveries."""
     old = run.size(1_000_000, 100_000)
     _make_old(run, old)
     try:
@@ -62,9 +62,9 @@ def _add_ten(stage: Stage) -> list[int]:
 
 
 def old_snapshot_beside_none(run: Run) -> Iterator[Result]:
-    """A long run to five endpoints, alone and beside a transaction that somebody has forgotten.
+    """Measure a long run to five endpoints, with and without a long-running open transaction.
 
-    Nothing that ends meanwhile can be cleaned up, and queues in tables have to walk over it.
+    The open transaction prevents vacuuming, so queue queries have to scan past dead rows.
     """
     alone, beside = _five(run, forgotten=False), _five(run, forgotten=True)
     figures = {**alone, **{f"old_{key}": beside[key] for key in alone if "_per_" in key}}
@@ -86,7 +86,7 @@ def _five(run: Run, *, forgotten: bool) -> dict[str, Any]:
 
 
 def endurance(run: Run) -> Iterator[Result]:
-    """Memory and database sessions over many deliveries to 500 hosts; the first fifth is the warm-up."""
+    """Measure memory and database sessions while delivering to 500 hosts. The first fifth is a warm-up."""
     parts, deliveries = 5, run.size(200_000, 20_000)
     tenants = [f"tenant-{number}" for number in range(HOSTS // PER_TENANT)]
     events = deliveries // parts // HOSTS

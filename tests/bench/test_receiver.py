@@ -1,4 +1,4 @@
-"""The bench's receiver: what it counts, and what it makes of pieces."""
+"""Request parsing and statistics in the benchmark receiver."""
 
 import pytest
 
@@ -8,7 +8,7 @@ REQUEST = b"POST /fast/0/ HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n" + b
 
 
 class Transport:
-    """Keeps what is written."""
+    """A fake transport that records written data."""
 
     def __init__(self) -> None:
         self.written = b""
@@ -32,7 +32,7 @@ def _connected(book: Book) -> tuple[Connection, Transport]:
 
 
 @pytest.mark.parametrize("cut", [1, 20, len(REQUEST) - 11, len(REQUEST) - 1])
-def test_a_request_in_two_pieces_counts_once(book: Book, cut: int):
+def test_request_split_across_two_chunks_counts_once(book: Book, cut: int):
     connection, transport = _connected(book)
     connection.data_received(REQUEST[:cut])
     assert book.answer("count") == 0
@@ -41,7 +41,7 @@ def test_a_request_in_two_pieces_counts_once(book: Book, cut: int):
     assert transport.written.count(b"200 OK") == 1
 
 
-def test_two_requests_in_one_piece_count_twice(book: Book):
+def test_two_requests_in_one_chunk_count_twice(book: Book):
     connection, transport = _connected(book)
     connection.data_received(REQUEST * 2)
     assert book.groups["fast"].count == 2
@@ -56,7 +56,7 @@ def test_the_latency_is_taken_from_the_body(book: Book):
     assert (stats["count"], stats["timed"], stats["p50_ms"], stats["last_at"]) == (2, 1, 250.0, 9.0)
 
 
-def test_reset_forgets(book: Book):
+def test_reset_clears_statistics(book: Book):
     book.note("fast", b"", 1.0)
     connection, transport = _connected(book)
     connection.data_received(b"GET /-/reset HTTP/1.1\r\n\r\n")

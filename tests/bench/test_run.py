@@ -1,4 +1,4 @@
-"""A short run of the bench: the product under Celery, PostgreSQL and Redis. Speed is not judged here."""
+"""A short benchmark run with Celery, PostgreSQL and Redis. These tests do not check performance."""
 
 import json
 import os
@@ -32,9 +32,9 @@ def test_a_quick_run_delivers_everything_once():
     assert figures["baseline_cpu_us"] > 0
 
 
-def test_an_unknown_name_is_refused():
+def test_unknown_benchmark_name_is_rejected():
     done = subprocess.run(
         [sys.executable, "-m", "bench", "--only", "nonsense"], cwd=ROOT, capture_output=True, text=True
     )
     assert done.returncode == 2
-    assert "no measurement is called nonsense" in done.stderr
+    assert "unknown benchmark nonsense" in done.stderr

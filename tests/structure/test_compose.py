@@ -1,4 +1,4 @@
-"""docker-compose.yml: valid by the Compose specification's schema, and safe to stop, wait for and deploy."""
+"""The Compose files: schema validity, health checks, graceful shutdown and production defaults."""
 
 import json
 import os
@@ -39,21 +39,21 @@ def schema() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_valid_by_the_compose_schema(schema: dict[str, Any], name: str):
+def test_file_matches_compose_schema(schema: dict[str, Any], name: str):
     jsonschema.Draft201909Validator(schema).validate(_load(name))
 
 
-def test_the_schema_refuses_a_wrong_file(schema: dict[str, Any]):
+def test_schema_rejects_invalid_file(schema: dict[str, Any]):
     wrong = {"services": {"web": {"image": "x", "stop_grace_periode": "30s"}}}
     with pytest.raises(jsonschema.ValidationError, match="stop_grace_periode"):
         jsonschema.Draft201909Validator(schema).validate(wrong)
 
 
-def test_services(services: dict[str, Any]):
+def test_expected_services_are_defined(services: dict[str, Any]):
     assert sorted(services) == ["beat", "migrate", "postgres", "redis", "web", "worker"]
 
 
-def test_every_service_has_a_health_check_and_time_to_stop(services: dict[str, Any]):
+def test_every_service_has_health_check_and_stop_grace_period(services: dict[str, Any]):
     for name, service in services.items():
         assert service["healthcheck"].get("test") or name == "migrate", name
         assert service["stop_grace_period"] == ("75s" if name in APP_SERVICES else "30s"), name
@@ -108,16 +108,16 @@ def test_example_names_every_required_variable():
     assert sorted({*required, "COMPOSE_FILE"}) == sorted(example)
 
 
-def test_the_only_port_is_published_to_this_machine():
-    """Compose adds the ports of both files together, so neither may open one to the network."""
+def test_port_is_published_only_on_loopback():
+    """Compose merges the ports of both files, so neither file may publish a port to the network."""
     published = [
         port for name in FILES for each in _load(name)["services"].values() for port in each.get("ports", ())
     ]
     assert published == ["${WEB_ADDRESS:-127.0.0.1}:${WEB_PORT:-8000}:8000"]
 
 
-def test_the_image_alone_does_not_debug():
-    """Whoever runs it without an environment is asked for a secret key."""
+def test_image_disables_debug_by_default():
+    """Without environment variables, the image requires a secret key."""
     variables = dict(
         re.findall(r"(\w+)=(\S+)", re.findall(r"^ENV (.+)$", (ROOT / "Dockerfile").read_text(), re.M)[0])
     )

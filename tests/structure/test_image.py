@@ -1,4 +1,4 @@
-"""The web process as the production compose files run it: it insists on HTTPS and answers its proxy."""
+"""The web process with the production Compose settings, which require HTTPS through a reverse proxy."""
 
 import os
 import subprocess
@@ -56,11 +56,11 @@ def test_static_files_are_served(port: int):
     assert _status(port, "/static/admin/css/base.css") == 200
 
 
-def test_pages_go_to_https(port: int):
+def test_http_redirects_to_https(port: int):
     assert _status(port, "/admin/") == 301
 
 
-def test_what_the_proxy_received_by_https_is_answered(port: int):
+def test_https_request_forwarded_by_proxy_is_served(port: int):
     assert _status(port, "/v1/openapi.json", **{"X-Forwarded-Proto": "https"}) == 200
 
 
@@ -74,8 +74,8 @@ def test_what_the_proxy_received_by_https_is_answered(port: int):
     ],
     ids=["fields", "charset", "undefined", "long"],
 )
-def test_what_django_would_report_at_length_is_refused(port: int, path: str, parameters: str):
-    """Each was a status 500 with a traceback, a mail to ADMINS, or a tenth of a second before any view."""
+def test_malformed_requests_are_rejected_early(port: int, path: str, parameters: str):
+    """Unless rejected early, these requests cause a 500 error, an email to ADMINS, or 100 ms of parsing."""
     headers = {"X-Forwarded-Proto": "https", "Content-Type": f"text/plain; {parameters}"}
     assert _status(port, path, **headers) == 400
 

@@ -1,4 +1,4 @@
-"""Who may import whom, and what an import of the package costs."""
+"""Import contracts and the cost of importing the package."""
 
 import os
 import subprocess
@@ -31,7 +31,7 @@ def test_import_contracts_hold():
     assert done.returncode == 0, done.stdout
 
 
-def test_root_is_light_and_needs_no_settings():
+def test_root_import_needs_no_heavy_libraries_or_settings():
     loaded = f"import sys, webhooks_app; print([m for m in {HEAVY} if m in sys.modules])"
     done = _python(loaded)
     assert (done.stdout.strip(), done.stderr) == ("[]", "")

@@ -57,7 +57,7 @@ def test_missing_servers_are_installed_once(monkeypatch: pytest.MonkeyPatch):
     assert installed == [["redis-server", "rabbitmq-server"]]
 
 
-def test_measurements_install_their_servers_too(monkeypatch: pytest.MonkeyPatch):
+def test_benchmarks_install_their_servers(monkeypatch: pytest.MonkeyPatch):
     installed: list[str] = []
     monkeypatch.setattr(services, "missing", lambda: ["postgresql", "redis-server", "rabbitmq-server"])
     monkeypatch.setattr(packages, "install", installed.extend)
@@ -81,7 +81,7 @@ def test_every_test_selection_matches_a_path():
     ] == []
 
 
-def test_makefile_and_setup_agree_on_what_the_environment_is_made_from():
+def test_makefile_and_setup_list_the_same_input_files():
     rule = next(line for line in (ROOT / "Makefile").read_text().splitlines() if line.startswith("$(STAMP):"))
     assert tuple(rule.split()[1:]) == setup.SOURCES
 

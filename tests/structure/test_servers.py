@@ -1,4 +1,4 @@
-"""The private servers of tests and benches."""
+"""The private servers that tests and benchmarks start."""
 
 import os
 import signal
@@ -25,7 +25,7 @@ def _alive(pid: int) -> bool:
         return False
 
 
-def test_redis_comes_back_on_the_same_port(own_redis: Redis):
+def test_redis_restarts_on_the_same_port(own_redis: Redis):
     port = own_redis.port
     own_redis.kill()
     assert not own_redis.ready()
@@ -33,14 +33,14 @@ def test_redis_comes_back_on_the_same_port(own_redis: Redis):
     assert (own_redis.port, own_redis.ready()) == (port, True)
 
 
-def test_frozen_redis_accepts_and_does_not_answer(own_redis: Redis):
+def test_frozen_redis_accepts_connections_but_does_not_respond(own_redis: Redis):
     with own_redis.frozen():
         assert not own_redis.ready()
         assert own_redis.running
     assert own_redis.ready()
 
 
-def test_durable_postgres_keeps_rows_over_a_crash(own_postgres: Postgres):
+def test_durable_postgres_keeps_rows_after_crash(own_postgres: Postgres):
     own_postgres.sql("CREATE TABLE kept AS SELECT 7 AS n")
     own_postgres.kill()
     own_postgres.start()

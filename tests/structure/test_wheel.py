@@ -1,4 +1,4 @@
-"""The wheel: what is in it, and that four lines make it work in a fresh project, offline."""
+"""The contents of the wheel, and its offline installation in a new project."""
 
 import base64
 import os
@@ -63,7 +63,7 @@ def _run(command: Sequence[str | Path], cwd: Path) -> str:
 
 
 def _copy_sources(target: Path) -> None:
-    """Build from a copy: setuptools leaves build/ and egg-info where it builds."""
+    """Build from a copy, because setuptools leaves build/ and egg-info in the source directory."""
     for part in PARTS:
         if (ROOT / part).is_dir():
             shutil.copytree(ROOT / part, target / part, ignore=shutil.ignore_patterns("__pycache__"))
@@ -94,19 +94,19 @@ def _shipped(pattern: str) -> set[str]:
     return {str(path.relative_to(ROOT)) for path in files if "__pycache__" not in path.parts}
 
 
-def test_everything_of_the_package_is_in(contents: set[str]):
+def test_wheel_contains_every_package_file(contents: set[str]):
     expected = _shipped("*.py") | _shipped("templates/**/*") | _shipped("static/**/*") | _shipped("*.po")
     assert expected - contents == set()
     assert "webhooks_app/py.typed" in contents
     assert any(name.startswith("webhooks_app/migrations/0001") for name in contents)
 
 
-def test_nothing_else_is_in(contents: set[str]):
+def test_wheel_contains_no_other_files(contents: set[str]):
     tops = {name.split("/")[0] for name in contents}
     assert {top for top in tops if not top.endswith(".dist-info")} == {"webhooks_app"}
 
 
-def test_licence_and_version(contents: set[str], wheel: Path):
+def test_license_and_version(contents: set[str], wheel: Path):
     import webhooks_app
 
     assert any(name.endswith(".dist-info/licenses/LICENSE") for name in contents)
@@ -120,7 +120,7 @@ def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     programs = folder / "bin"
     _run([sys.executable, "-m", "venv", "--without-pip", folder], folder)
     pip = [sys.executable, "-m", "pip", "--python", programs / "python"]
-    # Most of what the dependencies hold is never imported here.
+    # These tests never import most of the dependencies' modules.
     _run([*pip, "install", "--no-compile", *OFFLINE, wheel], folder)
     return programs
 
@@ -129,7 +129,7 @@ def _append(path: Path, text: str) -> None:
     path.write_text(path.read_text() + text)
 
 
-def test_four_lines_make_it_work(environment: Path, tmp_path: Path):
+def test_minimal_configuration_works(environment: Path, tmp_path: Path):
     _run([environment / "django-admin", "startproject", "shop", tmp_path], tmp_path)
     key = base64.b64encode(os.urandom(32)).decode()
     _append(tmp_path / "shop" / "settings.py", SETTINGS.format(key=key))
@@ -200,5 +200,5 @@ def test_system_checks_do_not_import_heavy_libraries(environment: Path, tmp_path
     assert modules & {"cryptography", "drf_spectacular", "pycares", "requests", "rest_framework"} == set()
 
 
-def test_the_transports_of_the_brokers_can_be_imported(environment: Path, tmp_path: Path):
+def test_broker_transports_can_be_imported(environment: Path, tmp_path: Path):
     _run([environment / "python", "-c", "from kombu.transport import filesystem, pyamqp, redis"], tmp_path)

@@ -18,7 +18,7 @@ from .db.transactions import UNMIGRATED, lacks_tables
 from .exceptions import InvalidEvent, OutboxError
 from .pipeline import publisher, tracing
 from .pipeline.emit import Draft, EventRef, append, draft
-from .tenancy import Days, read_days
+from .tenancy import Days, load_retention_days
 
 __all__ = ["EventRef", "aemit", "aemit_many", "emit", "emit_many"]
 
@@ -167,7 +167,7 @@ def _build_retention_lookup(using: str | None) -> Days:
     @cache
     def get_days(tenant_id: str | None) -> int:
         try:
-            return read_days(settings.DATABASE, tenant_id)
+            return load_retention_days(settings.DATABASE, tenant_id)
         except (DatabaseError, InterfaceError):
             if (using or settings.DATABASE) == settings.DATABASE:
                 raise

@@ -131,7 +131,7 @@ def partner_of(alias: str, tenant_id: str) -> str | None:
         return partners_of(tx, [tenant_id]).get(tenant_id)
 
 
-def tenants_of(alias: str, partner_id: str) -> Iterable[str | None]:
+def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
     """Return the partner's tenant IDs. With a TENANCY class, only tenants that have endpoints are found."""
     backend = host()
     if backend is None:
@@ -207,7 +207,7 @@ def _days_or_unknown(tenant_id: str | None) -> int:
         return UNKNOWN_RETENTION_DAYS
 
 
-def read_days(alias: str, tenant_id: str | None) -> int:
+def load_retention_days(alias: str, tenant_id: str | None) -> int:
     """Look up one tenant's retention period in days."""
     if tenant_id is None or host() is not None:
         return days_of(tenant_id)

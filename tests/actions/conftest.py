@@ -51,4 +51,4 @@ def no_live_work() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch is what there is to do, not what a busy machine can do in half a second."""
-    monkeypatch.setattr(rows, "PATIENCE", 60.0)
+    monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 60.0)

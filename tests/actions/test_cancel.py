@@ -106,8 +106,8 @@ def test_the_next_of_a_lane_comes_due(wakes, django_capture_on_commit_callbacks)
 
 
 def test_all_open_ones_of_an_endpoint(monkeypatch):
-    monkeypatch.setattr(ending, "BATCH", 2)
-    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH", 2)
+    monkeypatch.setattr(ending, "BATCH_SIZE", 2)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     endpoint, other = make_endpoint(), make_endpoint()
     open_ones = [make_delivery(endpoint) for _ in range(5)]
     kept = [
@@ -123,8 +123,8 @@ def test_all_open_ones_of_an_endpoint(monkeypatch):
 
 
 def test_it_stops_in_time_and_goes_on(monkeypatch):
-    monkeypatch.setattr(ending, "BATCH", 2)
-    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH", 2)
+    monkeypatch.setattr(ending, "BATCH_SIZE", 2)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     endpoint = make_endpoint()
     for _ in range(3):
         make_delivery(endpoint)

@@ -80,7 +80,7 @@ def test_what_is_being_sent_and_what_has_ended_stay():
 
 
 def test_it_works_in_batches_and_tells_each_end_once(monkeypatch, caplog, django_capture_on_commit_callbacks):
-    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH", 2)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     told = []
 
     def tell(**values):

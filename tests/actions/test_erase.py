@@ -107,7 +107,7 @@ def test_again_does_no_harm():
 
 
 def test_a_crash_between_the_databases_is_made_good(monkeypatch):
-    monkeypatch.setattr(erase_module, "BATCH", 2)
+    monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 2)
     events = [personal(identity_id="ann") for _ in range(5)]
     for event in events:
         make_delivery(make_endpoint(), event)
@@ -128,7 +128,7 @@ def test_a_crash_between_the_databases_is_made_good(monkeypatch):
 
 
 def test_an_event_for_very_many_endpoints_has_a_batch_of_its_own(monkeypatch):
-    monkeypatch.setattr(erase_module, "DELIVERIES", 2)
+    monkeypatch.setattr(erase_module, "DELIVERY_BATCH_SIZE", 2)
     for number in (1, 3, 1):
         event = personal(identity_id="ann")
         for _ in range(number):

@@ -12,7 +12,7 @@ from tests.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
 from webhooks_app.actions.retention.erase import erasable, erase
-from webhooks_app.actions.retention.erase_outbox import MAX_ERROR, Progress
+from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, Progress
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
 from webhooks_app.db import transactions
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
@@ -49,7 +49,7 @@ def second_is_down(monkeypatch, network):
 
 
 def test_what_waits_is_deleted_in_portions(monkeypatch):
-    monkeypatch.setattr(erase_outbox, "BATCH", 2)
+    monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
     assert erasable(OPERATOR, identity_id="ann") == 5
@@ -63,16 +63,16 @@ def test_what_waits_is_deleted_in_portions(monkeypatch):
 
 
 def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
-    monkeypatch.setattr(rows, "FIRST", 2)
-    monkeypatch.setattr(rows, "LARGEST", 8)
+    monkeypatch.setattr(rows, "INITIAL_RANGE_SIZE", 2)
+    monkeypatch.setattr(rows, "MAX_RANGE_SIZE", 8)
     ranges = []
 
     def read(*given, between, **more):
         ranges.append(between)
         return original(*given, between=between, **more)
 
-    original = erase_outbox.read_labelled
-    monkeypatch.setattr(erase_outbox, "read_labelled", read)
+    original = erase_outbox.read_matching_entries
+    monkeypatch.setattr(erase_outbox, "read_matching_entries", read)
     waiting_entry("first")
     for number in range(20):
         waiting_entry(f"bob_{number}", identity_id="bob")
@@ -84,7 +84,7 @@ def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
 
 
 def test_a_crash_between_portions_of_an_outbox_is_made_good(monkeypatch):
-    monkeypatch.setattr(erase_outbox, "BATCH", 2)
+    monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
     job = erase(OPERATOR, identity_id="ann")
@@ -94,7 +94,7 @@ def test_a_crash_between_portions_of_an_outbox_is_made_good(monkeypatch):
         raise SystemExit
 
     with monkeypatch.context() as patch:
-        patch.setattr(erase_outbox, "delete", die)
+        patch.setattr(erase_outbox, "delete_from_outbox", die)
         with pytest.raises(SystemExit):
             run_jobs()
     assert canaries() == 3
@@ -219,7 +219,7 @@ def test_what_can_be_reached_is_removed_and_the_rest_stays_known():
 
 @both
 def test_an_outbox_that_does_not_answer_is_asked_once_and_named(second_is_down, monkeypatch):
-    monkeypatch.setattr("webhooks_app.actions.retention.erase.BATCH", 1)
+    monkeypatch.setattr("webhooks_app.actions.retention.erase.EVENT_BATCH_SIZE", 1)
     there = OutboxEntry.objects.using("second")
     far = waiting_entry("far", using="second", dispatched_at=timezone.now())
     waiting_entry("far_waiting", using="second")
@@ -243,7 +243,7 @@ def test_the_error_fits_its_column():
     job = Job(params={"unreachable": {f"outbox{number}": "OperationalError" for number in range(20)}})
     job.created_at = timezone.now()
     error = Progress.of(job).error()
-    assert len(error) <= MAX_ERROR
+    assert len(error) <= MAX_ERROR_LENGTH
     assert error.endswith("erase again")
 
 

@@ -28,7 +28,7 @@ from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention import erase_events
-from webhooks_app.actions.retention.erase import REST, erase
+from webhooks_app.actions.retention.erase import POLL_INTERVAL_SECONDS, erase
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
 from webhooks_app.destinations import https
 from webhooks_app.events import emit
@@ -174,7 +174,7 @@ def test_a_job_that_waits_rests_and_can_be_cancelled():
     make_delivery(make_endpoint(), personal(identity_id="ann"), **leased())
     job = finished(erase(OPERATOR, identity_id="ann"))
     for _ in range(2):
-        assert timedelta() < job.claimed_until - timezone.now() <= timedelta(seconds=REST)
+        assert timedelta() < job.claimed_until - timezone.now() <= timedelta(seconds=POLL_INTERVAL_SECONDS)
         Job.objects.update(claimed_until=timezone.now())
         one_batch(job)
         assert job.state == "running"
@@ -252,7 +252,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
 
 @pg
 def test_two_erasures_of_the_same_events_do_not_hinder_each_other(monkeypatch):
-    monkeypatch.setattr(erase_module, "BATCH", 3)
+    monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 3)
     rows = [make_endpoint() for _ in range(2)]
     for _ in range(10):
         event = personal(identity_id="ann", subject="order/1")

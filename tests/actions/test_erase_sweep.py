@@ -78,9 +78,9 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Echoing:
 def endpoints(network: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> list[Endpoint]:
     """Endpoints with and without order; portions are small, so that much can come between two."""
     network(OUTBOX_DATABASES=list(ALIASES))
-    for module, name, value in ((erase_module, "BATCH", 4), (erase_outbox, "BATCH", 3)):
+    for module, name, value in ((erase_module, "EVENT_BATCH_SIZE", 4), (erase_outbox, "BATCH_SIZE", 3)):
         monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr(erase_module, "REST", 0.02)
+    monkeypatch.setattr(erase_module, "POLL_INTERVAL_SECONDS", 0.02)
     return [make_endpoint(), make_endpoint(ordering="fifo"), make_endpoint(policy="exponential")]
 
 

@@ -28,8 +28,8 @@ LATER = timezone.now() + timedelta(hours=8)
 @pytest.fixture(autouse=True)
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let more than two be many, and a batch two."""
-    monkeypatch.setattr(hasten_module, "AT_ONCE", 2)
-    monkeypatch.setattr(hasten_module, "BATCH", 2)
+    monkeypatch.setattr(hasten_module, "MAX_INLINE_DELIVERIES", 2)
+    monkeypatch.setattr(hasten_module, "BATCH_SIZE", 2)
 
 
 def waiting(endpoint: Endpoint, count: int) -> list[Delivery]:

@@ -40,7 +40,7 @@ def test_they_are_remembered_for_as_long_as_providers_repeat_them(settings):
 
 
 def test_the_erasure_of_a_tenant_takes_them_along(monkeypatch):
-    monkeypatch.setattr(erase_module, "INBOUND", 2)
+    monkeypatch.setattr(erase_module, "INBOUND_BATCH_SIZE", 2)
     for number in range(5):
         sent(str(number), tenant="acme")
     sent("waits", tenant="acme", state=State.PENDING)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from webhooks_app.actions.jobs import rows
-from webhooks_app.actions.jobs.rows import walk
+from webhooks_app.actions.jobs.rows import scan_key_ranges
 
 
 def reader(keys: list[int], asked: list[tuple[int, int]]):
@@ -29,7 +29,7 @@ def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int
     seen: list[int] = []
     after = 0
     while after < last:
-        found = walk(read, int, after=after, last=last, limit=limit)
+        found = scan_key_ranges(read, int, after=after, last=last, limit=limit)
         assert found.reached > after
         assert len(found.rows) <= limit
         seen += found.rows
@@ -39,26 +39,26 @@ def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int
 
 def test_ranges_grow_where_nothing_is_found_and_stop_growing() -> None:
     asked: list[tuple[int, int]] = []
-    walk(reader([], asked), int, after=0, last=10**6, limit=500)
+    scan_key_ranges(reader([], asked), int, after=0, last=10**6, limit=500)
     sizes = [high - low for low, high in asked]
-    assert sizes[:4] == [rows.FIRST, *(rows.FIRST * 4**n for n in (1, 2, 3))]
-    assert max(sizes) == rows.LARGEST
+    assert sizes[:4] == [rows.INITIAL_RANGE_SIZE, *(rows.INITIAL_RANGE_SIZE * 4**n for n in (1, 2, 3))]
+    assert max(sizes) == rows.MAX_RANGE_SIZE
     assert asked[-1][1] == 10**6
 
 
 def test_costly_rows_are_read_in_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """One statement could else take many times as long as a whole turn may."""
     clock = count()
-    monkeypatch.setattr(rows, "PATIENCE", 0.5)
+    monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 0.5)
     monkeypatch.setattr(rows, "time", SimpleNamespace(monotonic=lambda: next(clock) / 10))
     asked: list[tuple[int, int]] = []
-    walk(reader([], asked), int, after=0, last=10**9, limit=500)
-    assert {high - low for low, high in asked} == {rows.FIRST}
+    scan_key_ranges(reader([], asked), int, after=0, last=10**9, limit=500)
+    assert {high - low for low, high in asked} == {rows.INITIAL_RANGE_SIZE}
 
 
 def test_it_gives_up_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rows, "PATIENCE", -1.0)
+    monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", -1.0)
     asked: list[tuple[int, int]] = []
-    found = walk(reader([], asked), int, after=5, last=10**9, limit=500)
+    found = scan_key_ranges(reader([], asked), int, after=5, last=10**9, limit=500)
     assert (found.rows, len(asked)) == ([], 1)
-    assert found.reached == 5 + rows.FIRST
+    assert found.reached == 5 + rows.INITIAL_RANGE_SIZE

@@ -14,8 +14,8 @@ from webhooks_app.actions.deliveries import cancel
 from webhooks_app.actions.deliveries.cancel import End, end_open
 from webhooks_app.actions.deliveries.missed import STRETCH, missed
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.actions.jobs.hasten import AT_ONCE, HastenSteps
-from webhooks_app.actions.jobs.job import BATCH
+from webhooks_app.actions.jobs.hasten import MAX_INLINE_DELIVERIES, HastenSteps
+from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.core.policies import PRESETS
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.db.transactions import reading
@@ -75,19 +75,19 @@ def test_what_a_young_webhook_lacks(endpoint: Endpoint) -> None:
 def test_a_batch_of_endings(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
         end_open("default", endpoint.pk, End(CANCELLED))
-    assert Delivery.objects.filter(state=CANCELLED).count() == cancel.BATCH
+    assert Delivery.objects.filter(state=CANCELLED).count() == cancel.BATCH_SIZE
     # What an UPDATE returns it has not read once more.
     plans.statements = [
         (sql, [node for node in nodes if node["Node Type"] != "ModifyTable"])
         for sql, nodes in plans.statements
     ]
-    assert plans.most_read(DELIVERY) <= cancel.BATCH
+    assert plans.most_read(DELIVERY) <= cancel.BATCH_SIZE
 
 
 def test_a_new_url(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
         update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
-    assert plans.most_read(DELIVERY) <= AT_ONCE + 1
+    assert plans.most_read(DELIVERY) <= MAX_INLINE_DELIVERIES + 1
 
 
 @pytest.mark.parametrize("endpoint", ["known", "young"], indirect=True)
@@ -97,9 +97,9 @@ def test_a_batch_of_what_a_new_url_is_to_have(endpoint: Endpoint) -> None:
     for _ in range(2):
         with explained(analyze=True) as plans:
             portion = HastenSteps().look("default", job)
-        assert len(portion.rows) == BATCH
+        assert len(portion.rows) == BATCH_SIZE
         # Those of the other endpoint too, where the index of all is walked.
-        assert plans.most_read(DELIVERY) <= 2 * BATCH
+        assert plans.most_read(DELIVERY) <= 2 * BATCH_SIZE
         job.cursor = portion.reached
 
 

@@ -10,7 +10,7 @@ from tests.actions.builders import OPERATOR, make_endpoint
 from tests.plans import Plans, explained
 from webhooks_app.actions.deliveries import missed
 from webhooks_app.actions.jobs import rows
-from webhooks_app.actions.jobs.job import BATCH
+from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.actions.jobs.recover import RecoverSteps, recover
 from webhooks_app.models import Endpoint, Job
 
@@ -69,8 +69,8 @@ def test_a_batch_of_recover(endpoint: Endpoint):
     job.refresh_from_db()
     with explained(analyze=True) as plans:
         portion = RecoverSteps().look("default", job)
-    assert len(portion.rows) == (48 if endpoint.tenant_id == "few" else BATCH)
-    bounded(plans, rows.FIRST * rows.GROWTH)
+    assert len(portion.rows) == (48 if endpoint.tenant_id == "few" else BATCH_SIZE)
+    bounded(plans, rows.INITIAL_RANGE_SIZE * rows.GROWTH_FACTOR)
 
 
 def test_the_count_of_recover(endpoint: Endpoint):

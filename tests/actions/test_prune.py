@@ -18,7 +18,7 @@ from tests.actions.builders import (
 )
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.retention import prune_rows as sweeping
-from webhooks_app.actions.retention.prune import Pruned, prune
+from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.core.states import DELIVERED, EXHAUSTED, EXPIRED, PENDING
 from webhooks_app.models import (
     Attempt,
@@ -48,13 +48,13 @@ def ended(endpoint, *, event_age: float, end_age: float, **values) -> Delivery:
 def test_nothing_old_nothing_done():
     ended(make_endpoint(), event_age=29, end_age=29)
     before = AuditEntry.objects.count()
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
     assert AuditEntry.objects.count() == before
 
 
 def test_an_old_event_goes_with_everything_of_it():
     ended(make_endpoint(), event_age=33, end_age=31)
-    assert prune() == Pruned(events=1, deliveries=1, attempts=2, outbox=1)
+    assert prune() == PruneResult(events=1, deliveries=1, attempts=2, outbox=1)
     for model in (Event, OutboxEntry, Delivery, Attempt):
         assert not model.objects.exists()
 
@@ -74,17 +74,17 @@ def test_it_is_audited_in_numbers():
 def test_a_delivery_goes_by_its_end_and_the_payload_by_the_age_of_the_event():
     row = ended(make_endpoint(), event_age=33, end_age=1)
     Event.objects.update(body=b"{}")
-    assert prune() == Pruned(outbox=1)
+    assert prune() == PruneResult(outbox=1)
     assert Attempt.objects.filter(delivery=row).count() == 2
     event = Event.objects.get()
     assert (event.body, event.outbox_alias, event.outbox_id) == (None, None, None)
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
 
 
 def test_an_event_without_deliveries_goes_by_its_age():
     make_event(age=31 * DAY)
     kept = make_event(age=29 * DAY)
-    assert prune() == Pruned(events=1, outbox=1)
+    assert prune() == PruneResult(events=1, outbox=1)
     assert Event.objects.get() == kept
 
 
@@ -92,7 +92,7 @@ def test_undispatched_and_unfanned_rows_stay():
     make_event(age=40 * DAY, fanned_out_at=None)
     waiting = make_event(age=40 * DAY)
     OutboxEntry.objects.update(dispatched_at=None)
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
     assert Event.objects.filter(pk=waiting.pk).exists()
 
 
@@ -105,11 +105,11 @@ def test_an_entry_that_is_not_marked_dispatched_yet_keeps_its_event():
 
 def test_an_open_delivery_past_the_retention_ends_first_and_its_event_later():
     row = make_delivery(make_endpoint(), make_event(age=31 * DAY), due_at=timezone.now() + DAY, attempts=3)
-    assert prune() == Pruned(outbox=1)
+    assert prune() == PruneResult(outbox=1)
     row.refresh_from_db()
     assert (row.state, row.last_error, row.due_at) == (EXPIRED, "event_unavailable", None)
     assert Event.objects.exists()
-    assert prune(now=timezone.now() + 31 * DAY) == Pruned(events=1, deliveries=1, statistics=1)
+    assert prune(now=timezone.now() + 31 * DAY) == PruneResult(events=1, deliveries=1, statistics=1)
 
 
 def test_what_is_held_past_the_retention_ends_however_young_its_delivery():
@@ -125,7 +125,7 @@ def test_what_is_held_past_the_retention_ends_however_young_its_delivery():
 
 def test_what_is_being_sent_keeps_its_event_and_body():
     row = make_delivery(make_endpoint(), make_event(age=31 * DAY), **leased())
-    assert prune(now=timezone.now() + 5 * DAY) == Pruned()
+    assert prune(now=timezone.now() + 5 * DAY) == PruneResult()
     row.refresh_from_db()
     assert row.state == PENDING
     assert row.lease_token is not None
@@ -135,9 +135,9 @@ def test_what_somebody_sends_again_keeps_its_body_until_that_is_recorded():
     """Else the record would leave the digest and the reply of a payload that is gone."""
     ended(make_endpoint(), event_age=31, end_age=0)
     Delivery.objects.update(**leased())
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
     Delivery.objects.update(lease_token=None, lease_until=None)
-    assert prune() == Pruned(outbox=1)
+    assert prune() == PruneResult(outbox=1)
 
 
 @pytest.mark.parametrize(("own", "gone"), [(5, True), (90, False), (None, False)])
@@ -208,7 +208,7 @@ def test_the_size_of_the_batches_changes_nothing(batch):
         ended(row, event_age=age, end_age=age - 1)
     make_event(age=33 * DAY, tenant_id=None)
     make_event(age=33 * DAY, tenant_id="zebra")
-    assert prune(batch=batch) == Pruned(events=5, deliveries=3, attempts=6, outbox=5)
+    assert prune(batch=batch) == PruneResult(events=5, deliveries=3, attempts=6, outbox=5)
 
 
 def test_it_stops_when_its_time_is_over_and_goes_on_next_time(monkeypatch):
@@ -268,7 +268,7 @@ def test_bodies_in_another_database_go_too(network):
     Event.objects.filter(pk=event.pk).update(
         outbox_alias="second", outbox_id=OutboxEntry.objects.using("second").get().pk
     )
-    assert prune() == Pruned(events=1, outbox=1)
+    assert prune() == PruneResult(events=1, outbox=1)
     assert not OutboxEntry.objects.using("second").exists()
 
 

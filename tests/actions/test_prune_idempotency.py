@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from webhooks_app.actions.retention.prune import prune_idempotency
-from webhooks_app.actions.retention.prune_rows import Sweep
+from webhooks_app.actions.retention.prune_rows import PruneRun
 from webhooks_app.models import IdempotencyRecord
 from webhooks_app.tenancy import Retention
 
@@ -20,8 +20,8 @@ def keys(count: int, expires_at: datetime) -> None:
     )
 
 
-def sweep(*, batch: int = 3, deadline: float | None = None) -> Sweep:
-    return Sweep("default", NOW, batch, Retention(lambda _: 30, 30), deadline)
+def sweep(*, batch: int = 3, deadline: float | None = None) -> PruneRun:
+    return PruneRun("default", NOW, batch, Retention(lambda _: 30, 30), deadline)
 
 
 @pytest.mark.parametrize("count", [0, 2, 3, 7])

@@ -9,7 +9,7 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event
 from tests.plans import explained
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
-from webhooks_app.actions.retention.prune import Pruned, prune
+from webhooks_app.actions.retention.prune import PruneResult, prune
 from webhooks_app.core.states import EXHAUSTED
 from webhooks_app.ids import new_id
 from webhooks_app.models import AuditEntry, Delivery, IdempotencyRecord, Job, OutboxEntry, RateBucket
@@ -31,7 +31,7 @@ def test_jobs_go_when_they_ended_long_ago():
         job(state="failed", finished_at=timezone.now() - 29.9 * DAY),
         job(state="running", started_at=timezone.now() - 90 * DAY),
     ]
-    assert prune() == Pruned(jobs=1)
+    assert prune() == PruneResult(jobs=1)
     assert set(Job.objects.values_list("pk", flat=True)) == {row.pk for row in kept}
 
 
@@ -45,7 +45,7 @@ def test_buckets_go_when_nobody_uses_them():
     }
     for name, age in ages.items():
         RateBucket.objects.create(key=name, tokens=0.5, updated_at=timezone.now() - age * DAY)
-    assert prune() == Pruned(buckets=3)
+    assert prune() == PruneResult(buckets=3)
     left = set(RateBucket.objects.values_list("key", flat=True))
     assert left == {"tenant:c", "storage:tenant:a"}, "a storage quota fills over a retention"
 
@@ -55,7 +55,7 @@ def test_they_go_in_batches():
         RateBucket.objects.create(key=f"host:{place}", tokens=1, updated_at=timezone.now() - 2 * DAY)
         job(state="succeeded", finished_at=timezone.now() - 40 * DAY)
     told = []
-    assert prune(batch=2, tell=lambda counts: told.append(dict(counts))) == Pruned(jobs=5, buckets=5)
+    assert prune(batch=2, tell=lambda counts: told.append(dict(counts))) == PruneResult(jobs=5, buckets=5)
     assert {counts.get("jobs", 0) for counts in told} >= {2, 4, 5}
 
 
@@ -64,7 +64,7 @@ def test_expired_idempotency_keys_go_too():
     common = {"caller": "c", "method": "POST", "path": "/", "fingerprint": "f", "started_at": now}
     for key, expiry in (("old", now - DAY), ("new", now + DAY)):
         IdempotencyRecord.objects.create(key=key, expires_at=expiry, **common)
-    assert prune() == Pruned(idempotency=1)
+    assert prune() == PruneResult(idempotency=1)
     assert IdempotencyRecord.objects.get().key == "new"
 
 
@@ -83,13 +83,13 @@ def test_the_audit_keeps_what_people_did_longer_than_what_the_sender_noted_of_he
         entry("webhook.disabled", 90),
         entry("retention.pruned", 399),
     }
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
-    assert prune(batch=2) == Pruned(audit=5)
+    assert prune(batch=2) == PruneResult(audit=5)
     old = AuditEntry.objects.filter(created_at__lt=timezone.now() - DAY)
     assert set(old.values_list("public_id", flat=True)) == kept
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": None}
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
 
 
 def test_what_was_set_aside_goes_with_its_retention():
@@ -97,7 +97,7 @@ def test_what_was_set_aside_goes_with_its_retention():
         event = make_event(age=days * DAY)
         OutboxEntry.objects.filter(pk=event.outbox_id).update(dispatched_at=None, set_aside_at=timezone.now())
         event.delete()
-    assert prune(batch=1) == Pruned(outbox=2)
+    assert prune(batch=1) == PruneResult(outbox=2)
 
 
 def test_audit_entries_are_deleted_only_if_audit_days_is_set(settings):
@@ -105,9 +105,9 @@ def test_audit_entries_are_deleted_only_if_audit_days_is_set(settings):
     for days in (500, 401, 400.1, 399.9):
         at = timezone.now() - days * DAY
         AuditEntry.objects.create(public_id=new_id("aud"), action="webhook.updated", created_at=at, **made)
-    assert prune() == Pruned()
+    assert prune() == PruneResult()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
-    assert prune(batch=2) == Pruned(audit=3)
+    assert prune(batch=2) == PruneResult(audit=3)
     assert AuditEntry.objects.filter(action="webhook.updated").count() == 1
 
 

@@ -102,7 +102,7 @@ def test_one_delivery_that_is_being_sent_is_a_conflict_and_several_are_skipped()
 
 
 def test_many_go_behind_the_live_traffic(monkeypatch):
-    monkeypatch.setattr(replay_module, "FEW", 2)
+    monkeypatch.setattr(replay_module, "MAX_RETRY_PRIORITY_EVENTS", 2)
     row, events = make_endpoint(), [make_event() for _ in range(3)]
     assert by_id(row, *events) == 3
     assert set(Delivery.objects.values_list("priority", flat=True)) == {Delivery.Priority.BULK}

@@ -5,7 +5,7 @@ import base64
 import pytest
 
 from tests.actions.builders import make_endpoint, tenant
-from webhooks_app.actions.endpoints.secrets import Resealed, reseal, rotate_secret
+from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reseal, rotate_secret
 from webhooks_app.core.sealing import Keyring
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.exceptions import ConfigurationError
@@ -33,7 +33,7 @@ def config(endpoint: Endpoint):
 def test_all_values_move_and_the_old_key_can_go(endpoint, network):
     before = config(endpoint)
     network(MASTER_KEYS=[NEW, OLD])
-    assert reseal() == Resealed(done=3, remaining=0, failed=0)
+    assert reseal() == ReencryptionResult(done=3, remaining=0, failed=0)
     network(MASTER_KEYS=[NEW])
     after = config(endpoint)
     assert after.fault == ""
@@ -47,26 +47,26 @@ def test_a_second_run_has_nothing_to_do(endpoint, network):
     reseal()
     sealed = list(EndpointSecret.objects.order_by("id").values_list("sealed", flat=True))
     entries = AuditEntry.objects.count()
-    assert reseal() == Resealed(done=0, remaining=0, failed=0)
+    assert reseal() == ReencryptionResult(done=0, remaining=0, failed=0)
     assert list(EndpointSecret.objects.order_by("id").values_list("sealed", flat=True)) == sealed
     assert AuditEntry.objects.count() == entries
 
 
 def test_a_limit_leaves_the_rest_for_the_next_run(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
-    assert reseal(limit=2) == Resealed(done=2, remaining=1, failed=0)
+    assert reseal(limit=2) == ReencryptionResult(done=2, remaining=1, failed=0)
     assert config(endpoint).fault == ""
-    assert reseal(limit=2) == Resealed(done=1, remaining=0, failed=0)
+    assert reseal(limit=2) == ReencryptionResult(done=1, remaining=0, failed=0)
 
 
 def test_what_does_not_open_is_counted_and_left_as_it_is(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
     foreign = EndpointSecret.objects.get(version=2).sealed
     EndpointSecret.objects.filter(version=1).update(sealed=foreign)
-    assert reseal() == Resealed(done=2, remaining=1, failed=1)
+    assert reseal() == ReencryptionResult(done=2, remaining=1, failed=1)
     assert EndpointSecret.objects.get(version=1).sealed == foreign
     network(MASTER_KEYS=[NEW])
-    assert reseal() == Resealed(done=0, remaining=1, failed=1)
+    assert reseal() == ReencryptionResult(done=0, remaining=1, failed=1)
 
 
 def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, monkeypatch):

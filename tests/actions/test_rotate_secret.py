@@ -46,14 +46,14 @@ def test_no_overlap_leaves_exactly_one_key_whatever_was_there():
 
 
 def test_keys_of_schemes_that_were_changed_meanwhile_are_not_stored(monkeypatch: pytest.MonkeyPatch):
-    row, make = make_endpoint(), keys.make_keys
+    row, make = make_endpoint(), keys.generate_keys
 
-    def meanwhile(*given: Any) -> keys.Made:
+    def meanwhile(*given: Any) -> keys.KeyMaterial:
         monkeypatch.undo()
         rotate_secret(tenant(), row, signing=["v1a"])
         return make(*given)
 
-    monkeypatch.setattr(keys, "make_keys", meanwhile)
+    monkeypatch.setattr(keys, "generate_keys", meanwhile)
     with pytest.raises(Conflict, match="changed the webhook's signing schemes"):
         rotate_secret(tenant(), row)
     assert EndpointSecret.objects.get(expires_at=None).scheme == "v1a"

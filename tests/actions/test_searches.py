@@ -52,7 +52,7 @@ def test_a_replay_keeps_its_place_while_it_writes(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.pg
 def test_one_that_takes_too_long_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quotas, "LONGEST_SEARCH", 0.05)
+    monkeypatch.setattr(quotas, "SEARCH_TIMEOUT_SECONDS", 0.05)
     with (
         pytest.raises(InvalidRequest, match="since: covers too many events"),
         quotas.searching(tenant(), "since"),

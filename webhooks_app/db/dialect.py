@@ -122,7 +122,7 @@ class Dialect(Protocol):
 
 
 # Up to this many strings are looked up individually. For more, expanding the JSON array is cheaper.
-FEW = 8
+MAX_INDIVIDUAL_LOOKUPS = 8
 
 
 class PostgreSQL:
@@ -145,7 +145,7 @@ class PostgreSQL:
         return f"{column} = ANY(%s::{kind}[])", [literal(kind, values)]
 
     def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
-        if len(values) <= FEW:
+        if len(values) <= MAX_INDIVIDUAL_LOOKUPS:
             wanted = literal("text", values)
             items = f"unnest(%s::text[]) item WHERE jsonb_exists({column}, item)"
         else:
@@ -194,7 +194,9 @@ class PostgreSQL:
 
     def limits(self, *, durable: bool, brief: bool = False) -> str:
         # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
-        statements = f"SET LOCAL lock_timeout = '{BRIEF_WAIT if brief else WAIT}'; {_TIMEOUTS_SQL}"
+        statements = (
+            f"SET LOCAL lock_timeout = '{SHORT_LOCK_TIMEOUT if brief else LOCK_TIMEOUT}'; {_TIMEOUTS_SQL}"
+        )
         return statements if durable else statements + "; SET LOCAL synchronous_commit = off"
 
     def stop_after(self, seconds: float) -> str:
@@ -207,7 +209,7 @@ def _build_column_arrays(types: dict[str, str], rows: Sequence[Row]) -> list[str
     ]
 
 
-WAIT, BRIEF_WAIT = "2s", "250ms"
+LOCK_TIMEOUT, SHORT_LOCK_TIMEOUT = "2s", "250ms"
 _TIMEOUTS_SQL = (
     """SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL statement_timeout = '30s'"""
 )
@@ -310,6 +312,6 @@ def types_of(model: type[Model], columns: str) -> dict[str, str]:
 _DIALECTS: dict[str, Dialect] = {"postgresql": PostgreSQL(), "sqlite": SQLite()}
 
 
-def dialect_of(connection: Any) -> Dialect:
+def get_dialect(connection: Any) -> Dialect:
     """Return the dialect for a Django connection. A system check rejects unsupported vendors."""
     return _DIALECTS[connection.vendor]

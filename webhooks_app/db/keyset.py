@@ -100,7 +100,7 @@ def newest_of_each(
     return sorted((pair for pair in pairs if lowest is None or pair[0] >= lowest), reverse=True), lowest
 
 
-class Among(Lookup):
+class InArray(Lookup):
     """An `IN` lookup that sends one array parameter to PostgreSQL instead of one parameter per value."""
 
     prepare_rhs = False
@@ -166,7 +166,7 @@ def look_at_each(
             ]
             if len(found) > limit + 1:
                 found, bound = found[: limit + 1], found[limit]
-        among = Q(Among(F("pk"), [pk for _, pk in found]))
+        among = Q(InArray(F("pk"), [pk for _, pk in found]))
         if bound is None or (since and field.to_python(bound[0]) < since):
             return among, None
         return among, bound[: len(keys)]

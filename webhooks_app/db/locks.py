@@ -36,7 +36,7 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
     return None
 
 
-def wait_for(tx: Tx, *, name: str) -> None:
+def acquire_lock(tx: Tx, *, name: str) -> None:
     """Wait for a lock, and hold it for the rest of the transaction."""
     _create_lock_row(tx.cursor, name)  # This also waits for a concurrent insert of the row.
     tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [name])

@@ -12,7 +12,7 @@ from django.db import InterfaceError, InternalError, OperationalError, connectio
 from django.utils import timezone
 
 from ..conf import current
-from .dialect import Dialect, Row, dialect_of
+from .dialect import Dialect, Row, get_dialect
 from .drivers import execute_directly, sqlstate
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -83,7 +83,7 @@ def reading(alias: str, *, skip: bool = False) -> Iterator[Tx]:
     """Yield a `Tx` without starting a transaction, for reads or for use inside the caller's transaction."""
     connection = connections[alias]
     with connection.cursor() as cursor:
-        yield Tx(alias, cursor, dialect_of(connection), skip)
+        yield Tx(alias, cursor, get_dialect(connection), skip)
 
 
 def run_transaction(
@@ -121,7 +121,7 @@ def run_transaction(
 
 def _once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, skip: bool) -> T:
     connection = connections[alias]
-    limits = dialect_of(connection).limits(durable=durable, brief=brief)
+    limits = get_dialect(connection).limits(durable=durable, brief=brief)
     if limits and _can_bypass_atomic(connection):
         with _raw_transaction(connection, limits), reading(alias, skip=skip) as tx:
             return work(tx)
@@ -174,7 +174,7 @@ def stopped_after(alias: str, seconds: float) -> Iterator[None]:
     connection = connections[alias]
     try:
         with _atomic_with_own_limits(connection):
-            if limit := dialect_of(connection).stop_after(seconds):
+            if limit := get_dialect(connection).stop_after(seconds):
                 with connection.cursor() as cursor:
                     cursor.execute(limit)
             yield
@@ -251,5 +251,5 @@ def db_now(alias: str) -> datetime:
     """Return the database server's current time. On SQLite, this is the time of the local machine."""
     connection = connections[alias]
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {dialect_of(connection).now_sql}")
+        cursor.execute(f"SELECT {get_dialect(connection).now_sql}")
         return read(cursor.fetchone()[0])

@@ -6,10 +6,10 @@ from django.db import models
 from django.db.models import Q
 
 from ..core import stored
-from .by_hand import ReadableJson
+from .tolerant_json import TolerantJsonModel
 
 
-class ApiKey(ReadableJson):
+class ApiKey(TolerantJsonModel):
     """A REST API key with its scope and permissions. The token is shown once, and only its hash is stored."""
 
     readers = {"permissions": stored.texts}
@@ -48,7 +48,7 @@ class ApiKey(ReadableJson):
 
 # Automatic audit entries about endpoint health. An unstable receiver can cause any number of them, so they
 # expire with RETENTION_DAYS instead of AUDIT_DAYS.
-PASSING = models.Q(
+HEALTH_ENTRIES = models.Q(
     actor_kind="system",
     action__in=[
         "webhook.breaker_opened",
@@ -62,7 +62,7 @@ PASSING = models.Q(
 DISABLED = models.Q(action="webhook.disabled")
 
 
-class AuditEntry(ReadableJson):
+class AuditEntry(TolerantJsonModel):
     """An action by a user, an API key or the system. `details` never contains payloads or secrets."""
 
     readers = {"details": stored.members}
@@ -90,7 +90,7 @@ class AuditEntry(ReadableJson):
                 name="webhooks_audit_partner",
                 condition=models.Q(partner_id__isnull=False),
             ),
-            models.Index(fields=["created_at"], name="webhooks_audit_passing", condition=PASSING),
+            models.Index(fields=["created_at"], name="webhooks_audit_passing", condition=HEALTH_ENTRIES),
             models.Index(fields=["created_at"], name="webhooks_audit_disabled", condition=DISABLED),
         ]
 
@@ -98,7 +98,7 @@ class AuditEntry(ReadableJson):
         return f"{self.action} {self.target_id}"
 
 
-class IdempotencyRecord(ReadableJson):
+class IdempotencyRecord(TolerantJsonModel):
     """A caller's Idempotency-Key and the stored response.
 
     A retry takes over a stalled request with a compare-and-set on `started_at`.

@@ -9,9 +9,9 @@ from django.db.models import Q
 from ..core import stored
 from ..core.ids import delivery_id, format_id
 from ..core.states import DEAD, State
-from .by_hand import ReadableJson
 from .endpoint import Endpoint
 from .event import Event
+from .tolerant_json import TolerantJsonModel
 
 # The SQL assignment for every update that reopens a delivery or marks it as delivered.
 KEEP_FAILURE_TIME = """previously_failed_at = COALESCE(previously_failed_at,
@@ -132,7 +132,7 @@ class Delivery(models.Model):
         return delivery_id(self.id, self.created_at)
 
 
-class Attempt(ReadableJson):
+class Attempt(TolerantJsonModel):
     """A request and its response. Responses are untrusted input, so always escape them for display."""
 
     readers = {"reply_headers": stored.pairs}

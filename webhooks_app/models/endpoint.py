@@ -6,10 +6,10 @@ from django.db.models import Q
 from ..core import stored
 from ..core.breaker import BreakerFacts
 from ..core.health import HealthFacts
-from .by_hand import ReadableJson
+from .tolerant_json import TolerantJsonModel
 
 
-class Endpoint(ReadableJson):
+class Endpoint(TolerantJsonModel):
     """A destination for events. It belongs to a tenant, a partner or, if neither is set, the platform."""
 
     readers = {

@@ -3,11 +3,11 @@
 from django.db import models
 
 from ..core import stored
-from .by_hand import ReadableJson
 from .endpoint import Endpoint
+from .tolerant_json import TolerantJsonModel
 
 
-class Job(ReadableJson):
+class Job(TolerantJsonModel):
     """A background job that can resume after a crash. `cursor` is the last primary key that it processed."""
 
     readers = {"params": stored.members}

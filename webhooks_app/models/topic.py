@@ -4,10 +4,10 @@ from django.db import models
 from django.db.models import Q
 
 from ..core import stored
-from .by_hand import ReadableJson
+from .tolerant_json import TolerantJsonModel
 
 
-class TopicSubscription(ReadableJson):
+class TopicSubscription(TolerantJsonModel):
     """A subscription to a broker topic, with its tenant mapping and read positions.
 
     One worker at a time consumes the topic. It holds `claim` until `next_at` and renews it periodically. If

@@ -17,7 +17,7 @@ PERMISSIONS = (EVENTS_WRITE, WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, W
 SCOPES = ("platform", "partner", "tenant")
 ENVIRONMENTS = (None, "live", "test")
 # The lengths of the corresponding audit log columns.
-MAX_KIND, MAX_ID = 16, 128
+MAX_KIND_LENGTH, MAX_ID = 16, 128
 
 # Maps a permission to the other permissions that include it.
 _IMPLIED_BY: Final[Mapping[str, AbstractSet[str]]] = {
@@ -60,7 +60,7 @@ class Actor:
         """
         object.__setattr__(self, "id", id_text(self.id))
         object.__setattr__(self, "scope_id", id_text(self.scope_id))
-        _check_text("kind", self.kind, MAX_KIND)
+        _check_text("kind", self.kind, MAX_KIND_LENGTH)
         _check_text("id", self.id, MAX_ID)
         self._check_scope()
         if self.environment not in ENVIRONMENTS:

@@ -27,7 +27,7 @@ LINK_PREFIX = "ptl"
 TOKEN_BYTES = 32
 MAX_PERMISSIONS = 50
 # Update `last_used_at` at most this often, to avoid a write on every request.
-USE_NEWS = timedelta(minutes=1)
+LAST_USED_UPDATE_INTERVAL = timedelta(minutes=1)
 
 _PERMISSION = re.compile(r"[a-z][a-z0-9_]*:[a-z][a-z0-9_]*")
 _KEY = re.compile(r"key_[0-9A-Z]{26}_[A-Za-z0-9_-]{43}")
@@ -127,7 +127,7 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
     row = active_keys(now).filter(sha256=digest(key)).first()
     if row is None:
         return None
-    if row.last_used_at is None or row.last_used_at < now - USE_NEWS:
+    if row.last_used_at is None or row.last_used_at < now - LAST_USED_UPDATE_INTERVAL:
         ApiKey.objects.using(alias).filter(pk=row.pk).update(last_used_at=now)
     return key_actor(row, request_id=request_id)
 

@@ -30,7 +30,7 @@ from .visible import not_found, visible_endpoints
 
 _NO_DETAILS: Mapping[str, Any] = {}
 # Long values are truncated because entries are long-lived, and a list of event patterns can reach 13 kB.
-MAX_VALUE: Final = 500
+MAX_VALUE_LENGTH: Final = 500
 
 
 Target = Endpoint | ApiKey | Job | Tenant | Partner | TopicSubscription | str | None
@@ -72,7 +72,7 @@ def record(
 
 def _truncate(value: Any) -> Any:
     text = json.dumps(value, ensure_ascii=False)
-    return value if len(text) <= MAX_VALUE else f"{text[:MAX_VALUE]}…"
+    return value if len(text) <= MAX_VALUE_LENGTH else f"{text[:MAX_VALUE_LENGTH]}…"
 
 
 def _build_target_fields(target: Target) -> dict[str, Any]:
@@ -97,7 +97,7 @@ Check = Callable[[Endpoint, EndpointState], None]
 
 
 @contextmanager
-def locked(
+def locked_endpoint(
     actor: Actor, endpoint: Endpoint, check: Check | None = None
 ) -> Iterator[tuple[Endpoint, EndpointState]]:
     """Start a transaction, lock the endpoint and its state, and yield their current rows.
@@ -130,7 +130,7 @@ def lock_state(alias: str, endpoint_id: int) -> EndpointState:
     return EndpointState.objects.using(alias).select_for_update(no_key=True).get(pk=endpoint_id)
 
 
-def lock_limit(alias: str, scope: str, scope_id: str | None) -> None:
+def lock_endpoint_limit(alias: str, scope: str, scope_id: str | None) -> None:
     """Serialize endpoint creation within a scope, so that concurrent requests cannot exceed MAX_ENDPOINTS."""
     name = f"endpoints:{scope}"
     if scope_id is not None:

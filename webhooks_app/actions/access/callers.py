@@ -19,9 +19,9 @@ from .actor import Actor
 
 logger = logging.getLogger("webhooks_app.api")
 
-MINUTE: Final = 60
+WINDOW_SECONDS: Final = 60
 # After a cache error, skip the cache for this long, so that not every request waits and logs a warning.
-PAUSE: Final = 10.0
+CACHE_RETRY_SECONDS: Final = 10.0
 # Tests replace this clock.
 now_seconds = time.time
 
@@ -93,9 +93,9 @@ class _Cache:
                 return int(cache.incr(key, weight))
             except ValueError:
                 # The counter does not exist yet. A concurrent request may create it first.
-                return weight if cache.add(key, weight, 2 * MINUTE) else int(cache.incr(key, weight))
+                return weight if cache.add(key, weight, 2 * WINDOW_SECONDS) else int(cache.incr(key, weight))
         except Exception:
-            cls.away_until = time.monotonic() + PAUSE
+            cls.away_until = time.monotonic() + CACHE_RETRY_SECONDS
             logger.warning(
                 "The cache is unavailable, so requests are not counted against the API rate limits.",
                 exc_info=True,
@@ -110,7 +110,7 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit 
     allowed.
     """
     now = now_seconds()
-    minute, reset = int(now // MINUTE), math.ceil(MINUTE - now % MINUTE)
+    minute, reset = int(now // WINDOW_SECONDS), math.ceil(WINDOW_SECONDS - now % WINDOW_SECONDS)
     limits, counted = conf.current().API_RATE_LIMITS, []
     caller = caller_mark(actor)
     buckets = [("operation", f"{caller} {operation}")] if operation else []

@@ -17,7 +17,7 @@ from ...models import Endpoint, TopicSubscription
 _PLACEHOLDER: Final = re.compile(r"\$type|\$key")
 
 
-def check_not_read(url: str) -> None:
+def check_topic_not_consumed(url: str) -> None:
     """Raise Fault if an endpoint URL points to a topic that a subscription consumes."""
     if broker_of(url) is None:
         return

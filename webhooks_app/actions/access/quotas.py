@@ -30,15 +30,15 @@ from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
 from ...models import RateBucket
 from ...pipeline.quotas import ROW, key_of, read_left, storage_rate
 from .actor import Actor
-from .loops import check_not_read
+from .loops import check_topic_not_consumed
 
 logger = logging.getLogger("webhooks_app.api")
 
 OVERDRAFT: Final = 0.05
 # More bytes than an owner's other changes can use, within the API rate limits, during one request to a
 # receiver.
-AHEAD: Final = 1_024 * ROW
-WARN_AT: Final = 0.8
+HEADROOM_BYTES: Final = 1_024 * ROW
+WARNING_RATIO: Final = 0.8
 # A bucket with this prefix records that a warning was logged. Pruning deletes it after a day, which allows
 # the next warning.
 _WARNED_PREFIX: Final = "warned:"
@@ -83,7 +83,7 @@ def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
             retry_after=math.ceil((minimum - left) / rate.per_second),
         )
     quota = Quota(limit, int(left))
-    if quota.used >= WARN_AT:
+    if quota.used >= WARNING_RATIO:
         _log_quota_warning(actor, quota, now)
     return quota
 
@@ -104,11 +104,11 @@ def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) ->
     return left, now
 
 
-def check_room(actor: Actor) -> None:
+def check_quota(actor: Actor) -> None:
     """Raise QuotaExceeded before sending a request whose result could not be stored. Nothing is charged."""
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        charge(actor, AHEAD, overdraw=True)
+        charge(actor, HEADROOM_BYTES, overdraw=True)
         transaction.set_rollback(True, using=alias)
 
 
@@ -132,7 +132,7 @@ def quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
     return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in left.items()}
 
 
-def owner_of(actor: Actor) -> str | None:
+def get_budget_owner(actor: Actor) -> str | None:
     """Return the budget key that all callers of a tenant or partner share, or None for an operator."""
     if actor.is_operator:
         return None
@@ -151,7 +151,7 @@ class Places:
     @contextmanager
     def take(self, actor: Actor, limit: int) -> Iterator[None]:
         """Hold one of `limit` slots. Raise TooManyRequests (`process`) if none is available."""
-        owner = owner_of(actor) or f"{actor.kind}:{actor.id}"
+        owner = get_budget_owner(actor) or f"{actor.kind}:{actor.id}"
         # Appending before counting needs no lock, but two requests for the last slot may both be rejected.
         self._taken.append(owner)
         try:
@@ -184,7 +184,7 @@ def waiting(actor: Actor, seconds: float) -> Iterator[None]:
 
 
 # The statement timeout for searches, which can scan millions of rows.
-LONGEST_SEARCH: Final = 10.0
+SEARCH_TIMEOUT_SECONDS: Final = 10.0
 
 
 @contextmanager
@@ -193,9 +193,9 @@ def searching(actor: Actor, path: str) -> Iterator[None]:
 
     Use this outside a transaction. Raise InvalidRequest for the field `path` if a query times out.
     """
-    with waiting(actor, LONGEST_SEARCH):
+    with waiting(actor, SEARCH_TIMEOUT_SECONDS):
         try:
-            with transactions.stopped_after(conf.current().DATABASE, LONGEST_SEARCH):
+            with transactions.stopped_after(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
                 yield
         except transactions.TookTooLong:
             message = "covers too many events to search in time; narrow the selection"
@@ -212,13 +212,13 @@ def checked_url(actor: Actor, url: object) -> Target:
     """
     with waiting(actor, net_options().dns_timeout):
         target = check_endpoint_url(url, by_customer=actor.scope != "platform")
-    check_not_read(str(url))
+    check_topic_not_consumed(str(url))
     return target
 
 
 @contextmanager
 def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
-    owner = owner_of(actor)
+    owner = get_budget_owner(actor)
     if owner is None:
         yield
         return

@@ -13,7 +13,7 @@ from ...core.states import PENDING
 from ...event_types import event_types, permissions_for
 from ...exceptions import NotFound, PermissionDenied
 from ...models import ApiKey, Attempt, AuditEntry, Delivery, Endpoint, Event, Job
-from ...tenancy import tenants_of
+from ...tenancy import load_tenant_ids
 from .actor import VIEW_EVENT, Actor, missing, require_django
 
 Row = TypeVar("Row", Endpoint, Event, Delivery, Attempt, Job, ApiKey)
@@ -75,7 +75,7 @@ def owners_of(actor: Actor) -> dict[str, Collection[Any]]:
         return {}
     owners: dict[str, Collection[Any]] = {f"{actor.scope}_id": [actor.scope_id]}
     if actor.scope == "partner":
-        owners["tenant_id"] = list(islice(tenants_of(_get_alias(), actor.scope_id), MERGED))
+        owners["tenant_id"] = list(islice(load_tenant_ids(_get_alias(), actor.scope_id), MERGED))
     return owners if sum(map(len, owners.values())) <= MERGED else {}
 
 
@@ -158,7 +158,7 @@ def _build_scope_filter(actor: Actor) -> Q:
     """Return the scope filter for models that store a tenant or a partner, including a partner's tenants."""
     own = _build_owner_filter(actor)
     if actor.scope == "partner" and actor.scope_id:
-        return own | Q(tenant_id__in=tenants_of(_get_alias(), actor.scope_id))
+        return own | Q(tenant_id__in=load_tenant_ids(_get_alias(), actor.scope_id))
     return own
 
 
@@ -188,7 +188,7 @@ def require_for_events(actor: Actor, patterns: Collection[str]) -> None:
         )
 
 
-def withheld_waiting(actor: Actor, endpoint: Endpoint) -> set[str]:
+def find_forbidden_pending_types(actor: Actor, endpoint: Endpoint) -> set[str]:
     """Return the event types in an endpoint's pending deliveries that the actor may not read.
 
     The endpoint may no longer subscribe to them. The query can be slow, so call this without holding locks.

@@ -23,13 +23,13 @@ from ...pipeline.record.attempts import BEGINNING
 from ...tenancy import check_not_suspended
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import check_room, waiting
+from ..access.quotas import check_quota, waiting
 from ..access.visible import get_delivery, get_endpoint, not_found, require_for_events
 from ..endpoints import proof
 from ..endpoints.change import check_enabled
 from ..endpoints.update import confirm, update_endpoint
 from .cancel import in_flight
-from .eligible import Eligible, asking_partner, is_bare
+from .eligible import EligibleEvents, get_partner_id, is_payload_removed
 
 
 def resend(actor: Actor, delivery: Delivery) -> Attempt:
@@ -55,7 +55,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     row = get_delivery(actor, delivery.public_id)
     require_for_events(actor, [row.event.type])
     _check_resendable(alias, actor, row)
-    check_room(actor)
+    check_quota(actor)
     try:
         with waiting(actor, manual.LONGEST_WAIT):
             outcome = manual.send_now(alias, row.pk)
@@ -76,8 +76,8 @@ def _check_resendable(alias: str, actor: Actor, row: Delivery) -> None:
     endpoint = get_endpoint(actor, row.endpoint.public_id)
     check_not_suspended(alias, endpoint)
     check_enabled(endpoint.state)
-    now, partner_id = transactions.db_now(alias), asking_partner(actor)
-    event, eligible = row.event, Eligible(alias, endpoint, now, partner_id=partner_id)
+    now, partner_id = transactions.db_now(alias), get_partner_id(actor)
+    event, eligible = row.event, EligibleEvents(alias, endpoint, now, partner_id=partner_id)
     if not eligible.matches(event):
         # A user who may not read this event type could have changed the URL since then.
         raise Conflict(
@@ -85,7 +85,7 @@ def _check_resendable(alias: str, actor: Actor, row: Delivery) -> None:
             code="not_subscribed",
             fix="Add the event type to the webhook's events, then retry the request.",
         )
-    if is_bare(event) or not eligible.is_available(event):
+    if is_payload_removed(event) or not eligible.is_available(event):
         raise Conflict(
             "the event is expired, past its retention or erased",
             code="event_unavailable",
@@ -94,7 +94,7 @@ def _check_resendable(alias: str, actor: Actor, row: Delivery) -> None:
 
 
 EVENT_TYPE = "webhook.test"
-DATA = {"message": "hello"}
+TEST_EVENT_DATA = {"message": "hello"}
 
 
 def send_test(
@@ -142,18 +142,20 @@ def send_test(
     # A broker URL is verified when the broker accepts the event with the owner's credentials.
     can_challenge = is_plain and config.is_http
     challenge = (
-        proof.new_challenge() if can_challenge and proof.has_to_prove(current.state, "challenge") else ""
+        proof.new_challenge()
+        if can_challenge and proof.needs_verification(current.state, "challenge")
+        else ""
     )
-    event = (EVENT_TYPE, DATA) if example is None else (example.name, example.example or {})
+    event = (EVENT_TYPE, TEST_EVENT_DATA) if example is None else (example.name, example.example or {})
     if challenge:
         event = proof.EVENT_TYPE, {"challenge": challenge}
     message = _build_test_message(current, config, attempt, event)
-    check_room(actor)
+    check_quota(actor)
     with waiting(actor, LONGEST_WAIT):
         stored_bytes, config = config.policy.reply_bytes, config.within(LONGEST_WAIT)
         config = proof.listening(config) if challenge else config
-        needs_handshake = is_plain and config.is_http and proof.has_to_prove(current.state, "handshake")
-        consent = proof.ask_consent(config) if needs_handshake else None
+        needs_handshake = is_plain and config.is_http and proof.needs_verification(current.state, "handshake")
+        consent = proof.perform_handshake(config) if needs_handshake else None
         is_rejected = consent is not None and not consent.result.ok
         sent = (
             Sent(consent.result)
@@ -163,7 +165,7 @@ def send_test(
     if challenge:
         sent = replace(
             sent,
-            result=proof.answered(
+            result=proof.check_challenge_response(
                 sent.result, challenge, event_id=message.event_id, stored_bytes=stored_bytes
             ),
         )

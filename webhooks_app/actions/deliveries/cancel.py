@@ -18,10 +18,10 @@ from ...pipeline import announce, publisher
 from ...pipeline.ending import end_unsent
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
-from ..access.audit import lock_state, locked
+from ..access.audit import lock_state, locked_endpoint
 from ..access.visible import get_delivery
 
-BATCH = 500
+BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +41,15 @@ def end_open(alias: str, endpoint_id: int, end: End, *, only: Collection[int] | 
     with transaction.atomic(using=alias):
         lock_state(alias, endpoint_id)
         now = transactions.db_now(alias)
-        batch = open_rows(alias, endpoint_id).filter(selection, unleased(now)).values_list("pk", flat=True)
-        return end_rows(alias, list(batch[:BATCH]), end, now)
+        batch = (
+            select_pending(alias, endpoint_id)
+            .filter(selection, build_unleased_filter(now))
+            .values_list("pk", flat=True)
+        )
+        return finish_deliveries(alias, list(batch[:BATCH_SIZE]), end, now)
 
 
-def open_rows(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
+def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
     """Return an endpoint's pending deliveries in index order.
 
     With a different order or none, a query with LIMIT may scan the whole table.
@@ -54,7 +58,7 @@ def open_rows(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
     return rows.order_by("priority", "due_at", "id")
 
 
-def end_rows(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
+def finish_deliveries(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
     """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
     with reading(alias) as tx:
         ended, _ = end_unsent(tx, keys, now, state=end.state, error=end.error)
@@ -63,7 +67,7 @@ def end_rows(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
     return len(ended)
 
 
-def unleased(now: datetime) -> Q:
+def build_unleased_filter(now: datetime) -> Q:
     """Return a filter for deliveries that have no active lease at `now`."""
     return Q(lease_until__isnull=True) | Q(lease_until__lt=now)
 
@@ -82,9 +86,9 @@ def in_flight() -> Conflict:
     )
 
 
-END = End(CANCELLED)
+CANCELLATION = End(CANCELLED)
 # The caller waits for the result. This is enough time to cancel tens of thousands of deliveries.
-PATIENCE = 5.0
+CANCEL_TIMEOUT_SECONDS = 5.0
 
 
 def cancel(actor: Actor, delivery: Delivery) -> Delivery:
@@ -98,7 +102,7 @@ def cancel(actor: Actor, delivery: Delivery) -> Delivery:
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
     endpoint = get_delivery(actor, delivery.public_id).endpoint
-    with locked(actor, endpoint) as (current, _):
+    with locked_endpoint(actor, endpoint) as (current, _):
         row = get_delivery(actor, delivery.public_id)
         now = transactions.db_now(alias)
         if row.state != PENDING:
@@ -109,7 +113,7 @@ def cancel(actor: Actor, delivery: Delivery) -> Delivery:
             )
         if is_leased(row, now):
             raise in_flight()
-        end_rows(alias, [row.pk], END, now)
+        finish_deliveries(alias, [row.pk], CANCELLATION, now)
         audit.record(actor, "delivery.cancelled", current, details={"delivery": row.public_id}, now=now)
     return get_delivery(actor, delivery.public_id)
 
@@ -122,7 +126,9 @@ class Cancelled:
     finished: bool
 
 
-def cancel_open(actor: Actor, endpoint: Endpoint, *, max_seconds: float = PATIENCE) -> Cancelled:
+def cancel_open(
+    actor: Actor, endpoint: Endpoint, *, max_seconds: float = CANCEL_TIMEOUT_SECONDS
+) -> Cancelled:
     """Cancel an endpoint's pending deliveries in batches, except those in flight.
 
     If the result is not `finished`, call the function again to continue.
@@ -133,11 +139,11 @@ def cancel_open(actor: Actor, endpoint: Endpoint, *, max_seconds: float = PATIEN
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
-    with locked(actor, endpoint) as (current, _):
+    with locked_endpoint(actor, endpoint) as (current, _):
         audit.record(actor, "webhook.deliveries_cancelled", current)
     deadline, count = time.monotonic() + max_seconds, 0
     while True:
-        ended = end_open(alias, endpoint.pk, END)
+        ended = end_open(alias, endpoint.pk, CANCELLATION)
         count += ended
-        if ended < BATCH or time.monotonic() > deadline:
-            return Cancelled(count, finished=ended < BATCH)
+        if ended < BATCH_SIZE or time.monotonic() > deadline:
+            return Cancelled(count, finished=ended < BATCH_SIZE)

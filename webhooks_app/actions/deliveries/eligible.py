@@ -13,7 +13,7 @@ from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
 
 # The columns needed to check and queue an event. The body is never loaded.
-COLUMNS = (
+EVENT_COLUMNS = (
     "type",
     "tenant_id",
     "partner_id",
@@ -28,12 +28,12 @@ COLUMNS = (
 )
 
 
-def asking_partner(actor: Actor) -> str | None:
+def get_partner_id(actor: Actor) -> str | None:
     """Return the actor's partner ID, or None if the actor is not a partner."""
     return actor.scope_id if actor.scope == "partner" else None
 
 
-class Eligible:
+class EligibleEvents:
     """The events that an endpoint can receive at `now`.
 
     Args:
@@ -55,7 +55,7 @@ class Eligible:
         self._alias = alias
         self._endpoint = endpoint
         self.now = now
-        self._subscription = subscription_of(endpoint)
+        self._subscription = build_subscription(endpoint)
         self._retention = periods or retention(alias)
 
     @property
@@ -114,7 +114,7 @@ def _build_type_filter(patterns: Sequence[str]) -> Q:
     return wanted
 
 
-def subscription_of(endpoint: Endpoint) -> Subscription:
+def build_subscription(endpoint: Endpoint) -> Subscription:
     """Return the endpoint's scope and filters in the form used for event matching."""
     identities = endpoint.identity_ids
     return Subscription(
@@ -147,7 +147,7 @@ def has_payload(prefix: str = "") -> Q:
     return Q(**{f"{prefix}body__isnull": False}) | Q(**{f"{prefix}outbox_alias__isnull": False})
 
 
-def is_bare(event: Event) -> bool:
+def is_payload_removed(event: Event) -> bool:
     """Return whether the event's payload has been erased or pruned."""
     return event.body is None and event.outbox_alias is None
 
@@ -183,7 +183,7 @@ def match_event(actor: Actor, event: EventFacts) -> list[Match]:
 
 
 def _find_mismatch(endpoint: Endpoint, event: EventFacts) -> str | None:
-    subscription = subscription_of(endpoint)
+    subscription = build_subscription(endpoint)
     mismatch = next(
         (name for name, wider in _apply_filters_in_turn(subscription, event) if not wants(wider, event)), None
     )

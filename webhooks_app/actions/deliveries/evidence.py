@@ -10,7 +10,7 @@ from ..access.actor import Actor
 from ..access.visible import visible_endpoints
 
 # The export is truncated for events that were sent to very many endpoints.
-MOST = 1_000
+MAX_ENTRIES = 1_000
 
 
 def evidence_of(actor: Actor, event: Event) -> dict[str, Any]:
@@ -19,7 +19,7 @@ def evidence_of(actor: Actor, event: Event) -> dict[str, Any]:
     rows = list(
         Evidence.objects.using(alias)
         .filter(event_id=event.public_id)
-        .order_by("delivery_id", "number")[:MOST]
+        .order_by("delivery_id", "number")[:MAX_ENTRIES]
     )
     entries = {row.pk: loads(row.entry) for row in rows}
     endpoint_ids = {entry["webhook_id"] for entry in entries.values()}

@@ -19,12 +19,12 @@ from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.quotas import searching
 from ..access.visible import get_endpoint
 from ..endpoints.fields import Faults
-from .eligible import Eligible, asking_partner
-from .replay_selection import check_window
+from .eligible import EligibleEvents, get_partner_id
+from .replay_selection import check_time_range
 
 # The states that recovery retries. Expired deliveries are retried only if the event itself is still valid.
 # Canceled deliveries stay canceled.
-RECOVERED = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDED, EXPIRED)
+RECOVERABLE_STATES = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDED, EXPIRED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,12 +35,12 @@ class Window:
     until: datetime | None = None
 
     @classmethod
-    def within(cls, eligible: Eligible, since: datetime | None, until: datetime | None) -> "Window":
+    def within(cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None) -> "Window":
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         return cls(since=max(since or eligible.since, eligible.since), until=until)
 
 
-def lacking(
+def filter_missed(
     rows: QuerySet[Event],
     endpoint: Endpoint,
     window: Window,
@@ -80,8 +80,8 @@ def _as_integer(condition: Q) -> Case:
     return Case(When(condition, then=Value(1)), default=Value(0))
 
 
-def delivery_key(event: Event) -> int | None:
-    """Return the delivery's primary key for an event from `lacking()`, or None if it has no delivery."""
+def get_delivery_pk(event: Event) -> int | None:
+    """Return the delivery's primary key for an event from `filter_missed()`, or None if it has none."""
     key: int | None = event.delivery_key  # type: ignore[attr-defined]
     return key
 
@@ -89,7 +89,7 @@ def delivery_key(event: Event) -> int | None:
 # These limit the events scanned per call, so that a call takes less than a second.
 STRETCH, STRETCHES = 5_000, 10
 # A safe upper bound on how far `occurred_at` can be ahead of `recorded_at`.
-SLACK = timedelta(days=1)
+MAX_CLOCK_SKEW = timedelta(days=1)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _CURSOR = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})")
@@ -152,15 +152,15 @@ def missed(
     """
     require(actor, WEBHOOKS_READ)
     faults = Faults()
-    check_window(since, until, faults)
+    check_time_range(since, until, faults)
     faults.finish()
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
-    eligible = Eligible(alias, current, transactions.db_now(alias), partner_id=asking_partner(actor))
+    eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
     window, position = Window.within(eligible, since, until), _parse_cursor(cursor)
     with searching(actor, "since"):
         found, next_position = _Search(current, eligible, window).page(position, limit)
-    keys = {event.pk: key for event in found if (key := delivery_key(event)) is not None}
+    keys = {event.pk: key for event in found if (key := get_delivery_pk(event)) is not None}
     dead = Delivery.objects.using(alias).in_bulk(list(keys.values()))
     rows = [Missed(event, dead.get(keys.get(event.pk, 0))) for event in found]
     return MissedPage(rows, next_position and next_position.as_text())
@@ -181,7 +181,7 @@ def _parse_cursor(cursor: str | None) -> _Position | None:
 class _Search:
     """Scans the events in an endpoint's scope in chunks and collects those that it missed."""
 
-    def __init__(self, endpoint: Endpoint, eligible: Eligible, window: Window) -> None:
+    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, window: Window) -> None:
         self._eligible = eligible
         # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
         self._keys = ("pk",) if endpoint.scope == "platform" else ("occurred_at", "pk")
@@ -190,7 +190,7 @@ class _Search:
         if endpoint.scope != "platform":
             # Exclude the other environment, so that paging does not reveal how many events it has.
             self._all = self._all.filter(self._build_time_filter(), environment=endpoint.environment)
-        self._missed = lacking(eligible.select_matching(), endpoint, window, states=DEAD)
+        self._missed = filter_missed(eligible.select_matching(), endpoint, window, states=DEAD)
 
     def page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
         """Return up to `limit` events after `position` (None for the start), and the next position."""
@@ -224,7 +224,7 @@ class _Search:
         if found is None:
             return None, True
         occurred_at, pk, recorded_at = found
-        return _Position(occurred_at, pk), recorded_at < self._window.since - SLACK
+        return _Position(occurred_at, pk), recorded_at < self._window.since - MAX_CLOCK_SKEW
 
     def _select_range(
         self, rows: QuerySet[Event], position: _Position | None, end: _Position | None

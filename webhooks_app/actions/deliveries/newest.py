@@ -16,7 +16,7 @@ from ...models import Delivery, Endpoint
 from ..access.visible import MERGED
 
 # This must match the partial index's condition exactly, or the database will not use the index.
-IS_DEAD: Final = f"t.state IN ({', '.join(repr(state.value) for state in sorted(DEAD))})"
+DEAD_CONDITION_SQL: Final = f"t.state IN ({', '.join(repr(state.value) for state in sorted(DEAD))})"
 
 
 def newest_of(endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filtered: bool = False) -> Part:
@@ -34,5 +34,5 @@ def newest_of(endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filter
 
 def look_at_newest(endpoint_ids: Collection[int], *keys: str, is_dead: bool, is_filtered: bool) -> Part:
     """Return the scan bounds for the deliveries of a few endpoints, ordered by `keys`."""
-    only = IS_DEAD if is_dead else ""
+    only = DEAD_CONDITION_SQL if is_dead else ""
     return look_at_each(Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=only)

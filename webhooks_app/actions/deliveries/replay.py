@@ -25,24 +25,38 @@ from ..access.quotas import charge, searching
 from ..access.visible import get_endpoint, require_for_events, visible_events
 from ..endpoints.change import check_enabled
 from .cancel import in_flight, is_leased
-from .eligible import Eligible, asking_partner
-from .replay_selection import NEW, STATUSES, Marker, Request, checked, make_copies, open_copies, select
+from .eligible import EligibleEvents, get_partner_id
+from .replay_selection import (
+    NEW,
+    STATUSES,
+    ReplayMetadata,
+    ReplayRequest,
+    clean_request,
+    create_copies,
+    find_pending_copies,
+    select_events,
+)
 
 # The reasons for skipping an event, as listed in the OpenAPI schema.
 REASONS = ("event_not_found", "not_subscribed", "event_unavailable", "is_copy", "delivery_in_flight")
 
 
 @dataclass(frozen=True, slots=True)
-class LeftOut:
+class SkippedEvent:
     """A requested event that was not queued. `reason` is one of `REASONS`."""
 
     event_id: str
     reason: str
 
 
-def left_out(
-    actor: Actor, endpoint: Endpoint, request: Request, *, found: Mapping[int, str], busy: Collection[int]
-) -> Sequence[LeftOut]:
+def explain_skipped(
+    actor: Actor,
+    endpoint: Endpoint,
+    request: ReplayRequest,
+    *,
+    found: Mapping[int, str],
+    busy: Collection[int],
+) -> Sequence[SkippedEvent]:
     """Return the reason for each requested event that was not queued, in request order.
 
     Args:
@@ -56,13 +70,13 @@ def left_out(
     if not missing:
         return ()
     alias = conf.current().DATABASE
-    eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
+    eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias), partner_id=get_partner_id(actor))
     existing = visible_events(actor).filter(
         public_id__in=[name for name in missing if EVENT_ID.fullmatch(name)]
     )
     events = {event.public_id: event for event in existing.defer("body")}
     return [
-        LeftOut(
+        SkippedEvent(
             name,
             "delivery_in_flight" if name in in_flight_ids else _find_skip_reason(events.get(name), eligible),
         )
@@ -70,7 +84,7 @@ def left_out(
     ]
 
 
-def _find_skip_reason(event: Event | None, eligible: Eligible) -> str:
+def _find_skip_reason(event: Event | None, eligible: EligibleEvents) -> str:
     if event is None:
         return "event_not_found"
     if event.replay_of is not None:
@@ -79,7 +93,7 @@ def _find_skip_reason(event: Event | None, eligible: Eligible) -> str:
 
 
 # Replays up to this size have retry priority. Larger ones have bulk priority, which is the lowest.
-FEW = 100
+MAX_RETRY_PRIORITY_EVENTS = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +101,7 @@ class Replayed:
     """The number of queued deliveries, and the requested events that were skipped."""
 
     queued: int
-    skipped: Sequence[LeftOut]
+    skipped: Sequence[SkippedEvent]
 
 
 def replay(
@@ -128,7 +142,9 @@ def replay(
         QuotaExceeded: The storage quota is used up.
     """
     require(actor, WEBHOOKS_REPLAY)
-    request = checked(event_ids=event_ids, since=since, until=until, status=status, webhook_id=webhook_id)
+    request = clean_request(
+        event_ids=event_ids, since=since, until=until, status=status, webhook_id=webhook_id
+    )
     # A time range can scan millions of events and write a thousand, so limit how many run concurrently.
     with searching(actor, "since") if request.event_ids is None else nullcontext():
         found = _find_events(actor, endpoint, to, request)
@@ -136,7 +152,7 @@ def replay(
 
 
 def _queue_replay(
-    actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: Request, *, found: Sequence[Event]
+    actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: ReplayRequest, *, found: Sequence[Event]
 ) -> Replayed:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
@@ -146,7 +162,7 @@ def _queue_replay(
         events = _prepare_events(actor, target, request, found)
         _check_replay_allowed(target, lock_state(alias, target.pk))
         plan = _plan_replay(alias, target, events, request, source_id=endpoint.pk)
-        skipped = left_out(actor, target, request, found=events.names, busy=plan.busy)
+        skipped = explain_skipped(actor, target, request, found=events.names, busy=plan.busy)
         details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
@@ -156,11 +172,13 @@ def _queue_replay(
     return Replayed(plan.count, skipped)
 
 
-def _find_events(actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: Request) -> Sequence[Event]:
+def _find_events(
+    actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: ReplayRequest
+) -> Sequence[Event]:
     """Return the events that match the request, without taking any locks."""
     alias, target = conf.current().DATABASE, get_endpoint(actor, (to or endpoint).public_id)
-    eligible = Eligible(alias, target, transactions.db_now(alias), partner_id=asking_partner(actor))
-    return select(alias, eligible, request, source_id=endpoint.pk)
+    eligible = EligibleEvents(alias, target, transactions.db_now(alias), partner_id=get_partner_id(actor))
+    return select_events(alias, eligible, request, source_id=endpoint.pk)
 
 
 def _lock_target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:
@@ -193,18 +211,20 @@ class _Selection:
     are_copies: bool
 
 
-def _prepare_events(actor: Actor, target: Endpoint, request: Request, found: Sequence[Event]) -> _Selection:
+def _prepare_events(
+    actor: Actor, target: Endpoint, request: ReplayRequest, found: Sequence[Event]
+) -> _Selection:
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     # Check again, because the endpoint may have changed since the search.
-    eligible = Eligible(alias, target, now, partner_id=asking_partner(actor))
+    eligible = EligibleEvents(alias, target, now, partner_id=get_partner_id(actor))
     events = [event for event in found if eligible.accepts(event)]
     if (request.webhook_id or policy_of(target).replay_id) != NEW:
         return _Selection(events, {event.pk: event.public_id for event in events}, are_copies=False)
     # Reuse pending copies, so that submitting a replay twice does not duplicate them.
-    existing = open_copies(alias, target, events)
+    existing = find_pending_copies(alias, target, events)
     uncopied = [event for event in events if event.pk not in existing]
-    copies = existing | make_copies(alias, uncopied, Marker(now, actor.request_id or None))
+    copies = existing | create_copies(alias, uncopied, ReplayMetadata(now, actor.request_id or None))
     original_ids = {copies[event.pk]: event.public_id for event in events if event.pk in copies}
     return _Selection(
         list(original_ids), {copy.pk: name for copy, name in original_ids.items()}, are_copies=True
@@ -227,14 +247,14 @@ class _ReplayPlan:
 
     def queue(self, alias: str, target: Endpoint) -> None:
         """Make the deliveries due now."""
-        priority = requeue.RETRY if self.count <= FEW else requeue.BULK
+        priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
         with reading(alias) as tx:
             requeue.restart(tx, target.pk, self.waiting, self.now)
             requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, delivered_too=True)
 
 
 def _plan_replay(
-    alias: str, target: Endpoint, selected: _Selection, request: Request, *, source_id: int
+    alias: str, target: Endpoint, selected: _Selection, request: ReplayRequest, *, source_id: int
 ) -> _ReplayPlan:
     now = transactions.db_now(alias)
     existing = _load_deliveries(alias, target, selected.events)
@@ -270,7 +290,7 @@ def _filter_by_status(alias: str, rows: Collection[Delivery], status: str) -> se
     return set(deliveries.values_list("event_id", flat=True))
 
 
-def _build_audit_details(request: Request, queued: int, source: Endpoint | None) -> dict[str, object]:
+def _build_audit_details(request: ReplayRequest, queued: int, source: Endpoint | None) -> dict[str, object]:
     details: dict[str, object] = {"queued": queued}
     if source is not None:
         details["from"] = source.public_id

@@ -14,7 +14,7 @@ from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
 from ...models.event import ORIGINAL
 from ..endpoints.fields import Faults
-from .eligible import Eligible, has_payload
+from .eligible import EligibleEvents, has_payload
 
 MAX_IDS = 100
 MAX_EVENTS = 1_000
@@ -29,7 +29,7 @@ STATUSES = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ReplayRequest:
     """The events to replay, selected by ID or by the range from `since` to `until` (exclusive).
 
     `webhook_id` is `same`, `new`, or None to follow the endpoint's policy.
@@ -42,14 +42,14 @@ class Request:
     webhook_id: str | None = None
 
 
-def checked(
+def clean_request(
     *,
     event_ids: Sequence[str] | None,
     since: datetime | None,
     until: datetime | None,
     status: str | None,
     webhook_id: str | None,
-) -> Request:
+) -> ReplayRequest:
     """Return a validated request. Raise InvalidRequest unless it has either event IDs or a time range."""
     faults = Faults()
     if (event_ids is None) == (since is None):
@@ -60,14 +60,14 @@ def checked(
             if value is not None:
                 faults.add(path, "can only be used with since, not with event_ids")
     else:
-        check_window(since, until, faults)
+        check_time_range(since, until, faults)
         if status is not None and status not in STATUSES:
             faults.add("status", f"must be one of {', '.join(STATUSES)}")
     if webhook_id not in (None, SAME, NEW):
         faults.add("webhook_id", f"must be {SAME} or {NEW}")
     faults.finish()
     ids = None if event_ids is None else tuple(event_ids)
-    return Request(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
+    return ReplayRequest(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
 
 
 def _check_ids(event_ids: object, faults: Faults) -> None:
@@ -79,7 +79,7 @@ def _check_ids(event_ids: object, faults: Faults) -> None:
         faults.add("event_ids", "must not contain duplicate IDs")
 
 
-def check_window(since: object, until: object, faults: Faults) -> None:
+def check_time_range(since: object, until: object, faults: Faults) -> None:
     """Validate a time range and collect any errors. Either bound can be None."""
     for path, value in (("since", since), ("until", until)):
         if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
@@ -89,7 +89,9 @@ def check_window(since: object, until: object, faults: Faults) -> None:
         faults.add("until", "must be later than since")
 
 
-def select(alias: str, eligible: Eligible, request: Request, *, source_id: int) -> list[Event]:
+def select_events(
+    alias: str, eligible: EligibleEvents, request: ReplayRequest, *, source_id: int
+) -> list[Event]:
     """Return the events that match the request and the endpoint's subscription, in recording order.
 
     The result silently omits unknown IDs, test sends, copies from earlier replays, events outside the
@@ -115,7 +117,7 @@ def select(alias: str, eligible: Eligible, request: Request, *, source_id: int) 
     return events
 
 
-def _build_request_filter(alias: str, request: Request, source_id: int) -> Q:
+def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) -> Q:
     if request.event_ids is not None:
         # Drop malformed IDs, because some characters would cause a database error.
         return Q(public_id__in=[text for text in request.event_ids if EVENT_ID.fullmatch(text)])
@@ -145,14 +147,14 @@ _COPIED_FIELDS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Marker:
+class ReplayMetadata:
     """The time and request ID of a replay, stored in each copy's `replay` field."""
 
     replayed_at: datetime
     request_id: str | None
 
 
-def open_copies(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Event]:
+def find_pending_copies(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Event]:
     """Return the copies of these events that are pending at the endpoint, by the original's primary key.
 
     The query starts from pending deliveries because an event can have very many copies in total.
@@ -164,7 +166,7 @@ def open_copies(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict
     return {copy.replay_of: copy for copy in copies if copy.replay_of is not None}
 
 
-def make_copies(alias: str, events: Sequence[Event], marker: Marker) -> dict[int, Event]:
+def create_copies(alias: str, events: Sequence[Event], marker: ReplayMetadata) -> dict[int, Event]:
     """Create a copy of each event and return the copies by the original's primary key.
 
     Copies are never fanned out, so the caller must create their deliveries. If the original's body is removed
@@ -174,7 +176,7 @@ def make_copies(alias: str, events: Sequence[Event], marker: Marker) -> dict[int
     return {event.pk: copy for event, copy in zip(events, copies, strict=True)}
 
 
-def _build_copy(event: Event, marker: Marker) -> Event:
+def _build_copy(event: Event, marker: ReplayMetadata) -> Event:
     replay = {
         "original_event_id": event.public_id,
         "replayed_at": timestamp(marker.replayed_at),

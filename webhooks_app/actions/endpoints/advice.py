@@ -15,18 +15,18 @@ from ...tenancy import host
 from .pasted import padded_id_warning
 
 # Limit the warnings of each kind, because searching for similar event type names is slow.
-MOST = 5
+MAX_WARNINGS = 5
 
 
-def about(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
+def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
     """Return all warnings for a new endpoint, using at most three small queries."""
     return (
         *about_events(endpoint.events),
         *about_ids("tenant", [endpoint.tenant_id]),
         *about_ids("partner", [endpoint.partner_id]),
         *about_ids("identity", endpoint.identity_ids),
-        *about_tenant(alias, endpoint.tenant_id),
-        *about_secret(key),
+        *get_tenant_warnings(alias, endpoint.tenant_id),
+        *get_secret_warnings(key),
         *about_policy(endpoint),
     )
 
@@ -38,7 +38,7 @@ def about_policy(endpoint: Endpoint) -> list[str]:
 
 def about_ids(kind: str, ids: Sequence[str | None] | None) -> list[str]:
     """Return warnings about IDs that start or end with whitespace or an invisible character."""
-    return [warning for each in ids or () if (warning := padded_id_warning(kind, each))][:MOST]
+    return [warning for each in ids or () if (warning := padded_id_warning(kind, each))][:MAX_WARNINGS]
 
 
 def about_events(patterns: Sequence[str]) -> list[str]:
@@ -58,7 +58,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
     known = [*registered, *OPERATIONAL]
     warnings: list[str] = []
     for pattern in patterns:
-        if len(warnings) == MOST:
+        if len(warnings) == MAX_WARNINGS:
             break
         is_prefix = pattern.endswith(WILDCARDS)
         if pattern == EVERYTHING or pattern in known:
@@ -74,7 +74,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
     return warnings
 
 
-def about_tenant(alias: str, tenant_id: str | None) -> Iterator[str]:
+def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
     """Yield a warning if no tenant or event has this ID. Skip the check if the Tenant table is not in use."""
     tenants = Tenant.objects.using(alias)
     if tenant_id is None or host() is not None or not tenants.exists():
@@ -84,7 +84,7 @@ def about_tenant(alias: str, tenant_id: str | None) -> Iterator[str]:
         yield f'The tenant ID "{tenant_id}" matches no known tenant or event. IDs are case-sensitive.'
 
 
-def about_secret(key: Key | None) -> Iterator[str]:
+def get_secret_warnings(key: Key | None) -> Iterator[str]:
     """Yield a warning if the secret is ASCII text, which suggests that it is not random."""
     if isinstance(key, Secret) and key.raw.isascii():
         yield "The secret looks like text, which can be guessed. Use random bytes."

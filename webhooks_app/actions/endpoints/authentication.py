@@ -21,7 +21,7 @@ from ..access.quotas import checked_url
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
-NAME: Final = "authentication"
+FIELD: Final = "authentication"
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
 MAX_PEM: Final = 16_384
 MAX_TEXT: Final = 1_000
@@ -41,7 +41,7 @@ def authentication(public_id: str, data: object, stored: Stored | None) -> dict[
     """
     if data is None:
         return None
-    parts, existing = _clean_object(NAME, data, optional=PARTS), stored or {}
+    parts, existing = _clean_object(FIELD, data, optional=PARTS), stored or {}
     result: dict[str, Any] = {}
     if parts.get("client_certificate") is not None:
         previous = existing.get("client_certificate", {})
@@ -50,7 +50,7 @@ def authentication(public_id: str, data: object, stored: Stored | None) -> dict[
         )
     if parts.get("ca_certificates") is not None:
         result["ca_certificates"] = _serialize_certificates(
-            _parse_certificates(f"{NAME}/ca_certificates", parts["ca_certificates"])
+            _parse_certificates(f"{FIELD}/ca_certificates", parts["ca_certificates"])
         )
     if parts.get("oauth") is not None:
         result["oauth"] = _clean_oauth(public_id, parts["oauth"], existing.get("oauth", {}))
@@ -71,7 +71,7 @@ def readable(stored: Stored | None) -> dict[str, Any] | None:
     }
 
 
-def resealed(public_id: str, stored: Stored | None) -> dict[str, Any] | None:
+def reencrypt_authentication(public_id: str, stored: Stored | None) -> dict[str, Any] | None:
     """Return the stored settings with their secrets re-encrypted. Raise SealingError if decryption fails."""
     if stored is None:
         return None
@@ -94,20 +94,20 @@ def check_token_url(actor: Actor, data: object) -> None:
     try:
         checked_url(actor, oauth["token_url"])
     except InvalidRequest as error:
-        path = f"{NAME}/oauth/token_url"
+        path = f"{FIELD}/oauth/token_url"
         if error.errors[0][1] == CREDENTIALS_IN_URL:
             advice = "must not contain a username or password; use client_id and client_secret"
             raise InvalidRequest([(path, advice)]) from None
         raise InvalidRequest([(path, message) for _, message in error.errors]) from None
 
 
-def check_fits(url: str, stored: Stored | None) -> None:
+def check_login_supported(url: str, stored: Stored | None) -> None:
     """Raise Fault if an HTTP endpoint has a broker login."""
     if (stored or {}).get("login") and broker_of(url) is None:
-        raise Fault(f"{NAME}/login", "is only for brokers; for HTTP, use a secret Authorization header")
+        raise Fault(f"{FIELD}/login", "is only for brokers; for HTTP, use a secret Authorization header")
 
 
-def check_given_anew(changes: Mapping[str, Any], stored: Stored | None) -> None:
+def check_credentials_resubmitted(changes: Mapping[str, Any], stored: Stored | None) -> None:
     """Raise Fault if a stored password or client secret would be kept when the URL's origin changes.
 
     Otherwise the new host would receive the password or an access token.
@@ -116,11 +116,11 @@ def check_given_anew(changes: Mapping[str, Any], stored: Stored | None) -> None:
         if not (stored or {}).get(part):
             continue
         message = _HOST_CHANGED_MESSAGE.format(secret.replace("_", " "))
-        if NAME not in changes:
-            raise Fault(NAME, f"{message}; also send {NAME}, either with {secret} or without {part}")
-        data = changes[NAME].get(part) if isinstance(changes[NAME], Mapping) else None
+        if FIELD not in changes:
+            raise Fault(FIELD, f"{message}; also send {FIELD}, either with {secret} or without {part}")
+        data = changes[FIELD].get(part) if isinstance(changes[FIELD], Mapping) else None
         if isinstance(data, Mapping) and secret not in data:
-            raise Fault(f"{NAME}/{part}/{secret}", f"is required: {message}")
+            raise Fault(f"{FIELD}/{part}/{secret}", f"is required: {message}")
 
 
 def _clean_object(
@@ -141,7 +141,7 @@ def _clean_client_certificate(public_id: str, data: object, existing: Stored) ->
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    path = f"{NAME}/client_certificate"
+    path = f"{FIELD}/client_certificate"
     data = _clean_object(path, data, required=("certificate",), optional=("key", "expires_at"))
     chain = _parse_certificates(f"{path}/certificate", data["certificate"])
     if "key" in data:
@@ -208,7 +208,7 @@ def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
 
 
 def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
-    path = f"{NAME}/oauth"
+    path = f"{FIELD}/oauth"
     optional = ("client_secret", "scope", "audience")
     data = _clean_object(path, data, required=("token_url", "client_id"), optional=optional)
     url = _clean_text(f"{path}/token_url", data["token_url"], max_length=2_048)
@@ -229,7 +229,7 @@ def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, An
 
 
 def _clean_login(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
-    path = f"{NAME}/login"
+    path = f"{FIELD}/login"
     data = _clean_object(path, data, optional=("username", "password"))
     username = data.get("username")
     result = {"username": None if username is None else _clean_text(f"{path}/username", username)}

@@ -30,7 +30,7 @@ CLOSED_BREAKER: Mapping[str, Any] = {
     "probe_until": None,
 }
 # The health state at the start of a new generation. Delivery counters and the last error are kept.
-FRESH_HEALTH: Mapping[str, Any] = {
+INITIAL_HEALTH: Mapping[str, Any] = {
     **CLOSED_BREAKER,
     "window": FIRST_WINDOW,
     "hold_until": None,
@@ -68,7 +68,7 @@ def change_state(
     publisher.wake_on_commit(alias)
 
 
-def renew(
+def start_generation(
     actor: Actor,
     endpoint: Endpoint,
     state: EndpointState,
@@ -80,7 +80,7 @@ def renew(
     """Start a new generation in a locked state row. If that closes the circuit breaker, report the change.
 
     Args:
-        columns: All or part of `FRESH_HEALTH`, plus any other state columns to update.
+        columns: All or part of `INITIAL_HEALTH`, plus any other state columns to update.
         cause: The reason to record in the audit log.
     """
     alias = conf.current().DATABASE

@@ -71,7 +71,7 @@ def headers(endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()
     ]
 
 
-def check_given_anew(changes: Mapping[str, Any], stored: Iterable[Stored], faults: Faults) -> None:
+def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Stored], faults: Faults) -> None:
     """Add an error for each secret header that would keep its value when the URL's origin changes.
 
     Otherwise a user who can edit an endpoint could read its secrets by sending them to their own server.
@@ -100,13 +100,13 @@ def readable(stored: Iterable[Stored]) -> list[dict[str, Any]]:
     """Return stored headers for display. Secret values are omitted, whether or not they are encrypted."""
     return [
         {"name": entry["name"], "secret": True}
-        if is_kept_secret(entry)
+        if is_secret_header(entry)
         else {"name": entry["name"], "value": entry.get("value"), "secret": False}
         for entry in stored
     ]
 
 
-def is_kept_secret(entry: Stored) -> bool:
+def is_secret_header(entry: Stored) -> bool:
     """Return whether a stored header's value must be hidden."""
     return is_secret(entry["name"], entry.get("secret"))
 
@@ -117,7 +117,7 @@ def sealed(endpoint_public_id: str, name: str, value: str) -> dict[str, Any]:
 
 
 def _index_secret_headers(stored: Iterable[Stored]) -> dict[str, Stored]:
-    return {entry["name"].lower(): entry for entry in stored if is_kept_secret(entry)}
+    return {entry["name"].lower(): entry for entry in stored if is_secret_header(entry)}
 
 
 def _add_placeholders(data: object, stored_secrets: Mapping[str, Stored]) -> object:
@@ -185,7 +185,7 @@ def rate_limit(value: object) -> dict[str, Any] | None:
     return None if rate is None else {"burst": rate.burst, **value}  # type: ignore[dict-item]
 
 
-def with_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any]:
+def apply_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any]:
     """Replace None in a new endpoint's fields with the defaults for its policy and destination type."""
     base_policy: Policy | None = (
         conf.policies().get(data["policy"]) if isinstance(data["policy"], str) else None
@@ -283,7 +283,7 @@ def receipts(value: object) -> bool:
 
 
 # Validators for the fields that do not depend on other values.
-PLAIN: Mapping[str, Callable[[object], Any]] = {
+FIELD_VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     "events": events,
     "identity_ids": identity_ids,
     "description": description,
@@ -293,33 +293,35 @@ PLAIN: Mapping[str, Callable[[object], Any]] = {
     "rate_limit": rate_limit,
     "expires_at": expires_at,
     "receipts": receipts,
-    **formats.RULES,
+    **formats.VALIDATORS,
 }
 
 # Validators that encrypt secrets, and keep the stored ones if a request omits them.
-SEALED: Mapping[str, Callable[[str, object, Any], Any]] = {
+SECRET_FIELD_VALIDATORS: Mapping[str, Callable[[str, object, Any], Any]] = {
     "headers": headers,
     "authentication": authentication,
 }
 
-ORDER = ("ordering", "max_in_flight")
+ORDERING_FIELDS = ("ordering", "max_in_flight")
 
 
-def columns(data: Mapping[str, Any], endpoint: Endpoint, faults: Faults) -> dict[str, Any]:
+def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, faults: Faults) -> dict[str, Any]:
     """Validate fields and return the column values. An invalid field adds an error and has the value None.
 
     Args:
         data: The fields by their API names. The URL is validated separately because it needs a DNS lookup.
         endpoint: The current endpoint, with which the new values must be consistent.
     """
-    cleaned = {name: faults.check(rule, data[name]) for name, rule in PLAIN.items() if name in data}
+    cleaned = {
+        name: faults.check(rule, data[name]) for name, rule in FIELD_VALIDATORS.items() if name in data
+    }
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
         pair = faults.check(policy, name, data.get("policy_overrides", endpoint.policy_overrides))
         cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
     if data.keys() & {"ordering", "max_in_flight"}:
-        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDER}, faults)
-    for name, rule in SEALED.items():
+        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, faults)
+    for name, rule in SECRET_FIELD_VALIDATORS.items():
         if name in data:
             cleaned[name] = faults.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))
     return cleaned

@@ -19,7 +19,7 @@ MAX_TEXT = 8_000
 # The number of entries kept in an endpoint's format history.
 MOST_FORMATS = 10
 # The maximum number of personal fields listed in an error message.
-MOST_NAMED = 20
+MAX_LISTED_FIELDS = 20
 
 
 def _clean_format(value: object) -> str:
@@ -53,7 +53,7 @@ def _build_paths_validator(name: str, max_count: int) -> Callable[[object], list
     return check
 
 
-RULES: Mapping[str, Callable[[object], Any]] = {
+VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     "format": _clean_format,
     "source": _clean_source,
     "payload_mode": _clean_payload_mode,
@@ -62,17 +62,17 @@ RULES: Mapping[str, Callable[[object], Any]] = {
 }
 
 
-def personal() -> list[str]:
+def list_personal_fields() -> list[str]:
     """Return all registered personal fields, in the form `order.paid:customer.email`."""
     return [f"{each.name}:{path}" for each in event_types() for path in each.personal]
 
 
-def check_personal(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
+def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
     """Raise Fault if the endpoint would receive a personal field that its owner has not acknowledged.
 
     A new endpoint cannot receive personal fields, so that its owner first sees the payloads without them.
     """
-    if not columns.keys() & {"events", *RULES}:
+    if not columns.keys() & {"events", *VALIDATORS}:
         return
     mode, events, selected, acknowledged = (
         columns.get(name, getattr(endpoint, name))
@@ -80,7 +80,10 @@ def check_personal(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bo
     )
     if is_new and mode == FAT:
         raise Fault("payload_mode", "can be fat only once the webhook exists; create it as thin first")
-    if unknown := set(columns.get("acknowledged_fields", ())) - {*personal(), *endpoint.acknowledged_fields}:
+    if unknown := set(columns.get("acknowledged_fields", ())) - {
+        *list_personal_fields(),
+        *endpoint.acknowledged_fields,
+    }:
         message = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
         raise Fault("acknowledged_fields", message)
     if mode == THIN:
@@ -94,8 +97,8 @@ def check_personal(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bo
     if missing := [each for each in required if each not in acknowledged]:
         if is_new:
             raise Fault("fields", "has personal fields; create the webhook without them, then update it")
-        suffix = f" and {len(missing) - MOST_NAMED} more" if len(missing) > MOST_NAMED else ""
-        message = f"must also name these personal fields: {', '.join(missing[:MOST_NAMED])}{suffix}"
+        suffix = f" and {len(missing) - MAX_LISTED_FIELDS} more" if len(missing) > MAX_LISTED_FIELDS else ""
+        message = f"must also name these personal fields: {', '.join(missing[:MAX_LISTED_FIELDS])}{suffix}"
         raise Fault("acknowledged_fields", message)
 
 
@@ -104,17 +107,17 @@ def _paths_overlap(one: str, other: str) -> bool:
     return f"{one}.".startswith(f"{other}.") or f"{other}.".startswith(f"{one}.")
 
 
-def with_formats(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:
+def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:
     """Return `columns` with the format fields replaced by a new first entry in the `formats` history.
 
     The entry applies from the Unix time `since`. Earlier events use the earlier entries, and the oldest
     retained entry applies to all events before it.
     """
     result = dict(columns)
-    if not result.keys() & RULES.keys():
+    if not result.keys() & VALIDATORS.keys():
         return result
-    first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in RULES}
-    default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in RULES}
+    first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in VALIDATORS}
+    default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in VALIDATORS}
     if first["format"].startswith("cloudevents"):
         first["source"] = first["source"] or conf.current().event_source
     if endpoint.formats or first | {"since": 0.0} != default:

@@ -45,7 +45,7 @@ def signing(value: object) -> tuple[str, ...]:
     return schemes
 
 
-def given_key(value: object) -> Key | None:
+def parse_supplied_key(value: object) -> Key | None:
     """Parse a key that the caller supplied, if any. Error messages never contain the key."""
     try:
         return None if value is None else parse_key(trim_value(value))
@@ -53,7 +53,7 @@ def given_key(value: object) -> Key | None:
         raise Fault("secret", str(error)) from None
 
 
-def check_fits(key: Key | None, schemes: Sequence[str]) -> None:
+def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     """Raise Fault if none of the schemes can use the supplied key."""
     kinds = key_kinds(schemes).items()
     prefixes = [
@@ -64,20 +64,20 @@ def check_fits(key: Key | None, schemes: Sequence[str]) -> None:
         raise Fault("secret", f"{message} for the schemes {', '.join(schemes)}")
 
 
-def schemes_for(key: Key | None, default: Sequence[str]) -> Sequence[str]:
+def choose_default_schemes(key: Key | None, default: Sequence[str]) -> Sequence[str]:
     """Return the default schemes, or a compatible scheme if they cannot use the supplied key."""
     try:
-        check_fits(key, default)
+        check_key_compatible(key, default)
     except Fault:
         return ("v1",) if isinstance(key, Secret) else ("v1a",)
     return default
 
 
 # Maps each key type to the text to encrypt and the public key, if there is one.
-Made: TypeAlias = Mapping[str, tuple[str, str | None]]
+KeyMaterial: TypeAlias = Mapping[str, tuple[str, str | None]]
 
 
-def make_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) -> Made:
+def generate_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) -> KeyMaterial:
     """Return a key for each key type that the schemes need.
 
     A key management service can take seconds, so call this before the transaction that stores the keys.
@@ -88,7 +88,7 @@ def make_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) -> M
 
 
 def add_keys(
-    endpoint: Endpoint, schemes: Sequence[str], generated: Made, *, after: int, now: datetime
+    endpoint: Endpoint, schemes: Sequence[str], generated: KeyMaterial, *, after: int, now: datetime
 ) -> NewKeys:
     """Store new keys with versions above `after`. The first scheme's key gets the highest version."""
     secret: str | None = None

@@ -15,16 +15,16 @@ from ...models import Endpoint, EndpointSecret, EndpointState
 from ...tenancy import partner_of
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
-from ..access.audit import Check, locked
+from ..access.audit import Check, locked_endpoint
 from ..access.visible import require_reading
 from ..deliveries.cancel import End, end_open
-from .change import CLOSED_BREAKER, FRESH_HEALTH, change, change_state, renew
-from .owner import chosen_by, earlier_wait, keeps_earlier
+from .change import CLOSED_BREAKER, INITIAL_HEALTH, change, change_state, start_generation
+from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
 
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
 # An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
 UNPROVEN = (URL_CHANGED, EndpointState.DisabledReason.UNVERIFIED)
-OPENED = {"enabled": True, "disabled_reason": None, "disabled_at": None}
+ENABLED_STATE = {"enabled": True, "disabled_reason": None, "disabled_at": None}
 
 
 def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
@@ -43,7 +43,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
         PermissionDenied: The actor lacks `webhooks:manage` or, for a takeover, permission to read the events.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         if state.disabled_reason in UNPROVEN and not state.enabled:
             raise InvalidRequest(
                 [
@@ -59,7 +59,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
         ):
             raise InvalidRequest([("expires_at", "is in the past; set a later time, or null")])
         if not state.enabled:
-            switch_on(actor, current, state, _prepare_takeover(actor, current))
+            enable_locked(actor, current, state, _prepare_takeover(actor, current))
     return current
 
 
@@ -75,12 +75,12 @@ def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
         return {}
     require_reading(actor, endpoint.events)
     # This slow query can run under the locks because a disabled endpoint sends nothing.
-    if keeps_earlier(actor, endpoint):
-        raise earlier_wait()
-    return {"chosen_by_partner": chosen_by(actor, endpoint.tenant_id)}
+    if would_block_earlier_events(actor, endpoint):
+        raise build_earlier_events_error()
+    return {"chosen_by_partner": get_responsible_partner(actor, endpoint.tenant_id)}
 
 
-def switch_on(
+def enable_locked(
     actor: Actor,
     endpoint: Endpoint,
     state: EndpointState,
@@ -95,7 +95,7 @@ def switch_on(
     now = transactions.db_now(alias)
     details = {"disabled_reason": state.disabled_reason, **audit_details}
     audit.record(actor, "webhook.enabled", endpoint, details=details, now=now)
-    renew(actor, endpoint, state, {**OPENED, **FRESH_HEALTH}, cause="enabled", now=now)
+    start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
     change(alias, endpoint, now, columns)
 
 
@@ -113,7 +113,7 @@ def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endp
     require(actor, WEBHOOKS_MANAGE)
     if reason not in EndpointState.DisabledReason.values:
         raise InvalidRequest([("reason", f"must be one of {', '.join(EndpointState.DisabledReason.values)}")])
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         if not state.enabled:
             return current
         alias = conf.current().DATABASE
@@ -153,7 +153,7 @@ def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
         PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         if state.paused_at is None:
             alias = conf.current().DATABASE
             now = transactions.db_now(alias)
@@ -176,7 +176,7 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
         PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         alias = conf.current().DATABASE
         now = transactions.db_now(alias)
         has_receiver_hold = state.hold_until is not None and state.hold_until > now
@@ -194,7 +194,7 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
                 audit.record(actor, "webhook.resumed", current, now=now)
             if is_breaker_open:
                 columns = {**CLOSED_BREAKER, "window": FIRST_WINDOW}
-                renew(actor, current, state, columns, cause="resumed", now=now)
+                start_generation(actor, current, state, columns, cause="resumed", now=now)
             change(alias, current, now)
     return current
 
@@ -209,7 +209,7 @@ def ignore(actor: Actor, endpoint: Endpoint, *, on: bool = True) -> None:
         PermissionDenied: The actor lacks `webhooks:manage`.
     """
     require(actor, WEBHOOKS_MANAGE)
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         now = transactions.db_now(conf.current().DATABASE)
         state.ignored_at = now if on else None
         state.save(update_fields=["ignored_at"])
@@ -233,7 +233,7 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
     """
     require(actor, WEBHOOKS_MANAGE)
     alias = conf.current().DATABASE
-    with locked(actor, endpoint, check) as (current, state):
+    with locked_endpoint(actor, endpoint, check) as (current, state):
         now = transactions.db_now(alias)
         EndpointSecret.objects.using(alias).filter(endpoint=current).delete()
         change_state(alias, state, {}, new_generation=True)

@@ -10,16 +10,16 @@ from ...exceptions import Conflict, NotFound
 from ...models import Delivery, Endpoint, Event
 from ...tenancy import partner_of
 from ..access.actor import Actor
-from ..deliveries.cancel import open_rows
+from ..deliveries.cancel import select_pending
 from .fields import MAX_ID, text
 
-Owner = dict[str, str | None]
+OwnerFields = dict[str, str | None]
 
 # Deliveries beyond this limit are not checked here. Each one is still checked before it is sent.
-LOOKED_AT = 5_000
+MAX_CHECKED_DELIVERIES = 5_000
 
 
-def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> Owner:
+def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> OwnerFields:
     """Return `tenant_id` and `partner_id` for a new endpoint. The default owner is the actor's own scope.
 
     Raise NotFound if the tenant or partner is outside the actor's scope, and Fault if both are set.
@@ -38,7 +38,7 @@ def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> Ow
     return {"tenant_id": tenant_id, "partner_id": partner_id}
 
 
-def chosen_by(actor: Actor, tenant_id: str | None) -> str | None:
+def get_responsible_partner(actor: Actor, tenant_id: str | None) -> str | None:
     """Return the `chosen_by_partner` value for an endpoint whose destination this actor sets.
 
     It is the partner's ID if a partner configures a tenant's endpoint, and None otherwise.
@@ -46,25 +46,25 @@ def chosen_by(actor: Actor, tenant_id: str | None) -> str | None:
     return actor.scope_id if actor.scope == "partner" and tenant_id is not None else None
 
 
-def keeps_earlier(actor: Actor, endpoint: Endpoint) -> bool:
+def would_block_earlier_events(actor: Actor, endpoint: Endpoint) -> bool:
     """Return whether a partner is taking over an endpoint with pending events from before it owned the
     tenant.
 
     The takeover would prevent those events from being sent. The query checks thousands of the oldest
     deliveries, so call this without holding locks.
     """
-    partner_id = chosen_by(actor, endpoint.tenant_id)
+    partner_id = get_responsible_partner(actor, endpoint.tenant_id)
     if partner_id in (None, endpoint.chosen_by_partner):
         return False
     alias = conf.current().DATABASE
     # Use a subquery. With a join, the planner may scan all of the partner's events.
     partner = Event.objects.using(alias).filter(pk=OuterRef("event_id")).values("partner_id")
     belongs_to_partner = Q(Exact(Coalesce(Subquery(partner), Value("")), partner_id))
-    oldest = open_rows(alias, endpoint.pk).values("pk")[:LOOKED_AT]
+    oldest = select_pending(alias, endpoint.pk).values("pk")[:MAX_CHECKED_DELIVERIES]
     return Delivery.objects.using(alias).filter(pk__in=oldest).exclude(belongs_to_partner).exists()
 
 
-def earlier_wait() -> Conflict:
+def build_earlier_events_error() -> Conflict:
     """Return the error for a partner's change that would block the tenant's earlier events."""
     return Conflict(
         "this webhook has pending deliveries from before you became the tenant's partner",
@@ -73,24 +73,24 @@ def earlier_wait() -> Conflict:
     )
 
 
-def same_owner(alias: str, endpoint: Endpoint) -> QuerySet[Endpoint]:
+def select_sibling_endpoints(alias: str, endpoint: Endpoint) -> QuerySet[Endpoint]:
     """Return the endpoints with the same owner and environment, excluding deleted ones."""
     owner = {name: getattr(endpoint, name) for name in ("tenant_id", "partner_id", "environment")}
     return Endpoint.objects.using(alias).filter(**owner, deleted_at__isnull=True)
 
 
-def dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
+def clean_dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
     """Validate the ID of the dead-letter endpoint, which can be None. Raise Fault if it is invalid."""
     if value is None:
         return None
     alias = conf.current().DATABASE
-    others = same_owner(alias, endpoint).exclude(public_id=endpoint.public_id)
+    others = select_sibling_endpoints(alias, endpoint).exclude(public_id=endpoint.public_id)
     if not isinstance(value, str) or not others.filter(public_id=value).exists():
         raise Fault("dead_letter_to", "must be another webhook of the same owner and environment, or null")
     return value
 
 
-def _get_default_owner(actor: Actor) -> Owner:
+def _get_default_owner(actor: Actor) -> OwnerFields:
     return {
         "tenant_id": actor.scope_id if actor.scope == "tenant" else None,
         "partner_id": actor.scope_id if actor.scope == "partner" else None,

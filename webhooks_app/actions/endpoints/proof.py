@@ -20,10 +20,10 @@ from .lifecycle import UNPROVEN
 
 EVENT_TYPE = "webhook.verify"
 # The challenge must appear within this many bytes of the response body.
-ANSWER = 1_024
+CHALLENGE_RESPONSE_BYTES = 1_024
 
 
-def has_to_prove(state: EndpointState, method: str) -> bool:
+def needs_verification(state: EndpointState, method: str) -> bool:
     """Return whether the endpoint's URL still has to be verified with this method."""
     return method == conf.current().URL_PROOF and is_unproven(state)
 
@@ -40,11 +40,13 @@ def new_challenge() -> str:
 
 def listening(config: EndpointConfig) -> EndpointConfig:
     """Return a configuration that reads the challenge response, even if the policy stores no responses."""
-    max_bytes = max(config.policy.reply_bytes, ANSWER)
+    max_bytes = max(config.policy.reply_bytes, CHALLENGE_RESPONSE_BYTES)
     return replace(config, policy=replace(config.policy, reply_bytes=max_bytes))
 
 
-def answered(result: AttemptResult, challenge: str, *, event_id: str, stored_bytes: int) -> AttemptResult:
+def check_challenge_response(
+    result: AttemptResult, challenge: str, *, event_id: str, stored_bytes: int
+) -> AttemptResult:
     """Return the result, marked as failed unless it echoes the challenge, with its body cut to
     `stored_bytes`.
 
@@ -58,14 +60,14 @@ def answered(result: AttemptResult, challenge: str, *, event_id: str, stored_byt
 
 
 @dataclass(frozen=True, slots=True)
-class Consent:
+class HandshakeResult:
     """The result of a handshake, and the rate limit that the receiver requested."""
 
     result: AttemptResult
     rate_limit: dict[str, Any] | None
 
 
-def ask_consent(config: EndpointConfig) -> Consent:
+def perform_handshake(config: EndpointConfig) -> HandshakeResult:
     """Perform the CloudEvents handshake. The result is a failure unless the receiver allows our origin."""
     result = https.ask_options(config)
     allowed, rate = (result.header(f"webhook-allowed-{name}") or "" for name in ("origin", "rate"))
@@ -75,6 +77,6 @@ def ask_consent(config: EndpointConfig) -> Consent:
     if rate.isascii() and rate.isdigit():
         limit = {"per_second": min(max(0.1, int(rate[:9]) / 60), MAX_PER_SECOND)}
     if is_allowed:
-        return Consent(replace(result, error="", detail=""), limit)
+        return HandshakeResult(replace(result, error="", detail=""), limit)
     failure = replace(result, error=result.error or "invalid_response", detail=result.detail or "no_consent")
-    return Consent(failure, None)
+    return HandshakeResult(failure, None)

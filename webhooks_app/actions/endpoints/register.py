@@ -20,17 +20,17 @@ from ...models import Endpoint, EndpointState
 from ...pipeline.fan_out.match import snapshots
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django
-from ..access.audit import lock_limit
+from ..access.audit import lock_endpoint_limit
 from ..access.quotas import checked_url, searching
 from ..access.visible import require_reading
 from ..jobs.recover import count_from_earliest, replay_from_earliest
 from . import advice, keys
 from . import fields as checks
 from . import owner as owners
-from .authentication import check_fits, check_token_url
-from .fields import Faults, with_defaults
-from .formats import check_personal, with_formats
-from .owner import chosen_by, owner_for, same_owner
+from .authentication import check_login_supported, check_token_url
+from .fields import Faults, apply_defaults
+from .formats import apply_format_history, check_personal_fields
+from .owner import get_responsible_partner, owner_for, select_sibling_endpoints
 from .pasted import trim_fields, trim_value
 
 
@@ -139,33 +139,39 @@ def register_endpoint(
     owner = faults.check(owner_for, actor, tenant_id, partner_id)
     environment = faults.check(_clean_environment, actor, environment) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
-    endpoint.dead_letter_to = faults.check(owners.dead_letter_to, endpoint, owner and dead_letter_to)
+    endpoint.dead_letter_to = faults.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
     kind = kind_of(url) if isinstance(url, str) else HTTPS
-    data = with_defaults(data, is_broker=kind != HTTPS)
-    columns = checks.columns(data, endpoint, faults)
-    supplied_key = faults.check(keys.given_key, secret)
-    default = data["signing"] if signing is not None else keys.schemes_for(supplied_key, data["signing"])
+    data = apply_defaults(data, is_broker=kind != HTTPS)
+    columns = checks.clean_fields(data, endpoint, faults)
+    supplied_key = faults.check(keys.parse_supplied_key, secret)
+    default = (
+        data["signing"] if signing is not None else keys.choose_default_schemes(supplied_key, data["signing"])
+    )
     if schemes := faults.check(keys.signing, default):
-        faults.check(keys.check_fits, supplied_key, schemes)
+        faults.check(keys.check_key_compatible, supplied_key, schemes)
         faults.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
     if columns["events"] is not None:
-        faults.check(partial(check_personal, is_new=True), columns, endpoint)
+        faults.check(partial(check_personal_fields, is_new=True), columns, endpoint)
     # Check this first, because the DNS lookup reveals which host names exist.
     require_django(actor, {VIEW_EVENT})
     target = faults.check(checked_url, actor, url)
     faults.check(check_token_url, actor, data["authentication"])
     if target is not None:
-        faults.check(check_fits, url, columns["authentication"])
+        faults.check(check_login_supported, url, columns["authentication"])
     faults.finish()
     require_reading(actor, columns["events"])
-    for name, value in {**with_formats(columns, endpoint, since=0.0), "url": url, "kind": kind}.items():
+    for name, value in {
+        **apply_format_history(columns, endpoint, since=0.0),
+        "url": url,
+        "kind": kind,
+    }.items():
         setattr(endpoint, name, value)
-    endpoint.chosen_by_partner = chosen_by(actor, endpoint.tenant_id)
+    endpoint.chosen_by_partner = get_responsible_partner(actor, endpoint.tenant_id)
     # Count before taking the lock that serializes endpoint creation for this owner.
     total = _set_starting_point(actor, endpoint, earliest=earliest)
     alias = conf.current().DATABASE
-    warnings = advice.about(alias, endpoint, supplied_key)
-    key_material = keys.make_keys(endpoint.public_id, schemes or (), supplied_key)
+    warnings = advice.collect_warnings(alias, endpoint, supplied_key)
+    key_material = keys.generate_keys(endpoint.public_id, schemes or (), supplied_key)
     with transaction.atomic(using=alias):
         created = _save_endpoint(actor, endpoint, schemes or (), target, key_material=key_material)
         if total is not None:
@@ -201,7 +207,7 @@ def _save_endpoint(
     schemes: Sequence[str],
     target: Target | None,
     *,
-    key_material: keys.Made,
+    key_material: keys.KeyMaterial,
 ) -> Registered:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
@@ -226,9 +232,9 @@ def _build_initial_state(now: datetime) -> dict[str, Any]:
 
 
 def _check_limit(alias: str, actor: Actor, endpoint: Endpoint) -> None:
-    lock_limit(alias, endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
+    lock_endpoint_limit(alias, endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
     limit = conf.current().MAX_ENDPOINTS
-    if same_owner(alias, endpoint).count() >= limit:
+    if select_sibling_endpoints(alias, endpoint).count() >= limit:
         alternative = (
             "raise the setting MAX_ENDPOINTS" if actor.scope == "platform" else "ask the operator for more"
         )
@@ -242,7 +248,7 @@ def _find_duplicate_urls(alias: str, endpoint: Endpoint, target: Target | None) 
     """Return the IDs of the owner's endpoints with the same URL, to warn about duplicate deliveries."""
     if target is None:
         return ()
-    rows = same_owner(alias, endpoint).filter(url__icontains=target.host)
+    rows = select_sibling_endpoints(alias, endpoint).filter(url__icontains=target.host)
     candidates = rows.order_by("id").values_list("public_id", "url")[:100]
     return tuple(public_id for public_id, url in candidates if known_target(url) == target)
 

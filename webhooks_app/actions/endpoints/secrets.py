@@ -19,12 +19,12 @@ from ...exceptions import Conflict
 from ...models import Endpoint, EndpointSecret, TopicSubscription
 from ..access import audit
 from ..access.actor import WEBHOOKS_SECRETS, Actor, operator, require
-from ..access.audit import locked
+from ..access.audit import locked_endpoint
 from ..access.visible import require_reading
 from . import advice, authentication, keys
 from .change import change
-from .fields import Faults, is_kept_secret, sealed
-from .owner import chosen_by, earlier_wait, keeps_earlier
+from .fields import Faults, is_secret_header, sealed
+from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
 
 MAX_OVERLAP_HOURS = 168
 # Every key adds a signature to each request.
@@ -32,7 +32,7 @@ MAX_KEYS = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Rotated:
+class RotationResult:
     """The new keys and any warnings.
 
     `previous_expires_at` is None if the old keys were deleted immediately.
@@ -55,7 +55,7 @@ def rotate_secret(
     overlap_hours: int = 24,
     secret: str | None = None,
     signing: Sequence[str] | None = None,
-) -> Rotated:
+) -> RotationResult:
     """Create new signing keys. The existing keys also sign requests for at most `overlap_hours`.
 
     Args:
@@ -75,19 +75,19 @@ def rotate_secret(
     faults = Faults()
     faults.check(_validate_overlap, overlap_hours)
     requested_schemes = None if signing is None else faults.check(keys.signing, signing)
-    supplied_key = faults.check(keys.given_key, secret)
+    supplied_key = faults.check(keys.parse_supplied_key, secret)
     faults.finish()
-    has_earlier = keeps_earlier(actor, endpoint)
+    has_earlier = would_block_earlier_events(actor, endpoint)
     alias = conf.current().DATABASE
     schemes = requested_schemes or _load_schemes(alias, endpoint)
-    faults.check(keys.check_fits, supplied_key, schemes)
+    faults.check(keys.check_key_compatible, supplied_key, schemes)
     faults.finish()
     # Generate the keys before locking, because a key management service can take seconds.
-    key_material = keys.make_keys(endpoint.public_id, schemes, supplied_key)
-    with locked(actor, endpoint) as (current, _):
+    key_material = keys.generate_keys(endpoint.public_id, schemes, supplied_key)
+    with locked_endpoint(actor, endpoint) as (current, _):
         require_reading(actor, current.events)
         if has_earlier:
-            raise earlier_wait()
+            raise build_earlier_events_error()
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
         faults.check(partial(keys.check_receipts, wanted=current.receipts), schemes)
@@ -98,11 +98,13 @@ def rotate_secret(
         new = keys.add_keys(current, schemes, key_material, after=last_version, now=now)
         # A partner that knows the secret can forge requests. Record it, so that the endpoint is disabled when
         # the tenant leaves that partner.
-        partner_id = chosen_by(actor, current.tenant_id)
+        partner_id = get_responsible_partner(actor, current.tenant_id)
         change(alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id})
         details = {"version": last_version + 1, "overlap_hours": overlap_hours, "signing": schemes}
         audit.record(actor, "webhook.secret_rotated", current, details=details, now=now)
-    return Rotated(new, until if until > now else None, tuple(advice.about_secret(supplied_key)))
+    return RotationResult(
+        new, until if until > now else None, tuple(advice.get_secret_warnings(supplied_key))
+    )
 
 
 def _load_schemes(alias: str, endpoint: Endpoint) -> tuple[str, ...]:
@@ -134,7 +136,7 @@ def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: da
 
 
 @dataclass(frozen=True, slots=True)
-class Resealed:
+class ReencryptionResult:
     """The number of values that were re-encrypted, that still need it, and that could not be decrypted.
 
     Each signing key counts as one value. All other secrets of an endpoint count as one together.
@@ -145,7 +147,7 @@ class Resealed:
     failed: int
 
 
-def reseal(*, limit: int | None = None) -> Resealed:
+def reseal(*, limit: int | None = None) -> ReencryptionResult:
     """Encrypt with the first master key all secrets that use another key or are not encrypted.
 
     Each value is updated in its own transaction without overwriting concurrent changes, so it is safe to run
@@ -169,7 +171,7 @@ def reseal(*, limit: int | None = None) -> Resealed:
     if done:
         details = {"done": done, "failed": failed, "kid": kid}
         audit.record(operator("system", "reseal"), "secrets.resealed", details=details)
-    return Resealed(done, sum(1 for _ in _find_outdated(alias, kid)), failed)
+    return ReencryptionResult(done, sum(1 for _ in _find_outdated(alias, kid)), failed)
 
 
 def _find_outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
@@ -196,7 +198,7 @@ def _get_encrypted_parts(credentials: Mapping[str, Any] | None) -> list[dict[str
 def _is_outdated(header: dict[str, Any], current_prefix: str) -> bool:
     if "sealed" in header:
         return not header["sealed"].startswith(current_prefix)
-    return "value" in header and is_kept_secret(header)
+    return "value" in header and is_secret_header(header)
 
 
 def _reencrypt_secret(alias: str, pk: int) -> bool:
@@ -217,7 +219,7 @@ def _reencrypt_endpoint(alias: str, pk: int, current_prefix: str) -> bool:
         if row is None:
             return False
         headers = [_reencrypt_header(row.public_id, header, current_prefix) for header in row.headers]
-        credentials = authentication.resealed(row.public_id, row.authentication)
+        credentials = authentication.reencrypt_authentication(row.public_id, row.authentication)
         _increment_revision(alias, pk)
         return bool(
             Endpoint.objects.using(alias).filter(pk=pk).update(headers=headers, authentication=credentials)
@@ -230,7 +232,7 @@ def _reencrypt_topic(alias: str, pk: int) -> bool:
         row = rows.select_for_update(no_key=True).first()
         if row is None:
             return False
-        credentials = authentication.resealed(row.public_id, row.authentication)
+        credentials = authentication.reencrypt_authentication(row.public_id, row.authentication)
         return bool(rows.update(authentication=credentials))
 
 

@@ -16,23 +16,28 @@ from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django
-from ..access.audit import Check, locked
+from ..access.audit import Check, locked_endpoint
 from ..access.quotas import checked_url, searching
-from ..access.visible import require_reading, withheld_waiting
-from ..deliveries.cancel import open_rows
+from ..access.visible import find_forbidden_pending_types, require_reading
+from ..deliveries.cancel import select_pending
 from ..jobs.hasten import hasten
 from . import authentication, fields
-from .change import CLOSED_BREAKER, FRESH_HEALTH, change, change_state, renew
+from .change import CLOSED_BREAKER, INITIAL_HEALTH, change, change_state, start_generation
 from .fields import Faults
-from .formats import check_personal, with_formats
+from .formats import apply_format_history, check_personal_fields
 from .keys import check_receipts, schemes_of
-from .lifecycle import UNPROVEN, URL_CHANGED, disable, enable, switch_on
-from .owner import chosen_by, dead_letter_to, earlier_wait, keeps_earlier
+from .lifecycle import UNPROVEN, URL_CHANGED, disable, enable, enable_locked
+from .owner import (
+    build_earlier_events_error,
+    clean_dead_letter_to,
+    get_responsible_partner,
+    would_block_earlier_events,
+)
 from .pasted import trim_fields
 
 EXPIRED = EndpointState.DisabledReason.EXPIRED
 # The URL_CHANGE value that disables an endpoint until a test of its new URL succeeds.
-DISABLES = "disable"
+DISABLE_ON_URL_CHANGE = "disable"
 
 
 def retarget(
@@ -47,7 +52,7 @@ def retarget(
         Conflict: Deliveries are pending and `keep` is false (`deliveries_pending`).
     """
     alias = conf.current().DATABASE
-    waiting = bool(open_rows(alias, endpoint.pk).values_list("pk")[:1])
+    waiting = bool(select_pending(alias, endpoint.pk).values_list("pk")[:1])
     if waiting and not keep:
         raise Conflict(
             "deliveries to the current URL are still pending",
@@ -55,10 +60,10 @@ def retarget(
             fix="Wait for them to finish, or set retarget_pending: true to send them to the new URL.",
         )
     # Clear the success history too, so that the new URL is unproven until its first successful response.
-    columns = {**FRESH_HEALTH, "latency_ms": None, "last_success_at": None, "tested_at": None}
-    if conf.current().URL_CHANGE == DISABLES or conf.current().URL_PROOF != "none":
+    columns = {**INITIAL_HEALTH, "latency_ms": None, "last_success_at": None, "tested_at": None}
+    if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
         columns |= _require_verification(actor, endpoint, state, now)
-    renew(actor, endpoint, state, columns, cause="url_changed", now=now)
+    start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)
     return {"old": _extract_host(endpoint.url), "new": target.host, "retargeted": waiting}
 
 
@@ -71,9 +76,9 @@ def confirm(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None
     waiting = EndpointState.objects.using(alias).filter(enabled=False, disabled_reason__in=UNPROVEN)
     if not waiting.filter(pk=endpoint.pk).exists():
         return
-    with locked(actor, endpoint) as (current, state):
+    with locked_endpoint(actor, endpoint) as (current, state):
         if state.disabled_reason in UNPROVEN and current.url == url:
-            switch_on(actor, current, state, attempt=attempt)
+            enable_locked(actor, current, state, attempt=attempt)
             hasten(actor, current)
 
 
@@ -90,15 +95,15 @@ def _extract_host(url: str) -> str:
     return url.partition("://")[2].partition("/")[0].partition("?")[0].lower()
 
 
-POLICY = frozenset({"policy", "policy_overrides"})
+POLICY_FIELDS = frozenset({"policy", "policy_overrides"})
 # On a shared host, these fields can determine who receives an event.
-ADDRESSEE = frozenset(fields.SEALED)
-COLUMNS = frozenset({*fields.PLAIN, *POLICY, *ADDRESSEE})
+RECIPIENT_FIELDS = frozenset(fields.SECRET_FIELD_VALIDATORS)
+COLUMNS = frozenset({*fields.FIELD_VALIDATORS, *POLICY_FIELDS, *RECIPIENT_FIELDS})
 # Changing these fields can allow waiting deliveries to be sent.
-GATES = POLICY | {"max_in_flight", "rate_limit"}
-DEAD_LETTERS = "dead_letter_to"
-SWITCHES = frozenset({"enabled", "retarget_pending"})
-FIELDS = COLUMNS | SWITCHES | {"url", DEAD_LETTERS}
+ADMISSION_FIELDS = POLICY_FIELDS | {"max_in_flight", "rate_limit"}
+DEAD_LETTER_FIELD = "dead_letter_to"
+BOOLEAN_FIELDS = frozenset({"enabled", "retarget_pending"})
+FIELDS = COLUMNS | BOOLEAN_FIELDS | {"url", DEAD_LETTER_FIELD}
 
 
 class UrlChange(NamedTuple):
@@ -152,7 +157,7 @@ def update_endpoint(
         require_django(actor, {VIEW_EVENT})
     # The DNS lookup can take seconds, so it runs before the locks are taken.
     target = faults.check(checked_url, actor, changes["url"]) if "url" in changes else None
-    faults.check(authentication.check_token_url, actor, changes.get(authentication.NAME))
+    faults.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
     # Inspect pending deliveries before locking too. The result includes the current event patterns, which
     # cover any types that are unsubscribed in the meantime.
     changes_recipient = _changes_recipient(endpoint, changes)
@@ -160,11 +165,11 @@ def update_endpoint(
     if changes_recipient:
         with searching(actor, ""):  # The backlog can be very large.
             event_types, has_earlier = _inspect_backlog(actor, endpoint)
-    with locked(actor, endpoint, check) as (current, state):
+    with locked_endpoint(actor, endpoint, check) as (current, state):
         url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
         if url_change is not None and _changes_origin(current, url_change.target):
-            fields.check_given_anew(changes, current.headers, faults)
-            faults.check(authentication.check_given_anew, changes, current.authentication)
+            fields.check_headers_resubmitted(changes, current.headers, faults)
+            faults.check(authentication.check_credentials_resubmitted, changes, current.authentication)
         columns = _clean_changes(current, changes, faults)
         _check_consistency(current, columns, url_change.url if url_change else current.url, faults)
         columns = {
@@ -172,12 +177,12 @@ def update_endpoint(
             for name, value in columns.items()
             if value != getattr(current, name) or name in current.misshapen
         }
-        if url_change is not None or columns.keys() & ADDRESSEE:
+        if url_change is not None or columns.keys() & RECIPIENT_FIELDS:
             if not changes_recipient:  # Another request changed the endpoint after it was read.
                 event_types, has_earlier = _inspect_backlog(actor, current)
             require_reading(actor, {*event_types, *current.events, *columns.get("events", ())})
             if has_earlier:
-                raise earlier_wait()
+                raise build_earlier_events_error()
         elif exposed := _find_exposed_patterns(current, columns):
             require_reading(actor, exposed)
         _apply_changes(actor, current, state, columns, target=url_change, keep=keep)
@@ -194,17 +199,19 @@ def update_endpoint(
 
 def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], faults: Faults) -> dict[str, Any]:
     """Validate the changes and return the column values. Raise InvalidRequest if any are invalid."""
-    columns = fields.columns(changes, endpoint, faults)
-    if DEAD_LETTERS in changes:
-        columns[DEAD_LETTERS] = faults.check(dead_letter_to, endpoint, changes[DEAD_LETTERS])
+    columns = fields.clean_fields(changes, endpoint, faults)
+    if DEAD_LETTER_FIELD in changes:
+        columns[DEAD_LETTER_FIELD] = faults.check(clean_dead_letter_to, endpoint, changes[DEAD_LETTER_FIELD])
     faults.finish()
     return columns
 
 
 def _check_consistency(endpoint: Endpoint, columns: Mapping[str, Any], url: str, faults: Faults) -> None:
     """Raise InvalidRequest for values that conflict with the endpoint's other settings."""
-    faults.check(authentication.check_fits, url, columns.get(authentication.NAME, endpoint.authentication))
-    faults.check(check_personal, columns, endpoint)
+    faults.check(
+        authentication.check_login_supported, url, columns.get(authentication.FIELD, endpoint.authentication)
+    )
+    faults.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
         faults.check(partial(check_receipts, wanted=True), schemes_of(endpoint.secrets.all()))
     faults.finish()
@@ -214,7 +221,7 @@ def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
     """Return whether the URL, headers or authentication change, so events could reach another recipient."""
     headers, credentials = changes.get("headers", endpoint.headers), endpoint.authentication
     is_same = headers in (endpoint.headers, fields.readable(endpoint.headers))
-    is_same = is_same and changes.get(authentication.NAME, credentials) in (
+    is_same = is_same and changes.get(authentication.FIELD, credentials) in (
         credentials,
         authentication.readable(credentials),
     )
@@ -223,7 +230,9 @@ def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
 
 def _inspect_backlog(actor: Actor, endpoint: Endpoint) -> tuple[set[str], bool]:
     """Return the endpoint's subscribed and pending event types, and whether any predate the partner."""
-    return {*endpoint.events, *withheld_waiting(actor, endpoint)}, keeps_earlier(actor, endpoint)
+    return {*endpoint.events, *find_forbidden_pending_types(actor, endpoint)}, would_block_earlier_events(
+        actor, endpoint
+    )
 
 
 def _get_url_change(
@@ -241,7 +250,7 @@ def _changes_origin(endpoint: Endpoint, target: Target) -> bool:
 def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Collection[str]:
     """Return the event patterns for which the change exposes additional events or data."""
     events = columns.get("events", before.events)
-    if columns.keys() & {"payload_mode", "fields", "acknowledged_fields"} or columns.get(DEAD_LETTERS):
+    if columns.keys() & {"payload_mode", "fields", "acknowledged_fields"} or columns.get(DEAD_LETTER_FIELD):
         return events  # type: ignore[no-any-return]
     old_ids, new_ids = before.identity_ids, columns.get("identity_ids", before.identity_ids)
     if old_ids is not None and (new_ids is None or not set(new_ids) <= set(old_ids)):
@@ -261,12 +270,12 @@ def _apply_changes(
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
     details = _build_audit_details(columns)
-    if columns.keys() & POLICY and state.breaker != EndpointState.Breaker.CLOSED:
-        renew(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
-    if columns.keys() & GATES:
+    if columns.keys() & POLICY_FIELDS and state.breaker != EndpointState.Breaker.CLOSED:
+        start_generation(actor, endpoint, state, CLOSED_BREAKER, cause="policy_changed", now=now)
+    if columns.keys() & ADMISSION_FIELDS:
         change_state(alias, state, {})
-    partner_id = chosen_by(actor, endpoint.tenant_id)
-    if partner_id is not None and (target is not None or columns.keys() & ADDRESSEE):
+    partner_id = get_responsible_partner(actor, endpoint.tenant_id)
+    if partner_id is not None and (target is not None or columns.keys() & RECIPIENT_FIELDS):
         # Changes by other actors never clear this, because the partner may still know a header or the secret.
         columns["chosen_by_partner"] = partner_id
     if target is not None:
@@ -274,14 +283,14 @@ def _apply_changes(
         columns["kind"] = kind_of(columns["url"])
         details["host"] = retarget(actor, endpoint, state, new_target, keep=keep, now=now)
     if columns:
-        change(alias, endpoint, now, with_formats(columns, endpoint, since=now.timestamp()))
+        change(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
 
 
 def _check_names(changes: Mapping[str, Any], faults: Faults) -> None:
     for name in changes.keys() - FIELDS:
         faults.add(str(name), _READ_ONLY_MESSAGES.get(name, "is not a webhook field"))
-    for name in changes.keys() & SWITCHES:
+    for name in changes.keys() & BOOLEAN_FIELDS:
         if not isinstance(changes[name], bool):
             faults.add(name, "must be true or false")
     if not changes.keys() - {"retarget_pending"}:
@@ -290,7 +299,7 @@ def _check_names(changes: Mapping[str, Any], faults: Faults) -> None:
 
 def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:
     """Return the changed field names for the audit log, with new values except for secrets and free text."""
-    hidden = {*ADDRESSEE, "description", "identity_ids"}
+    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids"}
     values = {name: columns[name] for name in columns.keys() - hidden}
     if "headers" in columns:
         values["headers"] = fields.names(columns["headers"])

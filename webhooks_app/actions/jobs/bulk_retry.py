@@ -19,19 +19,21 @@ from ...tenancy import retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import searching
 from ..access.visible import get_endpoint, require_for_events, visible_endpoints, withheld
-from ..deliveries.eligible import COLUMNS, Eligible, asking_partner, has_payload
-from ..deliveries.missed import RECOVERED
+from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
+from ..deliveries.missed import RECOVERABLE_STATES
 from ..deliveries.replay_selection import STATUSES as REPLAY_STATUSES
-from ..deliveries.replay_selection import check_window
+from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
 from ..endpoints.fields import Faults
 from . import job as jobs
-from .job import BATCH, Portion, Written, moment_of
-from .rows import lock_orderings, walk
+from .job import BATCH_SIZE, Portion, Written, parse_time_param
+from .rows import lock_orderings, scan_key_ranges
 
-_DEFAULT_STATUS_FILTER = Q(state__in=[str(state) for state in RECOVERED], first_delivered_at__isnull=True)
+_DEFAULT_STATUS_FILTER = Q(
+    state__in=[str(state) for state in RECOVERABLE_STATES], first_delivered_at__isnull=True
+)
 _EMPTY_FILTERS: Mapping[str, Any] = dict.fromkeys(("status", "error", "event_type", "since", "until"))
-_COLUMNS = ("endpoint_id", "state", "lane", *(f"event__{name}" for name in COLUMNS))
+_COLUMNS = ("endpoint_id", "state", "lane", *(f"event__{name}" for name in EVENT_COLUMNS))
 STATUSES: Mapping[str, Q] = {
     "dead": REPLAY_STATUSES["dead"],
     "failed": REPLAY_STATUSES["failed"],
@@ -110,7 +112,7 @@ def _prepare_selection(actor: Actor, endpoint: Endpoint | None, filters: Mapping
         "since": filters["since"] and filters["since"].isoformat(),
         "until": filters["until"] and filters["until"].isoformat(),
         "without": withheld(actor),
-        "partner_id": asking_partner(actor),
+        "partner_id": get_partner_id(actor),
     }
     with searching(actor, "since"):
         return _Selection(
@@ -140,7 +142,7 @@ def _validate_filters(
         faults.add("error", "must be an error code such as timeout")
     if event_type is not None and not _is_event_type(event_type):
         faults.add("event_type", "must be an event type such as order.paid")
-    check_window(since, until, faults)
+    check_time_range(since, until, faults)
     faults.finish()
 
 
@@ -166,7 +168,7 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
     if params.get("partner_id"):  # Hide events from before the partner owned the tenant.
         rows = rows.filter(event__partner_id=params["partner_id"])
     for name, condition in (("since", "occurred_at__gte"), ("until", "occurred_at__lt")):
-        if (bound := moment_of(params, name)) is not None:
+        if (bound := parse_time_param(params, name)) is not None:
             rows = rows.filter(**{condition: bound})
     return rows
 
@@ -186,7 +188,7 @@ class RetrySteps:
         def read(low: int, high: int, limit: int) -> list[Delivery]:
             return list(selected.filter(pk__gt=low, pk__lte=high).order_by("pk")[:limit])
 
-        found = walk(read, lambda row: row.pk, after=job.cursor, last=last, limit=BATCH)
+        found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = _filter_eligible(alias, found.rows)
         return Portion(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
 
@@ -213,7 +215,7 @@ class RetrySteps:
 def _get_job_deliveries(alias: str, job: Job) -> QuerySet[Delivery] | None:
     """Return the deliveries in the job's scope, or None if its endpoint has been deleted."""
     if job.params["webhook_id"]:
-        endpoint = jobs.endpoint_of(alias, job)
+        endpoint = jobs.get_job_endpoint(alias, job)
         return None if endpoint is None else Delivery.objects.using(alias).filter(endpoint=endpoint)
     scope, scope_id = next(
         ((name, key) for name, key in (("tenant", job.tenant_id), ("partner", job.partner_id)) if key),
@@ -226,7 +228,9 @@ def _get_job_deliveries(alias: str, job: Job) -> QuerySet[Delivery] | None:
 def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
     now, periods = transactions.db_now(alias), retention(alias)
     endpoints = Endpoint.objects.using(alias).in_bulk({row.endpoint_id for row in rows})
-    rules = {key: Eligible(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()}
+    rules = {
+        key: EligibleEvents(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()
+    }
     return [row for row in rows if row.endpoint_id in rules and rules[row.endpoint_id].accepts(row.event)]
 
 

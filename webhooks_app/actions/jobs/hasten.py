@@ -12,13 +12,13 @@ from ...db.transactions import Tx, reading
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
 from ...pipeline.requeue import hasten as hasten_rows
 from ..access.actor import Actor
-from ..deliveries.cancel import unleased
+from ..deliveries.cancel import build_unleased_filter
 from . import job as jobs
-from .job import BATCH, Portion, Written
-from .rows import lock_orderings, walk
+from .job import BATCH_SIZE, Portion, Written
+from .rows import lock_orderings, scan_key_ranges
 
 # The caller holds the lock on the state row, which blocks the endpoint's deliveries, so keep this small.
-AT_ONCE = 500
+MAX_INLINE_DELIVERIES = 500
 
 
 def hasten(actor: Actor, endpoint: Endpoint) -> None:
@@ -31,7 +31,7 @@ def hasten(actor: Actor, endpoint: Endpoint) -> None:
         return
     now = transactions.db_now(alias)
     delivery_ids = _find_scheduled(alias, endpoint.pk, now)
-    if len(delivery_ids) <= AT_ONCE:
+    if len(delivery_ids) <= MAX_INLINE_DELIVERIES:
         with reading(alias) as tx:
             hasten_rows(tx, endpoint.pk, delivery_ids, now)
         return
@@ -64,12 +64,12 @@ def _restart_job(alias: str, endpoint: Endpoint, last: int) -> bool:
 def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
     """Return the IDs of deliveries that are not due yet, with one limited index scan per priority."""
     rows = Delivery.objects.using(alias).filter(
-        unleased(now), endpoint_id=endpoint_id, state=PENDING, due_at__gt=now
+        build_unleased_filter(now), endpoint_id=endpoint_id, state=PENDING, due_at__gt=now
     )
     found: list[int] = []
     for priority in Delivery.Priority.values:
         part = rows.filter(priority=priority).order_by("due_at", "id")
-        found += part.values_list("pk", flat=True)[: AT_ONCE + 1]
+        found += part.values_list("pk", flat=True)[: MAX_INLINE_DELIVERIES + 1]
     return found
 
 
@@ -89,7 +89,7 @@ class HastenSteps:
             part = rows.filter(event_id__gt=low, event_id__lte=high)
             return list(part.values_list("event_id", "id", named=True)[:limit])
 
-        found = walk(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH)
+        found = scan_key_ranges(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH_SIZE)
         return Portion([row.id for row in found.rows], found.reached, found.reached >= last)
 
     def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:

@@ -84,7 +84,7 @@ def count(rows: QuerySet[Any], path: str) -> int:
     return total
 
 
-def endpoint_of(alias: str, job: Job) -> Endpoint | None:
+def get_job_endpoint(alias: str, job: Job) -> Endpoint | None:
     """Return the job's endpoint, or None if it has none or the endpoint is deleted."""
     rows = Endpoint.objects.using(alias).filter(deleted_at__isnull=True)
     return rows.filter(pk=job.endpoint_id or 0).first()
@@ -147,7 +147,7 @@ def _build_owner_fields(actor: Actor, endpoint: Endpoint | None) -> dict[str, st
     return {**owner, "environment": actor.environment}
 
 
-BATCH = 500
+BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +200,6 @@ class Steps(Protocol):
         """Process a batch inside `run_transaction`, which can retry it and restricts the use of the ORM."""
 
 
-def moment_of(params: Mapping[str, Any], name: str) -> datetime | None:
+def parse_time_param(params: Mapping[str, Any], name: str) -> datetime | None:
     """Parse an optional datetime from a job's parameters."""
     return None if params[name] is None else datetime.fromisoformat(params[name])

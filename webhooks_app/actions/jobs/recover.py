@@ -17,23 +17,23 @@ from ...pipeline.requeue import Place, Waiting
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.quotas import searching
 from ..access.visible import get_endpoint, require_for_events
-from ..deliveries.cancel import open_rows
-from ..deliveries.eligible import COLUMNS, Eligible, asking_partner, has_payload
-from ..deliveries.missed import RECOVERED, Window, delivery_key, lacking
-from ..deliveries.replay_selection import check_window
+from ..deliveries.cancel import select_pending
+from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
+from ..deliveries.missed import RECOVERABLE_STATES, Window, filter_missed, get_delivery_pk
+from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
 from ..endpoints.fields import Faults
-from ..retention.erase_outbox import settle
+from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
-from .job import BATCH, Portion, Written, moment_of
-from .rows import lock_orderings, note, walk
+from .job import BATCH_SIZE, Portion, Written, parse_time_param
+from .rows import lock_orderings, save_params, scan_key_ranges
 
 # Recovery ignores retries that are due within this time.
-SOON = timedelta(minutes=1)
+MIN_RETRY_DELAY = timedelta(minutes=1)
 # The final state of deliveries that become due while their endpoint is disabled.
-UNTRIED = (DEAD_LETTERED,)
+CATCH_UP_STATES = (DEAD_LETTERED,)
 # `fanned_out_at` records the start of a fan-out, so allow for its duration.
-FAN_OUT = timedelta(minutes=1)
+MAX_FAN_OUT_DURATION = timedelta(minutes=1)
 
 
 def recover(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> Job:
@@ -81,7 +81,7 @@ def count_from_earliest(endpoint: Endpoint) -> int:
     if more than a million events match.
     """
     alias = conf.current().DATABASE
-    eligible = Eligible(alias, endpoint, transactions.db_now(alias))
+    eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
     return _count_missed(eligible, endpoint, Window.within(eligible, None, None), "from")
 
 
@@ -95,13 +95,13 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     in progress.
     """
     alias = conf.current().DATABASE
-    eligible = Eligible(alias, endpoint, transactions.db_now(alias), partner_id=asking_partner(actor))
+    eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias), partner_id=get_partner_id(actor))
     disabled_at = endpoint.state.disabled_at or endpoint.created_at
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
         window = Window.within(eligible, since, None)
-        return jobs.count(lacking(events, endpoint, window, states=UNTRIED), "since")
+        return jobs.count(filter_missed(events, endpoint, window, states=CATCH_UP_STATES), "since")
 
     with searching(actor, "since"):
         missed, available = (
@@ -127,7 +127,9 @@ def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total:
 def _build_disabled_filter(endpoint: Endpoint, disabled_at: datetime) -> Q:
     """Return a filter for events that were fanned out, or whose delivery finished, since `disabled_at`."""
     ended = Delivery.objects.filter(endpoint=endpoint.pk, event=OuterRef("pk"), finished_at__gte=disabled_at)
-    return Q(fanned_out_at__gte=max(endpoint.created_at, disabled_at - FAN_OUT)) | Q(Exists(ended))
+    return Q(fanned_out_at__gte=max(endpoint.created_at, disabled_at - MAX_FAN_OUT_DURATION)) | Q(
+        Exists(ended)
+    )
 
 
 def recoverable(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> int:
@@ -164,7 +166,7 @@ def _validate_range(since: object, until: object) -> None:
     faults = Faults()
     if since is None:
         faults.add("since", "is required")
-    check_window(since, until, faults)
+    check_time_range(since, until, faults)
     faults.finish()
 
 
@@ -196,26 +198,28 @@ def _prepare_selection(
     return _Selection(current, window, total)
 
 
-def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, Eligible]:
+def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, EligibleEvents]:
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     require_for_events(actor, current.events)
     check_enabled(current.state)
-    return current, Eligible(alias, current, transactions.db_now(alias), partner_id=asking_partner(actor))
+    return current, EligibleEvents(
+        alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor)
+    )
 
 
-def _count_missed(eligible: Eligible, endpoint: Endpoint, window: Window, path: str) -> int:
+def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, window: Window, path: str) -> int:
     return sum(jobs.count(rows, path) for rows in _select_missed(eligible, endpoint, window))
 
 
 def _select_missed(
-    eligible: Eligible, endpoint: Endpoint, window: Window
+    eligible: EligibleEvents, endpoint: Endpoint, window: Window
 ) -> tuple[QuerySet[Any], QuerySet[Any]]:
     """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
-    rows = lacking(eligible.rows().filter(has_payload()), endpoint, window, states=RECOVERED)
+    rows = filter_missed(eligible.rows().filter(has_payload()), endpoint, window, states=RECOVERABLE_STATES)
     # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
-    scheduled = open_rows(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
-    scheduled = scheduled.filter(due_at__gt=eligible.now + SOON, occurred_at__gte=window.since)
+    scheduled = select_pending(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
+    scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=window.since)
     if window.until is not None:
         scheduled = scheduled.filter(occurred_at__lt=window.until)
     return rows, scheduled
@@ -233,7 +237,7 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
             "since": window.since.isoformat(),
             "until": window.until and window.until.isoformat(),
             "last": newest or 0,
-            "partner_id": asking_partner(actor),
+            "partner_id": get_partner_id(actor),
             **extra_params,
         },
         action="webhook.recovery_begun",
@@ -245,31 +249,38 @@ class RecoverSteps:
 
     def look(self, alias: str, job: Job) -> Portion:
         """Find the next batch of events that the endpoint missed."""
-        disabled_at = moment_of(job.params, "disabled_at") if "disabled_at" in job.params else None
+        disabled_at = parse_time_param(job.params, "disabled_at") if "disabled_at" in job.params else None
         # Wait for fan-outs that started before the endpoint was enabled, because they may have skipped it.
-        last = settle(alias) if disabled_at else int(job.params["last"])
-        endpoint = jobs.endpoint_of(alias, job)
+        last = wait_for_fan_outs(alias) if disabled_at else int(job.params["last"])
+        endpoint = jobs.get_job_endpoint(alias, job)
         if endpoint is None:
             return Portion((), job.cursor, is_last=True)
         partner_id = job.params.get("partner_id")
         # A catch-up queues the events that were counted when it was requested. Those that have expired since
         # then are recorded as expired deliveries.
         now = job.created_at if disabled_at else transactions.db_now(alias)
-        eligible = Eligible(alias, endpoint, now, partner_id=partner_id)
+        eligible = EligibleEvents(alias, endpoint, now, partner_id=partner_id)
         # The start of the range may have passed the retention cutoff since the job was created.
-        window = Window.within(eligible, moment_of(job.params, "since"), moment_of(job.params, "until"))
+        window = Window.within(
+            eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
+        )
         rows = eligible.rows().filter(
             has_payload(), _build_disabled_filter(endpoint, disabled_at) if disabled_at else Q()
         )
-        states = UNTRIED if disabled_at else RECOVERED
+        states = CATCH_UP_STATES if disabled_at else RECOVERABLE_STATES
 
         def read(low: int, high: int, limit: int) -> list[Event]:
-            found = lacking(
-                rows, endpoint, window, states=states, between=(low, high), due_after=eligible.now + SOON
+            found = filter_missed(
+                rows,
+                endpoint,
+                window,
+                states=states,
+                between=(low, high),
+                due_after=eligible.now + MIN_RETRY_DELAY,
             )
-            return list(found.only(*COLUMNS).order_by("pk")[:limit])
+            return list(found.only(*EVENT_COLUMNS).order_by("pk")[:limit])
 
-        found = walk(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH)
+        found = scan_key_ranges(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = [event for event in found.rows if eligible.accepts(event)]
         return Portion(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
 
@@ -282,12 +293,12 @@ class RecoverSteps:
         ordering = orderings[endpoint_id]
         if ordering is None:
             return Written(stop="webhook_disabled")
-        places = [Place.of(event, ordering, delivery_key(event)) for event in batch.rows]
+        places = [Place.of(event, ordering, get_delivery_pk(event)) for event in batch.rows]
         existing = [Waiting(each.delivery_id, each.lane) for each in places if each.delivery_id is not None]
         queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
         queued += requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)
         if queued and not job.done:
             # Record the first event, so that the outcome of the job's deliveries can be looked up.
-            note(tx, job.pk, {**job.params, "first": places[0].event_id})
+            save_params(tx, job.pk, {**job.params, "first": places[0].event_id})
         skipped = batch.skipped + len(places) - queued
         return Written(queued, skipped)

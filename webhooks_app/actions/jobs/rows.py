@@ -17,7 +17,7 @@ class ClaimLostError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class LockedJob:
     """A job whose row this transaction has locked, with the current database time."""
 
     id: int
@@ -28,7 +28,7 @@ class Held:
     now: datetime
 
 
-def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Held:
+def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> LockedJob:
     """Lock a job's row. Raise ClaimLostError if it has changed since it was claimed."""
     tx.execute(
         f"""SELECT COALESCE(j.total, 0), j.done, j.skipped, j.cancel_requested_at IS NOT NULL,
@@ -41,11 +41,11 @@ def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Held:
     if row is None:
         raise ClaimLostError
     total, done, skipped, is_cancelled, now = row
-    return Held(job_id, total, done, skipped, bool(is_cancelled), transactions.read(now))
+    return LockedJob(job_id, total, done, skipped, bool(is_cancelled), transactions.read(now))
 
 
 def move_on(
-    tx: Tx, locked_job: Held, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
+    tx: Tx, locked_job: LockedJob, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
 ) -> None:
     """Save the job's progress and release its claim. Any worker can claim it again after the delay `rest`."""
     Job.objects.using(tx.alias).filter(pk=locked_job.id).update(
@@ -56,12 +56,12 @@ def move_on(
     )
 
 
-def note(tx: Tx, job_id: int, params: Mapping[str, Any]) -> None:
+def save_params(tx: Tx, job_id: int, params: Mapping[str, Any]) -> None:
     """Replace the parameters of a locked job."""
     Job.objects.using(tx.alias).filter(pk=job_id).update(params=dict(params))
 
 
-def finish(tx: Tx, locked_job: Held, state: str, *, done: int, skipped: int, error: str = "") -> None:
+def finish(tx: Tx, locked_job: LockedJob, state: str, *, done: int, skipped: int, error: str = "") -> None:
     """Finish a job. If it succeeded, rows that were counted but not processed are reported as skipped."""
     done += locked_job.done
     skipped += locked_job.skipped
@@ -94,28 +94,28 @@ def lock_orderings(tx: Tx, endpoint_ids: Collection[int]) -> dict[int, str | Non
 
 T = TypeVar("T")
 
-FIRST = 4_096
-LARGEST = 262_144
-GROWTH = 4
-PATIENCE = 0.5
+INITIAL_RANGE_SIZE = 4_096
+MAX_RANGE_SIZE = 262_144
+GROWTH_FACTOR = 4
+SCAN_TIMEOUT_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Found(Generic[T]):
+class ScanResult(Generic[T]):
     """Rows in key order, and the key up to which the scan is complete."""
 
     rows: Sequence[T]
     reached: int
 
 
-def walk(
+def scan_key_ranges(
     read: Callable[[int, int, int], Sequence[T]],
     key: Callable[[T], int],
     *,
     after: int,
     last: int,
     limit: int,
-) -> Found[T]:
+) -> ScanResult[T]:
     """Collect up to `limit` rows with `after < key <= last`, scanning for about half a second at most.
 
     Args:
@@ -123,7 +123,7 @@ def walk(
         key: Returns a row's key.
     """
     rows: list[T] = []
-    size, deadline = FIRST, time.monotonic() + PATIENCE
+    size, deadline = INITIAL_RANGE_SIZE, time.monotonic() + SCAN_TIMEOUT_SECONDS
     while after < last and len(rows) < limit:
         started, high = time.monotonic(), min(after + size, last)
         remaining = limit - len(rows)
@@ -134,6 +134,6 @@ def walk(
         if now > deadline:
             break
         # Widen the range only if the larger query is expected to finish before the deadline.
-        if len(found) < remaining // GROWTH and now + GROWTH * (now - started) < deadline:
-            size = min(size * GROWTH, LARGEST)
-    return Found(rows, after)
+        if len(found) < remaining // GROWTH_FACTOR and now + GROWTH_FACTOR * (now - started) < deadline:
+            size = min(size * GROWTH_FACTOR, MAX_RANGE_SIZE)
+    return ScanResult(rows, after)

@@ -16,25 +16,25 @@ from ..deliveries.eligible import has_payload
 from ..endpoints.fields import Faults, text
 from ..jobs import job as jobs
 from ..jobs.job import Portion, Written
-from ..jobs.rows import note, walk
-from .erase_events import Erased, Target, erase_events, forget_deliveries
+from ..jobs.rows import save_params, scan_key_ranges
+from .erase_events import ErasureResult, Target, erase_deliveries, erase_events
 from .erase_outbox import (
-    LABELS,
+    MAX_LABEL_LENGTHS,
     OutboxUnreachable,
     Progress,
-    count_waiting,
-    delete,
-    empty_outboxes,
-    latest_clock,
-    settle,
+    count_undispatched,
+    delete_from_outbox,
+    erase_from_outboxes,
+    read_latest_time,
+    wait_for_fan_outs,
 )
 
-BATCH = 100
+EVENT_BATCH_SIZE = 100
 # Limit the deliveries per batch too, because one event can have very many.
-DELIVERIES = 5_000
-INBOUND = 1_000
+DELIVERY_BATCH_SIZE = 5_000
+INBOUND_BATCH_SIZE = 1_000
 # How often the job checks whether in-flight requests have finished.
-REST = 1.0
+POLL_INTERVAL_SECONDS = 1.0
 
 
 def erase(
@@ -65,7 +65,7 @@ def erase(
         Job.Kind.ERASE,
         endpoint=None,
         total=total,
-        params={**labels, "before": latest_clock().isoformat()},
+        params={**labels, "before": read_latest_time().isoformat()},
         action="payloads.erasure_begun",
         target=tenant_id,
         # Record only the field names. The audit log would otherwise keep a personal identifier.
@@ -85,7 +85,7 @@ def erasable(actor: Actor, **labels: str | None) -> int:
     faults.finish()
     alias = conf.current().DATABASE
     fanned_out = Event.objects.using(alias).filter(has_payload(), **criteria).count()
-    return fanned_out + count_waiting(criteria) + actions.events_with(alias, criteria).count()
+    return fanned_out + count_undispatched(criteria) + actions.events_with(alias, criteria).count()
 
 
 def _drop_unset(**labels: str | None) -> dict[str, str]:
@@ -93,7 +93,7 @@ def _drop_unset(**labels: str | None) -> dict[str, str]:
 
 
 def _validate_label(name: str, value: object) -> None:
-    text(name, value, at_most=LABELS[name])
+    text(name, value, at_most=MAX_LABEL_LENGTHS[name])
 
 
 class _EventRow(NamedTuple):
@@ -122,20 +122,22 @@ class EraseSteps:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
         progress = Progress.of(job)
         inbound_events = actions.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
-        if erased := actions.erase_some(alias, inbound_events, INBOUND):
+        if erased := actions.erase_some(alias, inbound_events, INBOUND_BATCH_SIZE):
             return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=erased)
-        waiting = empty_outboxes(progress)
+        waiting = erase_from_outboxes(progress)
         if progress.outboxes:
             return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=waiting)
         if progress.last is None:
-            progress.last = settle(alias)
+            progress.last = wait_for_fan_outs(alias)
         rows = _select_events(alias, progress)
 
         def read(low: int, high: int, limit: int) -> list[_EventRow]:
             found = rows.filter(pk__gt=low, pk__lte=high).order_by("pk")
             return [_EventRow(*row) for row in found.values_list(*_EventRow._fields)[:limit]]
 
-        found = walk(read, lambda event: event.pk, after=job.cursor, last=progress.last, limit=BATCH)
+        found = scan_key_ranges(
+            read, lambda event: event.pk, after=job.cursor, last=progress.last, limit=EVENT_BATCH_SIZE
+        )
         events = _limit_batch(alias, found.rows)
         reached = events[-1].pk if len(events) < len(found.rows) else found.reached
         targets = _delete_outbox_entries(events, progress)
@@ -149,16 +151,18 @@ class EraseSteps:
         if not isinstance(batch, _EraseBatch):
             raise TypeError(batch)
         progress = batch.progress
-        erased = erase_events(tx, batch.rows, now) if batch.rows else Erased()
-        revisited = _erase_in_flight(tx, progress.busy, now) if batch.is_last else Erased(busy=progress.busy)
+        erased = erase_events(tx, batch.rows, now) if batch.rows else ErasureResult()
+        revisited = (
+            _erase_in_flight(tx, progress.busy, now) if batch.is_last else ErasureResult(busy=progress.busy)
+        )
         busy = sorted({*erased.busy, *revisited.busy})
-        note(tx, job.pk, {**progress.params(), "busy": busy})
+        save_params(tx, job.pk, {**progress.params(), "busy": busy})
         if batch.is_last:
             _erase_rejected_records(tx.alias, progress)
         result = Written(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
         result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
-            result.rest = REST if busy else None
+            result.rest = POLL_INTERVAL_SECONDS if busy else None
             result.stop = "" if busy else progress.error()
         return result
 
@@ -186,7 +190,7 @@ def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]
     deliveries = 0
     for index, event in enumerate(events):
         deliveries += counts.get(event.pk, 0)
-        if deliveries > DELIVERIES and index:
+        if deliveries > DELIVERY_BATCH_SIZE and index:
             return events[:index]
     return events
 
@@ -200,17 +204,17 @@ def _delete_outbox_entries(events: Sequence[_EventRow], progress: Progress) -> l
     for outbox_alias in by_alias.keys() - progress.unreachable.keys():
         rows = by_alias[outbox_alias]
         try:
-            delete(outbox_alias, [(row.outbox_id or 0, row.public_id) for row in rows])
+            delete_from_outbox(outbox_alias, [(row.outbox_id or 0, row.public_id) for row in rows])
         except OutboxUnreachable as error:
             progress.unreachable[outbox_alias] = error.reason
     return [Target(row.pk, is_unreachable=row.outbox_alias in progress.unreachable) for row in events]
 
 
-def _erase_in_flight(tx: Tx, busy: Collection[int], now: datetime) -> Erased:
+def _erase_in_flight(tx: Tx, busy: Collection[int], now: datetime) -> ErasureResult:
     """Erase the deliveries that were in flight during an earlier batch."""
     keys = sorted(busy)
     if not keys:
-        return Erased()
-    revisited = forget_deliveries(tx, keys[:DELIVERIES], now)
-    revisited.busy += keys[DELIVERIES:]
+        return ErasureResult()
+    revisited = erase_deliveries(tx, keys[:DELIVERY_BATCH_SIZE], now)
+    revisited.busy += keys[DELIVERY_BATCH_SIZE:]
     return revisited

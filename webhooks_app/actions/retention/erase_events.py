@@ -12,7 +12,7 @@ from datetime import datetime
 from django.db.models import F
 
 from ...core.states import DEAD_LETTERED
-from ...db.keyset import Among
+from ...db.keyset import InArray
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, Event, Evidence
 from ...pipeline.ending import end_unsent
@@ -32,7 +32,7 @@ class Target:
 
 
 @dataclass(slots=True)
-class Erased:
+class ErasureResult:
     """The number of erased payloads, the finished deliveries and the IDs of deliveries still in flight."""
 
     payloads: int = 0
@@ -40,7 +40,7 @@ class Erased:
     busy: list[int] = field(default_factory=list)
 
 
-def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> Erased:
+def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> ErasureResult:
     """Erase these events' bodies, responses and digests, and dead-letter their pending deliveries.
 
     A delivery in flight finishes when its request completes or when it is next due.
@@ -54,9 +54,9 @@ def erase_events(tx: Tx, targets: Sequence[Target], now: datetime) -> Erased:
     return erased
 
 
-def forget_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> Erased:
+def erase_deliveries(tx: Tx, delivery_ids: Collection[int], now: datetime) -> ErasureResult:
     """Erase the responses of deliveries whose event is already erased, and dead-letter the pending ones."""
-    deliveries = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids))
+    deliveries = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids))
     return _erase_delivery_rows(tx, list(deliveries.values_list("pk", "endpoint_id")), now)
 
 
@@ -72,17 +72,17 @@ def _end_fan_out(tx: Tx, event_ids: Collection[int], now: datetime) -> None:
     events.update(fanned_out_at=now)
 
 
-def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> Erased:
+def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime) -> ErasureResult:
     """Dead-letter and erase deliveries, passed as (delivery ID, endpoint ID) pairs."""
     if not rows:
-        return Erased()
+        return ErasureResult()
     deliveries = sorted(delivery_id for delivery_id, _ in rows)
     lock_states(tx, {endpoint_id for _, endpoint_id in rows})
     busy = _lock_deliveries(tx, deliveries, now)
     ended, _ = end_unsent(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
     _clear_expired_leases(tx, deliveries, now)
     _erase_attempt_data(tx, deliveries)
-    return Erased(ended=ended, busy=busy)
+    return ErasureResult(ended=ended, busy=busy)
 
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:
@@ -98,13 +98,13 @@ def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list
 
 def _clear_expired_leases(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:
     """Clear expired leases, so that a stalled worker cannot record a response after the erasure."""
-    expired = Delivery.objects.using(tx.alias).filter(Among(F("pk"), delivery_ids), lease_until__lt=now)
+    expired = Delivery.objects.using(tx.alias).filter(InArray(F("pk"), delivery_ids), lease_until__lt=now)
     expired.update(lease_token=None, lease_until=None)
 
 
 def _erase_attempt_data(tx: Tx, delivery_ids: Sequence[int]) -> None:
     """Clear responses, which can echo the payload, and digests, which can confirm a guess of it."""
-    selected = Among(F("delivery_id"), delivery_ids)
+    selected = InArray(F("delivery_id"), delivery_ids)
     attempts = Attempt.objects.using(tx.alias).filter(selected)
     attempts.update(reply_body=b"", reply_headers=[], body_sha256=None, signature="")
     Evidence.objects.using(tx.alias).filter(selected, salt__isnull=False).update(salt=None)

@@ -13,17 +13,17 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ... import conf
 from ...db import transactions
-from ...db.locks import fan_out_lock, wait_for
+from ...db.locks import acquire_lock, fan_out_lock
 from ...db.transactions import Tx, run_transaction
 from ...models import Event, Job, OutboxEntry
 from ...pipeline import publisher
 from ..access import audit
 from ..access.actor import Actor, require_operator
-from ..jobs.rows import walk
+from ..jobs.rows import scan_key_ranges
 
-LABELS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256}
+MAX_LABEL_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256}
 # The length of the `Job.error` column.
-MAX_ERROR: Final = 200
+MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
 _FIX: Final = "make these DATABASES aliases reachable, then erase again"
 
@@ -54,7 +54,7 @@ class Progress:
         params: Mapping[str, Any] = job.params
         before = params.get("before")
         return cls(
-            labels={name: params[name] for name in LABELS if name in params},
+            labels={name: params[name] for name in MAX_LABEL_LENGTHS if name in params},
             before=job.created_at if before is None else datetime.fromisoformat(before),
             outboxes={
                 alias: (reached, last) for alias, (reached, last) in _load_outbox_cursors(params).items()
@@ -80,7 +80,7 @@ class Progress:
         if not self.unreachable:
             return ""
         names = ", ".join(f"{alias} ({reason})" for alias, reason in sorted(self.unreachable.items()))
-        max_length = MAX_ERROR - len(f"{UNREACHABLE}: ; {_FIX}")
+        max_length = MAX_ERROR_LENGTH - len(f"{UNREACHABLE}: ; {_FIX}")
         return (
             f"{UNREACHABLE}: {names if len(names) <= max_length else names[: max_length - 1] + '…'}; {_FIX}"
         )
@@ -117,7 +117,7 @@ def release_entries(actor: Actor, *, outbox_alias: str, ids: Collection[int]) ->
     return len(event_ids)
 
 
-class Labelled(NamedTuple):
+class MatchingEntry(NamedTuple):
     """An outbox entry that matches an erasure. `is_pending` is true until its fan-out has finished."""
 
     id: int
@@ -125,9 +125,9 @@ class Labelled(NamedTuple):
     is_pending: bool
 
 
-def read_labelled(
+def read_matching_entries(
     tx: Tx, labels: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
-) -> list[Labelled]:
+) -> list[MatchingEntry]:
     """Return the matching entries recorded up to `before`, in primary key order.
 
     Args:
@@ -139,15 +139,15 @@ def read_labelled(
         pk__gt=low, pk__lte=high, recorded_at__lte=before, **labels
     )
     rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
-    return [Labelled(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
+    return [MatchingEntry(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
 
 
-def count_labelled(tx: Tx, labels: Mapping[str, str]) -> int:
+def count_matching_entries(tx: Tx, labels: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out."""
     return OutboxEntry.objects.using(tx.alias).filter(dispatched_at__isnull=True, **labels).count()
 
 
-def last_key(tx: Tx) -> int:
+def read_max_pk(tx: Tx) -> int:
     """Return the highest primary key in the outbox, or 0 if it is empty."""
     return OutboxEntry.objects.using(tx.alias).aggregate(last=Max("pk"))["last"] or 0
 
@@ -164,7 +164,7 @@ def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> 
 
 T = TypeVar("T")
 
-BATCH = 500
+BATCH_SIZE = 500
 
 Entry = tuple[int, str]
 
@@ -181,7 +181,7 @@ class OutboxUnreachable(Exception):
         self.reason = reason
 
 
-def empty_outboxes(progress: Progress) -> int:
+def erase_from_outboxes(progress: Progress) -> int:
     """Delete the next batch of matching entries, dispatched or not, from each unfinished outbox.
 
     Return how many of them had not been fanned out.
@@ -199,16 +199,18 @@ def empty_outboxes(progress: Progress) -> int:
 def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
     after, last = progress.outboxes[outbox_alias]
     if last is None:
-        last = reach(outbox_alias, last_key)
+        last = run_on_outbox(outbox_alias, read_max_pk)
 
-    def read(low: int, high: int, limit: int) -> Sequence[Labelled]:
-        def query(tx: Tx) -> list[Labelled]:
-            return read_labelled(tx, progress.labels, progress.before, between=(low, high), limit=limit)
+    def read(low: int, high: int, limit: int) -> Sequence[MatchingEntry]:
+        def query(tx: Tx) -> list[MatchingEntry]:
+            return read_matching_entries(
+                tx, progress.labels, progress.before, between=(low, high), limit=limit
+            )
 
-        return reach(outbox_alias, query)
+        return run_on_outbox(outbox_alias, query)
 
-    found = walk(read, lambda entry: entry.id, after=after, last=last, limit=BATCH)
-    delete(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
+    found = scan_key_ranges(read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE)
+    delete_from_outbox(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
     if found.reached >= last:
         del progress.outboxes[outbox_alias]
     else:
@@ -216,41 +218,41 @@ def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
     return sum(entry.is_pending for entry in found.rows)
 
 
-def delete(outbox_alias: str, entries: Sequence[Entry]) -> None:
+def delete_from_outbox(outbox_alias: str, entries: Sequence[Entry]) -> None:
     """Delete entries, passed as (primary key, event ID) pairs. Raise OutboxUnreachable on failure."""
     ids, event_ids = [key for key, _ in entries], [event_id for _, event_id in entries]
-    reach(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
+    run_on_outbox(outbox_alias, lambda tx: delete_entries(tx, ids, event_ids))
 
 
-def count_waiting(labels: Mapping[str, str]) -> int:
+def count_undispatched(labels: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out in all reachable outboxes."""
     count = 0
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
-            count += reach(outbox_alias, lambda tx: count_labelled(tx, labels))
+            count += run_on_outbox(outbox_alias, lambda tx: count_matching_entries(tx, labels))
     return count
 
 
-def latest_clock() -> datetime:
+def read_latest_time() -> datetime:
     """Return the latest current time of all databases, which no existing `recorded_at` exceeds."""
     times = [transactions.db_now(conf.current().DATABASE)]
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         with suppress(OutboxUnreachable):
-            times.append(reach(outbox_alias, lambda tx: transactions.db_now(tx.alias)))
+            times.append(run_on_outbox(outbox_alias, lambda tx: transactions.db_now(tx.alias)))
     # Some clocks are rounded to a millisecond.
     return max(times) + timedelta(milliseconds=1)
 
 
-def settle(alias: str) -> int:
+def wait_for_fan_outs(alias: str) -> int:
     """Wait for running fan-outs, which may hold stale data, and return the highest event primary key."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
-        run_transaction(alias, partial(wait_for, name=fan_out_lock(outbox_alias)))
+        run_transaction(alias, partial(acquire_lock, name=fan_out_lock(outbox_alias)))
     # Workers that found the lock taken have skipped their fan-out, so wake them again.
     publisher.wake()
     return Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
 
 
-def reach(outbox_alias: str, work: Callable[[Tx], T]) -> T:
+def run_on_outbox(outbox_alias: str, work: Callable[[Tx], T]) -> T:
     """Run `work` in a short transaction on an outbox database.
 
     Raise OutboxUnreachable on a database error, unless the outbox is in the delivery database.

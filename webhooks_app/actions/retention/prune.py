@@ -33,15 +33,15 @@ from ...models import (
     ReceivedEvent,
     RefusedRecord,
 )
-from ...models.access import PASSING
+from ...models.access import HEALTH_ENTRIES
 from ...pipeline.quotas import PREFIX
 from ...tenancy import retention
 from ..access import audit
 from ..access.actor import operator
 from .prune_rows import (
-    Sweep,
-    end_held,
-    end_orphans,
+    PruneRun,
+    expire_held_deliveries,
+    finish_orphaned_deliveries,
     prune_deliveries,
     prune_endpoints,
     prune_events,
@@ -50,143 +50,141 @@ from .prune_rows import (
 from .statistics import add_to_totals, merge_minutes, prune_statistics
 
 
-def prune_idempotency(sweep: Sweep) -> None:
+def prune_idempotency(run: PruneRun) -> None:
     """Delete expired idempotency keys, oldest first."""
-    expired = IdempotencyRecord.objects.using(sweep.alias).filter(expires_at__lte=sweep.now)
-    _delete_in_batches(sweep, "idempotency", expired, by="expires_at")
+    expired = IdempotencyRecord.objects.using(run.alias).filter(expires_at__lte=run.now)
+    _delete_in_batches(run, "idempotency", expired, by="expires_at")
 
 
-def prune_set_aside(sweep: Sweep) -> None:
+def prune_quarantined(run: PruneRun) -> None:
     """Delete quarantined outbox entries that are past their retention period and can no longer be sent."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
         entries, after = OutboxEntry.objects.using(outbox_alias), 0
         quarantined = entries.filter(set_aside_at__isnull=False).order_by("pk")
-        while sweep.goes_on():
+        while run.should_continue():
             rows = list(
-                quarantined.filter(pk__gt=after).values_list("pk", "tenant_id", "occurred_at")[: sweep.batch]
+                quarantined.filter(pk__gt=after).values_list("pk", "tenant_id", "occurred_at")[: run.batch]
             )
-            old = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= sweep.cutoff(tenant_id)]
-            sweep.counts["outbox"] += quarantined.filter(pk__in=old).delete()[0]
-            if len(rows) < sweep.batch:
+            old = [pk for pk, tenant_id, occurred_at in rows if occurred_at <= run.cutoff(tenant_id)]
+            run.counts["outbox"] += quarantined.filter(pk__in=old).delete()[0]
+            if len(rows) < run.batch:
                 break
             after, _, _ = rows[-1]
 
 
 # A bucket that is unused for this long has refilled, and a full bucket does not need a row.
-IDLE = timedelta(days=1)
+MAX_IDLE_TIME = timedelta(days=1)
 
 
-def prune_jobs(sweep: Sweep) -> None:
+def prune_jobs(run: PruneRun) -> None:
     """Delete jobs that finished before the retention cutoff."""
-    rows = Job.objects.using(sweep.alias).filter(finished_at__lte=sweep.cutoff(None))
-    _delete_in_batches(sweep, "jobs", rows)
+    rows = Job.objects.using(run.alias).filter(finished_at__lte=run.cutoff(None))
+    _delete_in_batches(run, "jobs", rows)
 
 
-def prune_secrets(sweep: Sweep) -> None:
+def prune_secrets(run: PruneRun) -> None:
     """Delete signing secrets whose overlap has ended."""
     _delete_in_batches(
-        sweep, "secrets", EndpointSecret.objects.using(sweep.alias).filter(expires_at__lte=sweep.now)
+        run, "secrets", EndpointSecret.objects.using(run.alias).filter(expires_at__lte=run.now)
     )
 
 
-def prune_evidence(sweep: Sweep) -> None:
+def prune_evidence(run: PruneRun) -> None:
     """Delete evidence that is older than AUDIT_DAYS."""
     days = conf.current().AUDIT_DAYS
     if days is not None:
-        rows = Evidence.objects.using(sweep.alias).filter(created_at__lte=sweep.now - timedelta(days=days))
-        _delete_in_batches(sweep, "evidence", rows, by="created_at")
+        rows = Evidence.objects.using(run.alias).filter(created_at__lte=run.now - timedelta(days=days))
+        _delete_in_batches(run, "evidence", rows, by="created_at")
 
 
-def prune_receipts(sweep: Sweep) -> None:
+def prune_receipts(run: PruneRun) -> None:
     """Delete old receipts that were never matched to a successful attempt."""
-    rows = Receipt.objects.using(sweep.alias).filter(received_at__lte=sweep.cutoff(None))
-    _delete_in_batches(sweep, "receipts", rows, by="received_at")
+    rows = Receipt.objects.using(run.alias).filter(received_at__lte=run.cutoff(None))
+    _delete_in_batches(run, "receipts", rows, by="received_at")
 
 
-def prune_links(sweep: Sweep) -> None:
+def prune_links(run: PruneRun) -> None:
     """Delete portal links that expired at least a day ago. API keys are kept."""
-    rows = ApiKey.objects.using(sweep.alias).filter(public_id__startswith="ptl_")
-    _delete_in_batches(sweep, "portal_links", rows.filter(expires_at__lte=sweep.now - IDLE))
+    rows = ApiKey.objects.using(run.alias).filter(public_id__startswith="ptl_")
+    _delete_in_batches(run, "portal_links", rows.filter(expires_at__lte=run.now - MAX_IDLE_TIME))
 
 
 # Keep deduplication records for longer than any built-in retry schedule lasts.
 REMEMBERED = timedelta(days=8)
 
 
-def prune_received(sweep: Sweep) -> None:
+def prune_received(run: PruneRun) -> None:
     """Delete the deduplication records of incoming webhooks once no more retries are expected."""
-    rows = ReceivedEvent.objects.using(sweep.alias)
+    rows = ReceivedEvent.objects.using(run.alias)
     _delete_in_batches(
-        sweep,
+        run,
         "received",
-        rows.filter(received_at__lte=min(sweep.cutoff(None), sweep.now - REMEMBERED)),
+        rows.filter(received_at__lte=min(run.cutoff(None), run.now - REMEMBERED)),
         by="received_at",
     )
 
 
-def prune_inbound(sweep: Sweep) -> None:
+def prune_inbound(run: PruneRun) -> None:
     """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
-    rows = InboundEvent.objects.using(sweep.alias).exclude(state=InboundEvent.State.PENDING)
-    old = rows.filter(received_at__lte=min(sweep.cutoff(None), sweep.now - REMEMBERED))
-    _delete_in_batches(sweep, "inbound", old, by="received_at")
+    rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
+    old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - REMEMBERED))
+    _delete_in_batches(run, "inbound", old, by="received_at")
 
 
-def prune_refused(sweep: Sweep) -> None:
+def prune_rejected_records(run: PruneRun) -> None:
     """Delete topic records that were rejected before the retention cutoff."""
-    rows = RefusedRecord.objects.using(sweep.alias).filter(refused_at__lte=sweep.cutoff(None))
-    _delete_in_batches(sweep, "refused_records", rows, by="refused_at")
+    rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
+    _delete_in_batches(run, "refused_records", rows, by="refused_at")
 
 
-def prune_buckets(sweep: Sweep) -> None:
+def prune_buckets(run: PruneRun) -> None:
     """Delete token buckets unused for a day.
 
     Storage quotas take a retention period to refill and stay longer.
     """
-    rows = RateBucket.objects.using(sweep.alias).filter(updated_at__lte=sweep.now - IDLE)
-    _delete_in_batches(
-        sweep, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=sweep.cutoff(None))
-    )
+    rows = RateBucket.objects.using(run.alias).filter(updated_at__lte=run.now - MAX_IDLE_TIME)
+    _delete_in_batches(run, "buckets", rows.exclude(key__startswith=PREFIX, updated_at__gt=run.cutoff(None)))
 
 
-def prune_audit(sweep: Sweep) -> None:
+def prune_audit(run: PruneRun) -> None:
     """Delete audit entries if AUDIT_DAYS is set. Automatic health entries expire after RETENTION_DAYS."""
     days = conf.current().AUDIT_DAYS
     if days is None:
         return
-    entries = AuditEntry.objects.using(sweep.alias)
+    entries = AuditEntry.objects.using(run.alias)
     _delete_in_batches(
-        sweep, "audit", entries.filter(PASSING, created_at__lte=sweep.cutoff(None)), by="created_at"
+        run, "audit", entries.filter(HEALTH_ENTRIES, created_at__lte=run.cutoff(None)), by="created_at"
     )
     # Primary key order is oldest first, so the scan stops soon after the last expired entry.
-    while sweep.goes_on():
-        oldest = entries.order_by("pk").values_list("pk", "created_at")[: sweep.batch]
-        old = [pk for pk, at in oldest if at <= sweep.now - timedelta(days=days)]
-        sweep.counts["audit"] += entries.filter(pk__in=old).delete()[0]
-        if len(old) < sweep.batch:
+    while run.should_continue():
+        oldest = entries.order_by("pk").values_list("pk", "created_at")[: run.batch]
+        old = [pk for pk, at in oldest if at <= run.now - timedelta(days=days)]
+        run.counts["audit"] += entries.filter(pk__in=old).delete()[0]
+        if len(old) < run.batch:
             return
 
 
-def _delete_in_batches(sweep: Sweep, name: str, rows: QuerySet[Model], *, by: str = "pk") -> None:
-    while sweep.goes_on():
-        with transaction.atomic(using=sweep.alias):
+def _delete_in_batches(run: PruneRun, name: str, rows: QuerySet[Model], *, by: str = "pk") -> None:
+    while run.should_continue():
+        with transaction.atomic(using=run.alias):
             chunk = rows.select_for_update(skip_locked=True).order_by(by)
-            keys = list(chunk.values_list("pk", flat=True)[: sweep.batch])
-            sweep.counts[name] += rows.filter(pk__in=keys).delete()[0]
-        if len(keys) < sweep.batch:
+            keys = list(chunk.values_list("pk", flat=True)[: run.batch])
+            run.counts[name] += rows.filter(pk__in=keys).delete()[0]
+        if len(keys) < run.batch:
             return
 
 
-def prune_counted(sweep: Sweep) -> None:
+def prune_counted_rows(run: PruneRun) -> None:
     """Update the totals, then prune and merge the rows that they are computed from.
 
     These tasks share one deadline, so rows are never merged or deleted before they have been counted.
     """
     for work in (add_to_totals, prune_audit, prune_statistics, merge_minutes):
-        work(sweep)
+        work(run)
 
 
 @dataclass(frozen=True, slots=True)
-class Pruned:
+class PruneResult:
     """The number of deleted rows of each kind. `finished` is false if the run reached its time limit."""
 
     events: int = 0
@@ -209,25 +207,25 @@ class Pruned:
     finished: bool = True
 
 
-_STEPS: tuple[Callable[[Sweep], None], ...] = (
-    end_orphans,
-    end_held,
+_STEPS: tuple[Callable[[PruneRun], None], ...] = (
+    finish_orphaned_deliveries,
+    expire_held_deliveries,
     prune_deliveries,
     prune_tests,
     prune_events,
     prune_endpoints,
-    prune_set_aside,
+    prune_quarantined,
     prune_idempotency,
     prune_jobs,
     prune_secrets,
     prune_received,
     prune_inbound,
-    prune_refused,
+    prune_rejected_records,
     prune_receipts,
     prune_links,
     prune_evidence,
     prune_buckets,
-    prune_counted,
+    prune_counted_rows,
 )
 
 
@@ -237,7 +235,7 @@ def prune(
     batch: int = 1000,
     max_seconds: float | None = None,
     tell: Callable[[Mapping[str, int]], None] | None = None,
-) -> Pruned:
+) -> PruneResult:
     """Delete data older than RETENTION_DAYS or the tenant's own retention period.
 
     It is safe to interrupt this function, run it again or run it concurrently.
@@ -249,7 +247,7 @@ def prune(
         tell: A progress callback that receives the counts between batches.
     """
     alias = conf.current().DATABASE
-    sweep = Sweep(
+    run = PruneRun(
         alias,
         now or transactions.db_now(alias),
         batch,
@@ -258,11 +256,11 @@ def prune(
         tell,
     )
     for step in _STEPS:
-        sweep.begin_step()
-        step(sweep)
-    if sweep.counts.total():
-        audit.record(operator("system", "prune"), "retention.pruned", details=dict(sweep.counts))
-    return Pruned(**sweep.counts, finished=not sweep.timed_out)
+        run.begin_step()
+        step(run)
+    if run.counts.total():
+        audit.record(operator("system", "prune"), "retention.pruned", details=dict(run.counts))
+    return PruneResult(**run.counts, finished=not run.timed_out)
 
 
 def _compute_deadline(max_seconds: float | None) -> float | None:

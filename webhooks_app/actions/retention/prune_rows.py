@@ -27,13 +27,13 @@ from ...models import (
     Statistic,
 )
 from ...tenancy import Retention
-from ..deliveries.cancel import BATCH, End, end_open, unleased
+from ..deliveries.cancel import BATCH_SIZE, End, build_unleased_filter, end_open
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
 
 
 @dataclass(slots=True)
-class Sweep:
+class PruneRun:
     """The settings, deadline and deletion counts of one pruning run."""
 
     alias: str
@@ -55,7 +55,7 @@ class Sweep:
             now = time.monotonic()
             self.step_deadline = now + (self.deadline - now) / 2
 
-    def goes_on(self) -> bool:
+    def should_continue(self) -> bool:
         """Report progress and return whether there is time for another batch. Call this before each batch."""
         if self.on_progress is not None:
             self.on_progress(self.counts)
@@ -75,10 +75,10 @@ class Sweep:
 
 
 # The lock row that stores the delivery ID at which an interrupted scan resumes.
-WALKED = "prune"
-TOO_OLD = End(EXPIRED, "event_unavailable")
+CHECKPOINT_LOCK = "prune"
+PAST_RETENTION = End(EXPIRED, "event_unavailable")
 # A fan-out that read the endpoint just before it was deleted may still add deliveries.
-SETTLED = timedelta(days=1)
+DELETION_GRACE_PERIOD = timedelta(days=1)
 
 
 class _OldDelivery(NamedTuple):
@@ -91,132 +91,132 @@ class _OldDelivery(NamedTuple):
     finished_at: datetime | None
 
 
-def end_orphans(sweep: Sweep) -> None:
+def finish_orphaned_deliveries(run: PruneRun) -> None:
     """Dead-letter the pending deliveries of deleted endpoints."""
-    open_rows = Delivery.objects.using(sweep.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
-    deleted = Endpoint.objects.using(sweep.alias).filter(Exists(open_rows), deleted_at__isnull=False)
+    open_rows = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
+    deleted = Endpoint.objects.using(run.alias).filter(Exists(open_rows), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
-        while sweep.goes_on() and end_open(sweep.alias, endpoint_id, DELETED) == BATCH:
+        while run.should_continue() and end_open(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
             pass
 
 
-def prune_deliveries(sweep: Sweep) -> None:
+def prune_deliveries(run: PruneRun) -> None:
     """Delete deliveries that finished before the cutoff, and expire pending ones whose event is too old."""
-    for rows in _scan_old_deliveries(sweep):
-        cutoffs = _load_cutoffs(sweep, rows)
+    for rows in _scan_old_deliveries(run):
+        cutoffs = _load_cutoffs(run, rows)
         _delete_deliveries(
-            sweep, [r.pk for r in rows if r.finished_at is not None and r.finished_at <= cutoffs[r.pk]]
+            run, [r.pk for r in rows if r.finished_at is not None and r.finished_at <= cutoffs[r.pk]]
         )
-        _expire_deliveries(sweep, [r for r in rows if r.state == PENDING and r.occurred_at <= cutoffs[r.pk]])
+        _expire_deliveries(run, [r for r in rows if r.state == PENDING and r.occurred_at <= cutoffs[r.pk]])
 
 
-def _load_cutoffs(sweep: Sweep, rows: list[_OldDelivery]) -> dict[int, datetime]:
+def _load_cutoffs(run: PruneRun, rows: list[_OldDelivery]) -> dict[int, datetime]:
     """Return the cutoff of each delivery, which is that of its event's tenant."""
-    events = Event.objects.using(sweep.alias).filter(pk__in={row.event_id for row in rows})
+    events = Event.objects.using(run.alias).filter(pk__in={row.event_id for row in rows})
     tenants = dict(events.values_list("pk", "tenant_id"))
-    return {row.pk: sweep.cutoff(tenants.get(row.event_id)) for row in rows}
+    return {row.pk: run.cutoff(tenants.get(row.event_id)) for row in rows}
 
 
-def end_held(sweep: Sweep) -> None:
+def expire_held_deliveries(run: PruneRun) -> None:
     """Expire deliveries that a pause or suspension has held past their retention period.
 
     At other endpoints, the lease step expires such deliveries when they become due.
     """
-    held = EndpointState.objects.using(sweep.alias).filter(held_from__isnull=False)
+    held = EndpointState.objects.using(run.alias).filter(held_from__isnull=False)
     for endpoint_id, tenant_id in held.order_by("pk").values_list("pk", "endpoint__tenant_id"):
         # A tenant's endpoint has only that tenant's events, so other tenants' cutoffs are irrelevant.
-        after, newest = 0, sweep.newest if tenant_id is None else sweep.cutoff(tenant_id)
-        while sweep.goes_on():
+        after, newest = 0, run.newest if tenant_id is None else run.cutoff(tenant_id)
+        while run.should_continue():
             # Scan all pending rows. A recovered delivery can have a new primary key but an old event.
-            old = Delivery.objects.using(sweep.alias).filter(
+            old = Delivery.objects.using(run.alias).filter(
                 endpoint_id=endpoint_id, state=PENDING, event_id__gt=after, occurred_at__lte=newest
             )
             found = old.order_by("event_id").values_list(*_OldDelivery._fields)
-            rows = [_OldDelivery(*row) for row in found[: sweep.batch]]
+            rows = [_OldDelivery(*row) for row in found[: run.batch]]
             if not rows:
                 break
-            after, cutoffs = rows[-1].event_id, _load_cutoffs(sweep, rows)
-            _expire_deliveries(sweep, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
+            after, cutoffs = rows[-1].event_id, _load_cutoffs(run, rows)
+            _expire_deliveries(run, [row for row in rows if row.occurred_at <= cutoffs[row.pk]])
 
 
-def _scan_old_deliveries(sweep: Sweep) -> Iterator[list[_OldDelivery]]:
+def _scan_old_deliveries(run: PruneRun) -> Iterator[list[_OldDelivery]]:
     """Yield batches of deliveries in primary key order, until one is newer than every cutoff.
 
     An interrupted scan resumes in the next run. Otherwise rows with a long retention period could use up the
     time of every run.
     """
-    checkpoint = PipelineLock.objects.using(sweep.alias).get_or_create(name=WALKED)[0]
+    checkpoint = PipelineLock.objects.using(run.alias).get_or_create(name=CHECKPOINT_LOCK)[0]
     start = last = checkpoint.value
-    while sweep.goes_on():
-        rows = Delivery.objects.using(sweep.alias).filter(pk__gt=last).order_by("pk")
-        chunk = [_OldDelivery(*row) for row in rows.values_list(*_OldDelivery._fields)[: sweep.batch]]
+    while run.should_continue():
+        rows = Delivery.objects.using(run.alias).filter(pk__gt=last).order_by("pk")
+        chunk = [_OldDelivery(*row) for row in rows.values_list(*_OldDelivery._fields)[: run.batch]]
         if chunk:
             yield chunk
             last = chunk[-1].pk
-        if len(chunk) < sweep.batch or chunk[-1].created_at > sweep.newest:
+        if len(chunk) < run.batch or chunk[-1].created_at > run.newest:
             if not start:
                 last = 0
                 break
             start = last = 0  # Wrap around to the rows before the point where this scan resumed.
-    PipelineLock.objects.using(sweep.alias).filter(name=WALKED).update(value=last)
+    PipelineLock.objects.using(run.alias).filter(name=CHECKPOINT_LOCK).update(value=last)
 
 
-def _delete_deliveries(sweep: Sweep, keys: list[int]) -> None:
+def _delete_deliveries(run: PruneRun, keys: list[int]) -> None:
     if not keys:
         return
-    with transaction.atomic(using=sweep.alias):
+    with transaction.atomic(using=run.alias):
         # A finished delivery can be leased for a manual resend.
-        rows = Delivery.objects.using(sweep.alias).filter(unleased(sweep.now), pk__in=keys)
+        rows = Delivery.objects.using(run.alias).filter(build_unleased_filter(run.now), pk__in=keys)
         rows = rows.exclude(state=PENDING)
         locked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
-        attempts = Attempt.objects.using(sweep.alias).filter(delivery_id__in=locked)
-        sweep.counts["attempts"] += attempts.delete()[0]
-        sweep.counts["deliveries"] += Delivery.objects.using(sweep.alias).filter(pk__in=locked).delete()[0]
+        attempts = Attempt.objects.using(run.alias).filter(delivery_id__in=locked)
+        run.counts["attempts"] += attempts.delete()[0]
+        run.counts["deliveries"] += Delivery.objects.using(run.alias).filter(pk__in=locked).delete()[0]
 
 
-def _expire_deliveries(sweep: Sweep, rows: list[_OldDelivery]) -> None:
+def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
     by_endpoint: dict[int, list[int]] = {}
     for row in rows:
         by_endpoint.setdefault(row.endpoint_id, []).append(row.pk)
     for endpoint_id in sorted(by_endpoint):
-        while end_open(sweep.alias, endpoint_id, TOO_OLD, only=by_endpoint[endpoint_id]) == BATCH:
+        while end_open(run.alias, endpoint_id, PAST_RETENTION, only=by_endpoint[endpoint_id]) == BATCH_SIZE:
             pass
 
 
-def prune_tests(sweep: Sweep) -> None:
+def prune_tests(run: PruneRun) -> None:
     """Delete old test attempts, which have no delivery.
 
     An attempt's primary key starts with its timestamp, so the scan can stop at the cutoff.
     """
-    last, bound = UUID(int=0), UUID(int=int(sweep.newest.timestamp() * 1000) << 80)
-    while sweep.goes_on():
-        rows = Attempt.objects.using(sweep.alias).filter(delivery__isnull=True, pk__gt=last, pk__lt=bound)
+    last, bound = UUID(int=0), UUID(int=int(run.newest.timestamp() * 1000) << 80)
+    while run.should_continue():
+        rows = Attempt.objects.using(run.alias).filter(delivery__isnull=True, pk__gt=last, pk__lt=bound)
         columns = rows.order_by("pk").values_list("pk", "created_at", "endpoint__tenant_id")
-        chunk = list(columns[: sweep.batch])
+        chunk = list(columns[: run.batch])
         if not chunk:
             return
         last, _, _ = chunk[-1]
-        keys = [pk for pk, created_at, tenant_id in chunk if created_at <= sweep.cutoff(tenant_id)]
-        sweep.counts["attempts"] += Attempt.objects.using(sweep.alias).filter(pk__in=keys).delete()[0]
+        keys = [pk for pk, created_at, tenant_id in chunk if created_at <= run.cutoff(tenant_id)]
+        run.counts["attempts"] += Attempt.objects.using(run.alias).filter(pk__in=keys).delete()[0]
 
 
-def prune_endpoints(sweep: Sweep) -> None:
+def prune_endpoints(run: PruneRun) -> None:
     """Remove soft-deleted endpoints that have no deliveries or attempts left."""
     of_endpoint, last = {"endpoint_id": OuterRef("pk")}, 0
-    while sweep.goes_on():
-        with transaction.atomic(using=sweep.alias):
-            rows = Endpoint.objects.using(sweep.alias).filter(
-                ~Exists(Delivery.objects.using(sweep.alias).filter(**of_endpoint)),
-                ~Exists(Attempt.objects.using(sweep.alias).filter(**of_endpoint)),
-                deleted_at__lte=sweep.now - SETTLED,
+    while run.should_continue():
+        with transaction.atomic(using=run.alias):
+            rows = Endpoint.objects.using(run.alias).filter(
+                ~Exists(Delivery.objects.using(run.alias).filter(**of_endpoint)),
+                ~Exists(Attempt.objects.using(run.alias).filter(**of_endpoint)),
+                deleted_at__lte=run.now - DELETION_GRACE_PERIOD,
                 pk__gt=last,
             )
             locked = rows.select_for_update(skip_locked=True).order_by("pk")
-            keys = list(locked.values_list("pk", flat=True)[: sweep.batch])
-            Statistic.objects.using(sweep.alias).filter(endpoint_id__in=keys).delete()
-            Endpoint.objects.using(sweep.alias).filter(pk__in=keys).delete()
-            sweep.counts["endpoints"] += len(keys)
-        if len(keys) < sweep.batch:
+            keys = list(locked.values_list("pk", flat=True)[: run.batch])
+            Statistic.objects.using(run.alias).filter(endpoint_id__in=keys).delete()
+            Endpoint.objects.using(run.alias).filter(pk__in=keys).delete()
+            run.counts["endpoints"] += len(keys)
+        if len(keys) < run.batch:
             return
         last = keys[-1]
 
@@ -228,26 +228,26 @@ class _OldEvent(NamedTuple):
     outbox_id: int | None
 
 
-def prune_events(sweep: Sweep) -> None:
+def prune_events(run: PruneRun) -> None:
     """Delete each tenant's events from before its cutoff, unless they have pending deliveries."""
     rows: list[_OldEvent] = []
-    for tenant_id in takewhile(lambda _: not sweep.step_timed_out, _iterate_tenants(sweep)):
-        for chunk in _scan_old_events(sweep, tenant_id):
+    for tenant_id in takewhile(lambda _: not run.step_timed_out, _iterate_tenants(run)):
+        for chunk in _scan_old_events(run, tenant_id):
             rows += chunk
-            if len(rows) >= sweep.batch:
-                _delete_events(sweep, _delete_outbox_entries(sweep, rows))
+            if len(rows) >= run.batch:
+                _delete_events(run, _delete_outbox_entries(run, rows))
                 rows = []
-    _delete_events(sweep, _delete_outbox_entries(sweep, rows))
+    _delete_events(run, _delete_outbox_entries(run, rows))
 
 
-def _iterate_tenants(sweep: Sweep) -> Iterator[str | None]:
+def _iterate_tenants(run: PruneRun) -> Iterator[str | None]:
     """Yield None and then the ID of each tenant that has events, using one index lookup per tenant.
 
     The scan starts at a random tenant, so that interrupted runs do not always miss the same ones.
     """
     yield None
-    events = Event.objects.using(sweep.alias).filter(tenant_id__isnull=False).order_by("tenant_id")
-    pivot = _pick_random_tenant(sweep)
+    events = Event.objects.using(run.alias).filter(tenant_id__isnull=False).order_by("tenant_id")
+    pivot = _pick_random_tenant(run)
     for part in (events.filter(tenant_id__gte=pivot), events.filter(tenant_id__lt=pivot)):
         tenant_id = part.values_list("tenant_id", flat=True).first()
         while tenant_id is not None:
@@ -255,42 +255,40 @@ def _iterate_tenants(sweep: Sweep) -> Iterator[str | None]:
             tenant_id = part.filter(tenant_id__gt=tenant_id).values_list("tenant_id", flat=True).first()
 
 
-def _pick_random_tenant(sweep: Sweep) -> str:
-    events = Event.objects.using(sweep.alias).order_by("pk")
+def _pick_random_tenant(run: PruneRun) -> str:
+    events = Event.objects.using(run.alias).order_by("pk")
     bounds = events.aggregate(low=Min("pk"), high=Max("pk"))
     found = events.filter(pk__gte=randint(bounds["low"] or 0, bounds["high"] or 0)).first()
     return (found and found.tenant_id) or ""
 
 
-def _scan_old_events(sweep: Sweep, tenant_id: str | None) -> Iterator[list[_OldEvent]]:
+def _scan_old_events(run: PruneRun, tenant_id: str | None) -> Iterator[list[_OldEvent]]:
     """Yield batches of a tenant's old events in the order of the (tenant_id, occurred_at) index."""
-    rows = Event.objects.using(sweep.alias).filter(
+    rows = Event.objects.using(run.alias).filter(
         # A finished delivery can be leased for a manual resend.
-        ~Exists(_build_deliveries_subquery(sweep).filter(Q(state=PENDING) | Q(lease_until__gte=sweep.now))),
+        ~Exists(_build_deliveries_subquery(run).filter(Q(state=PENDING) | Q(lease_until__gte=run.now))),
         # Skip events whose payload is already gone and whose row a delivery still needs.
-        has_payload() | ~Exists(_build_deliveries_subquery(sweep)),
+        has_payload() | ~Exists(_build_deliveries_subquery(run)),
         tenant_id=tenant_id,
-        occurred_at__lte=sweep.cutoff(tenant_id),
+        occurred_at__lte=run.cutoff(tenant_id),
         fanned_out_at__isnull=False,
     )
     after = Q()
-    while sweep.goes_on():
-        found = (
-            rows.filter(after).order_by("occurred_at", "pk").values_list(*_OldEvent._fields)[: sweep.batch]
-        )
+    while run.should_continue():
+        found = rows.filter(after).order_by("occurred_at", "pk").values_list(*_OldEvent._fields)[: run.batch]
         chunk = [_OldEvent(*row) for row in found]
         if chunk:
             yield chunk
-        if len(chunk) < sweep.batch:
+        if len(chunk) < run.batch:
             return
         after = following(("occurred_at", "pk"), (chunk[-1].occurred_at, chunk[-1].pk))
 
 
-def _build_deliveries_subquery(sweep: Sweep) -> QuerySet[Delivery]:
-    return Delivery.objects.using(sweep.alias).filter(event_id=OuterRef("pk"))
+def _build_deliveries_subquery(run: PruneRun) -> QuerySet[Delivery]:
+    return Delivery.objects.using(run.alias).filter(event_id=OuterRef("pk"))
 
 
-def _delete_outbox_entries(sweep: Sweep, rows: list[_OldEvent]) -> list[int]:
+def _delete_outbox_entries(run: PruneRun, rows: list[_OldEvent]) -> list[int]:
     """Delete these events' dispatched outbox entries, and return the IDs of events with no entry left.
 
     The entry is deleted first so that, after an interruption, the next run can still find the event.
@@ -302,25 +300,25 @@ def _delete_outbox_entries(sweep: Sweep, rows: list[_OldEvent]) -> list[int]:
     event_ids = [row.pk for row in rows if row.outbox_id is None]
     for outbox_alias, entries in by_alias.items():
         outbox = OutboxEntry.objects.using(outbox_alias).filter(pk__in=list(entries))
-        sweep.counts["outbox"] += outbox.filter(dispatched_at__isnull=False).delete()[0]
+        run.counts["outbox"] += outbox.filter(dispatched_at__isnull=False).delete()[0]
         remaining = set(outbox.values_list("pk", flat=True))
         event_ids += [pk for outbox_id, pk in entries.items() if outbox_id not in remaining]
     return event_ids
 
 
-def _delete_events(sweep: Sweep, keys: list[int]) -> None:
+def _delete_events(run: PruneRun, keys: list[int]) -> None:
     """Delete events without deliveries. For the others, clear the payload, responses and digests."""
     if not keys:
         return
-    with transaction.atomic(using=sweep.alias):
-        rows = Event.objects.using(sweep.alias).filter(pk__in=keys)
+    with transaction.atomic(using=run.alias):
+        rows = Event.objects.using(run.alias).filter(pk__in=keys)
         # A digest and its salt could be used to confirm a guess of the payload.
         public_ids = list(rows.values_list("public_id", flat=True))
-        Evidence.objects.using(sweep.alias).filter(event_id__in=public_ids).update(salt=None)
-        sweep.counts["events"] += rows.filter(~Exists(_build_deliveries_subquery(sweep))).delete()[0]
+        Evidence.objects.using(run.alias).filter(event_id__in=public_ids).update(salt=None)
+        run.counts["events"] += rows.filter(~Exists(_build_deliveries_subquery(run))).delete()[0]
         kept = rows.filter(has_payload())
-        deliveries = Delivery.objects.using(sweep.alias).filter(event__in=kept).values_list("pk", flat=True)
+        deliveries = Delivery.objects.using(run.alias).filter(event__in=kept).values_list("pk", flat=True)
         # Pass a list of primary keys, because a join might scan the whole table.
-        attempts = Attempt.objects.using(sweep.alias).filter(delivery__in=list(deliveries))
+        attempts = Attempt.objects.using(run.alias).filter(delivery__in=list(deliveries))
         attempts.update(body_sha256=None, signature="", reply_headers=[], reply_body=b"")
         kept.update(body=None, outbox_alias=None, outbox_id=None)

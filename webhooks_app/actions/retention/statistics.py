@@ -10,10 +10,10 @@ from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
 from ...pipeline.statistics import ADD_ON_CONFLICT
 from ...pipeline.totals import add_up
-from .prune_rows import Sweep
+from .prune_rows import PruneRun
 
 MINUTE = timedelta(minutes=1)
-KEPT_BY_MINUTE = timedelta(hours=1)
+MINUTE_RESOLUTION_PERIOD = timedelta(hours=1)
 # The lock row that stores the Unix time up to which minutes have been merged.
 MERGED = "statistics"
 
@@ -22,23 +22,23 @@ _MERGE_SQL = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS}
 SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {ADD_ON_CONFLICT}"""
 
 
-def add_to_totals(sweep: Sweep) -> None:
+def add_to_totals(run: PruneRun) -> None:
     """Update the totals before statistics are merged or deleted, in case the periodic sweep is behind."""
-    while sweep.goes_on() and add_up(sweep.alias):
+    while run.should_continue() and add_up(run.alias):
         pass
 
 
-def merge_minutes(sweep: Sweep) -> None:
+def merge_minutes(run: PruneRun) -> None:
     """Merge each minute that is old enough into the row for the start of its hour."""
-    rows, locks = Statistic.objects.using(sweep.alias), PipelineLock.objects.using(sweep.alias)
-    last = _truncate_to_hour(sweep.now - KEPT_BY_MINUTE)
+    rows, locks = Statistic.objects.using(run.alias), PipelineLock.objects.using(run.alias)
+    last = _truncate_to_hour(run.now - MINUTE_RESOLUTION_PERIOD)
     locks.get_or_create(name=MERGED)
-    while sweep.goes_on():
+    while run.should_continue():
         merged = datetime.fromtimestamp(locks.get(name=MERGED).value, UTC)
         oldest = rows.filter(at__gte=merged).aggregate(at=Min("at"))["at"]
         if oldest is None or oldest >= last:
             return
-        run_transaction(sweep.alias, partial(_merge_minute, minute=oldest))
+        run_transaction(run.alias, partial(_merge_minute, minute=oldest))
 
 
 def _merge_minute(tx: Tx, minute: datetime) -> None:
@@ -51,23 +51,23 @@ def _merge_minute(tx: Tx, minute: datetime) -> None:
     PipelineLock.objects.using(tx.alias).filter(name=MERGED, value__lt=until).update(value=until)
 
 
-def prune_statistics(sweep: Sweep) -> None:
+def prune_statistics(run: PruneRun) -> None:
     """Delete statistics past the default retention period, then those of tenants with a shorter period."""
-    rows, default_cutoff = Statistic.objects.using(sweep.alias), sweep.cutoff(None)
+    rows, default_cutoff = Statistic.objects.using(run.alias), run.cutoff(None)
     old = rows.filter(at__lte=default_cutoff)
-    while sweep.goes_on() and (first := old.aggregate(at=Min("at"))["at"]) is not None:
-        sweep.counts["statistics"] += old.filter(at=first).delete()[0]
-    if sweep.newest <= default_cutoff:
+    while run.should_continue() and (first := old.aggregate(at=Min("at"))["at"]) is not None:
+        run.counts["statistics"] += old.filter(at=first).delete()[0]
+    if run.newest <= default_cutoff:
         return
     ids_by_cutoff: dict[datetime, list[int]] = defaultdict(list)
-    endpoints = Endpoint.objects.using(sweep.alias).filter(tenant_id__isnull=False).order_by("pk")
+    endpoints = Endpoint.objects.using(run.alias).filter(tenant_id__isnull=False).order_by("pk")
     for key, tenant_id in endpoints.values_list("pk", "tenant_id").iterator():
-        ids_by_cutoff[sweep.cutoff(tenant_id)].append(key)
+        ids_by_cutoff[run.cutoff(tenant_id)].append(key)
     for cutoff, keys in ids_by_cutoff.items():
-        for start in range(0, len(keys) if cutoff > default_cutoff else 0, sweep.batch):
-            if sweep.goes_on():
-                expired = rows.filter(endpoint_id__in=keys[start : start + sweep.batch], at__lte=cutoff)
-                sweep.counts["statistics"] += expired.delete()[0]
+        for start in range(0, len(keys) if cutoff > default_cutoff else 0, run.batch):
+            if run.should_continue():
+                expired = rows.filter(endpoint_id__in=keys[start : start + run.batch], at__lte=cutoff)
+                run.counts["statistics"] += expired.delete()[0]
 
 
 def _truncate_to_hour(value: datetime) -> datetime:

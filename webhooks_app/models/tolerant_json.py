@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Self
 from django.db import models
 
 
-class ReadableJson(models.Model):
+class TolerantJsonModel(models.Model):
     """A model that normalizes its JSON fields when it is loaded.
 
     `readers` maps field names to normalizing functions. `misshapen` lists the fields that they

@@ -1,4 +1,4 @@
-"""Answers of receivers that are not asked."""
+"""Fake receiver responses for tests that send no requests."""
 
 from collections.abc import Callable
 from typing import Any

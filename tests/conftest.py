@@ -1,4 +1,4 @@
-"""Rules for every test: loopback only, no thread left behind, PostgreSQL tests only on PostgreSQL."""
+"""Suite-wide rules: connect only to loopback, leak no threads, and run `pg` tests only on PostgreSQL."""
 
 import os
 import threading
@@ -14,11 +14,11 @@ from tests import network
 
 pytest_plugins = ["tests.dead_rows", "tests.scheduling", "tests.servers", "tests.node_verifier"]
 network.install()
-# Failed assertions of shared test classes say what they found.
+# Enable pytest's detailed assertion messages in shared test classes.
 pytest.register_assert_rewrite("tests.destinations.conformance", "tests.sources.topics.reading")
 
 
-# What a test has that reads or writes the test databases.
+# The fixtures that give a test database access.
 DATABASE = {"db", "transactional_db", "postgres_url", "live_server"}
 
 
@@ -37,7 +37,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Tell `scripts.test` what was skipped because something is not installed."""
+    """Report to `scripts.test` the tests that were skipped because a dependency is missing."""
     if notes := os.environ.get("WEBHOOKS_NOT_RUN"):
         skipped = terminalreporter.stats.get("skipped", [])
         reasons = {report.longrepr[2].removeprefix("Skipped: ") for report in skipped}
@@ -55,7 +55,7 @@ def celery_default_app() -> object:
 
 @pytest.fixture(scope="session")
 def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
-    """End what a thread of a test has left open: PostgreSQL drops no database that is in use."""
+    """Close connections that test threads left open, because PostgreSQL cannot drop a database in use."""
     yield
     connections.close_all()
     for connection in connections.all():
@@ -70,7 +70,7 @@ def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[N
 
 @pytest.fixture(autouse=True)
 def loopback_only() -> Iterator[list[str]]:
-    """Fail a test that tried to leave the machine; a test that means to clears the yielded list."""
+    """Fail a test that attempts an external connection. A test that expects one clears the yielded list."""
     network.attempts.clear()
     yield network.attempts
     assert not network.attempts, f"the test tried to leave loopback: {network.attempts}"
@@ -78,7 +78,7 @@ def loopback_only() -> Iterator[list[str]]:
 
 @pytest.fixture(autouse=True)
 def no_thread_left() -> Iterator[None]:
-    """Fail a test that leaves a thread running: or a worker, which would do the next test's work."""
+    """Fail a test that leaves a thread or worker running, because it could interfere with the next test."""
     before = set(threading.enumerate())
     yield
     deadline = time.monotonic() + 2

@@ -1,4 +1,4 @@
-"""Pages are served as by a careful site: scripts and styles within a page, or from elsewhere, do not work."""
+"""Serve pages with a strict Content Security Policy that blocks inline and external scripts and styles."""
 
 from collections.abc import Callable
 
@@ -6,7 +6,7 @@ from django.http import HttpRequest, HttpResponse
 
 
 def content_policy(respond: Callable[[HttpRequest], HttpResponse]) -> Callable[[HttpRequest], HttpResponse]:
-    """Return a middleware that forbids them to browsers."""
+    """Return a middleware that adds the policy header."""
 
     def middleware(request: HttpRequest) -> HttpResponse:
         response = respond(request)

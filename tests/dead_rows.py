@@ -1,6 +1,6 @@
-"""Empties the tables that tests have filled and rolled back.
+"""Truncate tables that rolled-back tests have bloated.
 
-PostgreSQL keeps such rows until a vacuum: every later test would read past them, and be planned for them.
+PostgreSQL keeps dead rows until a vacuum. They would slow down later tests and change their query plans.
 """
 
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from django.db import connection, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from pytest_django.plugin import blocking_manager_key
 
-BIG = 256 * 1024  # bytes of a table; less is read sooner than emptied
+BIG = 256 * 1024  # Table size in bytes. Smaller tables are faster to scan than to truncate.
 _TABLES = """
 SELECT quote_ident(relname), pg_relation_size(oid) FROM pg_class
 WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace AND relname LIKE 'webhooks\\_app\\_%'
@@ -19,7 +19,7 @@ WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace AND relname LIKE '
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
-    """Look after a test that used a database, once its transaction is over."""
+    """Check the table sizes after a database test's transaction has ended."""
     yield
     if item.get_closest_marker("django_db") or "db" in getattr(item, "fixturenames", ()):
         with item.config.stash[blocking_manager_key].unblock():
@@ -30,7 +30,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 
 @pytest.fixture
 def tables_as_new(db: None) -> None:
-    """Let no row of an earlier test, and no statistics about one, have a say in this test's plans."""
+    """Prevent rows and statistics from earlier tests from affecting this test's query plans."""
     if connection.vendor == "postgresql":
         empty_tables(connection, 0)
 

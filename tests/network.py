@@ -1,4 +1,4 @@
-"""Keeps tests on loopback: refuses every other connection and look-up, and remembers the attempt."""
+"""Block and record all connections and DNS lookups that would leave the loopback interface."""
 
 import ipaddress
 import socket
@@ -7,12 +7,12 @@ from typing import Any
 import pycares
 
 attempts: list[str] = []
-# On loopback, as "address:port"; without any, look-ups are refused.
+# Test DNS servers on loopback, as "address:port". If there are none, lookups are blocked.
 name_servers: list[str] = []
 
 
 def is_local(host: object) -> bool:
-    """Whether an address or name stays on this machine; names other than localhost do not."""
+    """Return whether this is a loopback address or `localhost`."""
     if host is None or host in {"", "localhost", b"localhost"}:
         return True
     try:
@@ -28,13 +28,13 @@ def _refuse(what: str) -> None:
 
 
 class LocalChannel(pycares.Channel):
-    """c-ares opens its sockets itself: it knows the tests' own name servers only."""
+    """Restrict c-ares, which opens its own sockets, to the test DNS servers."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options, servers=name_servers or ["127.0.0.1:9"])
 
     def getaddrinfo(self, host: str, *args: Any, **options: Any) -> None:
-        """Refuse what no name server of a test is there for."""
+        """Block the lookup unless a test DNS server is configured."""
         if not name_servers:
             _refuse(f"look-up of {host}")
         super().getaddrinfo(host, *args, **options)
@@ -46,7 +46,7 @@ def install() -> None:
     real_lookup = socket.getaddrinfo
 
     def check(connection: socket.socket, address: Any) -> None:
-        # Connecting a datagram socket sends nothing: the guard asks the kernel for the route that way.
+        # Connecting a datagram socket sends nothing. The SSRF guard uses it to look up the route.
         inet = connection.family in {socket.AF_INET, socket.AF_INET6} and connection.type != socket.SOCK_DGRAM
         if inet and not is_local(address[0]):
             _refuse(f"connection to {address[0]}")

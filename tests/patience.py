@@ -1,4 +1,4 @@
-"""How long tests wait for what must happen. Only a failing test waits so long: a busy machine is slow."""
+"""The timeout for expected results. It is generous for busy machines, and only a failing test reaches it."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The plans of statements about the tables that grow: whether an index bounds what they read."""
+"""Check with EXPLAIN that queries on large tables are bounded by an index."""
 
 import json
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ BIG = {
     "webhooks_app_job",
     "webhooks_app_inboundevent",
 }
-# They hold what waits or is in flight and nothing else, so to read all of one is bounded too.
+# These indexes contain only pending or in-flight rows, so a full scan of them is acceptable.
 PARTIAL = {
     "webhooks_outbox_by_tenant",
     "webhooks_event_unfanned",
@@ -55,13 +55,13 @@ class Plans:
         return reads.indexes()
 
     def most_read(self, table: str) -> int:
-        """Return the most rows of a table that one statement read; it must be `explained(analyze=True)`."""
+        """Return the most rows that one statement read from a table. Requires `explained(analyze=True)`."""
         reads = [sum(_read(node) for node in nodes if _table(node) == table) for _, nodes in self.statements]
         return max(reads)
 
 
 def _read(node: dict[str, Any]) -> int:
-    """Return how many rows a node has read, those included that it then left out."""
+    """Return the number of rows that a plan node read, including those it filtered out."""
     left_out = ("Rows Removed by Filter", "Rows Removed by Index Recheck")
     each = node["Actual Rows"] + sum(node.get(name, 0) for name in left_out)
     return int(each * node["Actual Loops"])
@@ -79,7 +79,7 @@ def _nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 @contextmanager
 def explained(*, analyze: bool = False) -> Iterator[Plans]:
-    """Explain every statement about a big table before it runs; to `analyze` is to run it twice."""
+    """Run EXPLAIN before each statement on a large table. With `analyze`, each statement runs twice."""
     plans = Plans()
     how = "EXPLAIN (FORMAT JSON, ANALYZE, TIMING OFF) " if analyze else "EXPLAIN (FORMAT JSON) "
 

@@ -1,4 +1,4 @@
-"""How tests are shared out among processes: what takes seconds is begun early, what is dear is made once."""
+"""Distribute tests across processes so that slow tests start early and expensive fixtures are built once."""
 
 import gc
 from collections.abc import Iterator
@@ -9,8 +9,8 @@ from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
 LONG = ("e2e", "wheel", "long")
-# Files whose tests run one after another in one process: they share a dear fixture, or wait for each other.
-# xdist_group would say so beside the tests, but has no effect under pytest 9.2.
+# Each of these files runs in one process, because its tests share an expensive fixture or block each other.
+# The xdist_group marker has no effect under pytest 9.2.
 TOGETHER = (
     "tests/structure/test_wheel.py",
     "tests/structure/test_image.py",
@@ -20,18 +20,18 @@ TOGETHER = (
     "tests/destinations/",
     "tests/sources/topics/",
 )
-EARLY = 0.7  # part of the run in which the last of the long tests is begun
+EARLY = 0.7  # The fraction of the run within which all slow tests start.
 
 
 class Scheduler(LoadScopeScheduling):
-    """One test at a time to whoever is free; the files that stay together come first."""
+    """Assigns one test at a time to the next idle process, starting with the grouped files."""
 
     def _split_scope(self, nodeid: str) -> str:
         path = nodeid.partition("::")[0]
         return path if path.startswith(TOGETHER) else nodeid
 
     def mark_test_complete(self, node: WorkerController, item_index: int, duration: float = 0) -> None:
-        """Forget what is done: it would be counted again after every further test."""
+        """Drop completed work units, which would otherwise be recounted after every test."""
         super().mark_test_complete(node, item_index, duration)
         work = self.assigned_work[node]
         scope = self._split_scope(self.registered_collections[node][item_index])
@@ -47,7 +47,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Scheduler
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[object]:
-    """Collect without looking for garbage among thousands of tests, then or ever after."""
+    """Collect tests with garbage collection disabled, and exclude them from later collections."""
     gc.disable()
     try:
         return (yield)
@@ -58,7 +58,7 @@ def pytest_collection() -> Iterator[object]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let long tests, which mostly wait, run beside others."""
+    """Spread out the slow tests, which mostly wait, so that they overlap with others."""
     is_long = [any(item.get_closest_marker(name) for name in LONG) for item in items]
     if any(is_long):
         long = [item for item, yes in zip(items, is_long, strict=True) if yes]
@@ -66,7 +66,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def spread(few: list[Any], many: list[Any]) -> list[Any]:
-    """Return both in their order, the few at even distances in the first part of the many."""
+    """Interleave the shorter list evenly into the first part of the longer one, preserving their order."""
     step = int(len(many) * EARLY / len(few))
     mixed: list[Any] = []
     for place, each in enumerate(few):

@@ -14,7 +14,7 @@ from scripts.services import Postgres, RabbitMQ, Redis, Server, ServerError
 
 
 def private(make: Callable[[], Server]) -> Iterator[Server]:
-    """Start a server for whoever asks, and end it; without its program the tests are skipped."""
+    """Start a server and stop it afterward. Skip the tests if it is not installed."""
     try:
         server = make()
     except OptionalServerError as error:
@@ -36,13 +36,13 @@ def _shared(variable: str, make: Callable[[], Server]) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def postgres_url() -> Iterator[str]:
-    """The run's PostgreSQL; make databases of your own in it."""
+    """The shared PostgreSQL server. Tests must create their own databases in it."""
     yield from _shared("TEST_DATABASE_URL", lambda: Postgres(durable=False))
 
 
 @pytest.fixture(scope="session")
 def redis_url() -> Iterator[str]:
-    """The run's Redis."""
+    """The shared Redis server."""
     yield from _shared("TEST_REDIS_URL", Redis)
 
 

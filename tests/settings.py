@@ -16,7 +16,7 @@ import environ
 
 from webhooks_app import beat_schedule
 
-# Test processes of one run share this name; two runs in one checkout do not. The first one cleans up.
+# The name is shared by the processes of one run and differs between runs. The first process cleans up.
 RUN = os.environ.setdefault("WEBHOOKS_TEST_RUN", str(os.getpid()))
 RUN_FOLDER = Path(tempfile.gettempdir()) / f"webhooks-tests-{RUN}"
 if str(os.getpid()) == RUN:
@@ -32,7 +32,7 @@ SQLITE_OPTIONS = {
 def database(alias: str) -> dict[str, Any]:
     """Return the settings of one test database; all aliases are of the same kind."""
     url = os.environ.get("TEST_DATABASE_URL", "")
-    # One is made by the migrations, the others from the models: it takes a tenth of the time.
+    # Only one database is migrated. The others are created from the models, which is ten times faster.
     migrate = alias == "default"
     if url.startswith("postgres"):
         return {**environ.Env.db_url_config(url), "TEST": {"NAME": f"test_{alias}", "MIGRATE": migrate}}
@@ -90,7 +90,7 @@ TEMPLATES = [
         },
     }
 ]
-# Django 6.1 wants it; earlier ones have EMAIL_BACKEND. Either way mail stays in memory.
+# Django 6.1 needs this setting, and earlier versions use EMAIL_BACKEND. Both keep email in memory.
 MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
 
@@ -102,11 +102,11 @@ CELERY_BEAT_SCHEDULE = beat_schedule()
 WEBHOOKS = {
     "MASTER_KEYS": [base64.b64encode(b"master key for the tests: 32 B..").decode()],
     "TESTING": True,
-    # Receivers of these tests stand in for its threads; those with real ones take what is installed.
+    # Fake receivers replace this transport's requests. Tests with real receivers use the installed transport.
     "TRANSPORT": "requests",
     "API_RATE_LIMITS": None,
-    # Tests register from several threads at once.
+    # Tests create endpoints from several threads concurrently.
     "MAX_WAITING_REQUESTS": 100,
-    # Retries and probes after a second: nobody wants to wait for five or ten.
+    # Allow retries and probes after one second to keep the tests fast.
     "POLICY_BOUNDS": {"min_wait": 1, "min_probe_wait": 1},
 }

@@ -1,4 +1,4 @@
-"""System checks: each id is raised by its mistake, silent without it, and explained in the reference."""
+"""Each system check reports its own problem, is otherwise silent and is documented."""
 
 import ast
 import os
@@ -24,7 +24,7 @@ GOOD_OPTIONS = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal
 
 
 def run(webhooks: dict[str, Any], **settings: Any) -> list[CheckMessage]:
-    """Return the messages for a WEBHOOKS dict that is right but for the given values."""
+    """Return the check messages for valid settings with these overrides."""
     values = {"DEBUG": False} | settings
     with override_settings(WEBHOOKS={"MASTER_KEYS": [KEY]} | webhooks, **values):
         return [*checks.check_settings(), *checks.check_deployment()]
@@ -46,7 +46,7 @@ class Tenancy:
 NOT_CALLABLE = 5
 
 
-def test_a_right_configuration_is_silent() -> None:
+def test_valid_configuration_has_no_messages() -> None:
     assert ids({}) == []
 
 
@@ -118,7 +118,7 @@ CASES: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("short_id", "webhooks", "settings"), CASES)
-def test_a_mistake_raises_its_id_alone(
+def test_each_problem_triggers_only_its_own_check(
     short_id: str, webhooks: dict[str, Any], settings: dict[str, Any]
 ) -> None:
     assert ids(webhooks, **settings) == [short_id]
@@ -134,7 +134,7 @@ def test_a_mistake_raises_its_id_alone(
         ({"ACTOR_RESOLVER": "tests.test_checks.ids"}, {}),
     ],
 )
-def test_what_is_allowed_is_silent(webhooks: dict[str, Any], settings: dict[str, Any]) -> None:
+def test_valid_variations_have_no_messages(webhooks: dict[str, Any], settings: dict[str, Any]) -> None:
     assert ids(webhooks, **settings) == []
 
 
@@ -149,14 +149,14 @@ def test_what_is_allowed_is_silent(webhooks: dict[str, Any], settings: dict[str,
         ("requests", "libcurl is 7.1", []),
     ],
 )
-def test_whoever_expects_libcurl_is_told_that_it_does_not_send(
+def test_unavailable_libcurl_transport_is_reported(
     transport: str, lacking: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks.network, "curl_lacks", lambda: lacking)
     assert ids({"TRANSPORT": transport}) == expected
 
 
-def test_receivers_of_development_are_an_error_in_production_but_not_in_the_hosts_tests(
+def test_development_receivers_are_an_error_in_production_but_not_in_tests(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Django's test runner turns DEBUG off, and runs the checks."""
@@ -178,7 +178,7 @@ def test_receivers_of_development_are_an_error_in_production_but_not_in_the_host
         ({"beat_scheduler": "django_celery_beat.schedulers:DatabaseScheduler"}, []),
     ],
 )
-def test_the_schedule_of_the_hosts_app_needs_the_tick(
+def test_beat_schedule_must_include_the_tick_task(
     monkeypatch: pytest.MonkeyPatch, celery: dict[str, Any], expected: list[str]
 ) -> None:
     app = Celery("host", set_as_current=False)
@@ -188,7 +188,7 @@ def test_the_schedule_of_the_hosts_app_needs_the_tick(
     assert ids({"QUEUE": "poll"}) == []
 
 
-def test_alerts_need_to_be_scheduled_where_they_are_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enabled_alerts_must_be_scheduled(monkeypatch: pytest.MonkeyPatch) -> None:
     app = Celery("host", set_as_current=False)
     monkeypatch.setattr("celery.current_app", app)
     app.conf.beat_schedule = {"tick": {"task": "webhooks_app.tick", "schedule": 5.0}}
@@ -199,7 +199,7 @@ def test_alerts_need_to_be_scheduled_where_they_are_on(monkeypatch: pytest.Monke
     assert ids({"ALERT_EMAILS": ["ops@example.com"]}) == []
 
 
-def test_every_fault_is_reported_at_once() -> None:
+def test_all_problems_are_reported_together() -> None:
     found = ids({"MASTER_KEYS": [], "NONSENSE": 1, "MAX_ENDPOINTS": "many", "DEFAULT_POLICY": "?"})
     assert sorted(found) == ["E001", "E001", "E002", "E009"]
 
@@ -209,7 +209,7 @@ def test_an_unsupported_database_is_an_error(monkeypatch: pytest.MonkeyPatch) ->
     assert ids({"OUTBOX_DATABASES": ["second"]}).count("E004") == 2
 
 
-def test_tracing_without_opentelemetry_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tracing_without_opentelemetry_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ids({"TRACING": True}) == []
     monkeypatch.setattr(
         checks.integrations, "find_spec", lambda name: None if name == "opentelemetry" else name
@@ -231,7 +231,7 @@ def test_tracing_without_opentelemetry_is_told(monkeypatch: pytest.MonkeyPatch) 
         ({"NAME": ":memory:", "OPTIONS": {"transaction_mode": "EXCLUSIVE"}}, []),
     ],
 )
-def test_sqlite_needs_immediate_transactions_and_a_log(changes: dict[str, Any], expected: list[str]) -> None:
+def test_sqlite_needs_immediate_transactions_and_wal(changes: dict[str, Any], expected: list[str]) -> None:
     found = checks.databases._check_sqlite_options("x", SQLITE | changes)
     assert [str(each.id).removeprefix("webhooks_app.") for each in found] == expected
 
@@ -243,18 +243,18 @@ def test_messages_never_show_a_key() -> None:
     assert "c2VjcmV0" not in f"{message.msg} {message.hint}"
 
 
-def test_the_address_of_the_chat_is_never_shown() -> None:
+def test_chat_url_is_never_shown() -> None:
     [message] = run({"ALERT_SECRET_URL": "https://chat.example/S3CRET#S3CRET"})
     assert "S3CRET" not in f"{message.msg} {message.hint}"
     secrets = {"ALERT_SECRET_URL": "https://chat.example/S3CRET", "INBOUND_SECRETS": {"stripe": "S3CRET"}}
     with override_settings(WEBHOOKS=secrets):
         assert "S3CRET" not in repr(conf.current())
-        # What error reports and debugging pages show.
+        # Error reports and debug pages show this representation.
         assert "S3CRET" not in str(SafeExceptionReporterFilter().get_safe_settings())
 
 
-def test_every_hint_says_itself_what_to_do() -> None:
-    """Whoever installed the wheel has no files of the documentation."""
+def test_every_hint_is_self_contained() -> None:
+    """The wheel does not include the documentation."""
     for _, webhooks, settings in CASES:
         [message] = run(webhooks, **settings)
         assert len(str(message.hint)) > 10
@@ -269,12 +269,12 @@ def test_every_hint_says_itself_what_to_do() -> None:
         assert not [text for text in said - told if ".md" in text], module
 
 
-def test_a_variable_that_is_not_set_is_told() -> None:
+def test_unset_variable_is_reported() -> None:
     [message] = run({"MASTER_KEYS": [os.environ.get("NOWHERE_SET"), KEY]})
     assert "environment variable that it is read from is not set" in message.msg
 
 
-def test_the_reference_explains_exactly_the_ids_of_the_code() -> None:
+def test_reference_documents_exactly_the_existing_checks() -> None:
     in_code = set(re.findall(r'"([EW]\d{3})"', SOURCE))
     in_page = re.findall(r"^## ([EW]\d{3})$", PAGE.read_text(), re.MULTILINE)
     assert sorted(in_code) == sorted(in_page)
@@ -286,14 +286,14 @@ def test_every_check_id_has_a_case_here() -> None:
     assert in_code == {case[0] for case in CASES} | elsewhere
 
 
-def test_settings_are_read_anew_after_an_override() -> None:
+def test_settings_are_reloaded_after_an_override() -> None:
     before = conf.load()
     with override_settings(WEBHOOKS={"MASTER_KEYS": [KEY], "MAX_ENDPOINTS": 7}):
         assert conf.current().MAX_ENDPOINTS == 7
     assert conf.load() == before
 
 
-def test_a_redaction_that_fits_nothing_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_redaction_that_matches_nothing_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_types, "_types", {})
     right = {"*": {"email": "drop"}, "order.*": {"email": "hash"}}
     wrong = {"order": {"email": "drop"}, "order.paid": {"emial": "drop"}}

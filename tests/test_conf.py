@@ -1,4 +1,4 @@
-"""Settings about policies, rates, queues and names: how they are read, and what each mistake is told."""
+"""Parsing and error messages of the settings for policies, rates, queues and node names."""
 
 import os
 from typing import Any
@@ -33,7 +33,7 @@ def test_defaults() -> None:
     assert {settings.BULK_QUEUE_NAME, settings.NODE_NAME} == {None}
 
 
-def test_policies_are_the_presets_and_the_operators_own() -> None:
+def test_policies_include_presets_and_custom_policies() -> None:
     with override_settings(WEBHOOKS={"POLICIES": {"patient": {"base": "strict", "jitter": 0}}}):
         known = conf.policies()
         assert list(known) == [*PRESETS, "patient"]
@@ -43,7 +43,7 @@ def test_policies_are_the_presets_and_the_operators_own() -> None:
         assert list(conf.policies()) == list(PRESETS)
 
 
-def test_own_policies_keep_to_the_bounds_whatever_stands_first() -> None:
+def test_custom_policies_respect_bounds_in_any_setting_order() -> None:
     policies = {"long": {"base": "quick", "waits": [1] * 40}}
     for order in ("POLICIES", "POLICY_BOUNDS"), ("POLICY_BOUNDS", "POLICIES"):
         values = {"POLICIES": policies, "POLICY_BOUNDS": {"max_attempts": 41}}
@@ -80,7 +80,7 @@ def test_own_policies_keep_to_the_bounds_whatever_stands_first() -> None:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_every_mistake_is_a_problem_with_a_hint(key: str, value: Any, words: str, hint: str) -> None:
+def test_invalid_value_is_reported_with_a_hint(key: str, value: Any, words: str, hint: str) -> None:
     [found] = problems(**{key: value})
     assert found.key == key
     assert words in found.message
@@ -91,7 +91,7 @@ def test_every_mistake_is_a_problem_with_a_hint(key: str, value: Any, words: str
         conf.policies()
 
 
-def test_all_faulty_policies_are_told_and_the_right_ones_are_kept() -> None:
+def test_invalid_policies_are_reported_and_valid_ones_kept() -> None:
     values = {"POLICIES": {"a": {}, "b": {"base": "quick"}, "c": {"base": "?"}}, "MAX_ENDPOINTS": 0}
     assert [problem.key for problem in problems(**values)] == ["MAX_ENDPOINTS", "POLICIES", "POLICIES"]
     with override_settings(WEBHOOKS=values):
@@ -110,7 +110,7 @@ def test_rates_queues_and_url_change() -> None:
     assert settings.URL_CHANGE == "disable"
 
 
-def test_a_node_is_called_as_the_operator_says_or_by_host_and_process(
+def test_node_name_defaults_to_host_and_process(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with override_settings(WEBHOOKS={"NODE_NAME": "n" * 64}):

@@ -1,4 +1,4 @@
-"""A model's life as events, in the transaction of each change."""
+"""connect_model() emits events in the transaction of each model change."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -33,8 +33,8 @@ def told() -> list[tuple[str, str | None, str | None]]:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("serializer", [GroupSerializer, lambda group: {"id": group.pk, "name": group.name}])
-def test_a_life(serializer: Any) -> None:
-    for _ in range(2):  # as when an app is imported twice
+def test_create_update_and_delete_emit_events(serializer: Any) -> None:
+    for _ in range(2):  # An app can be imported twice.
         connect_model(Group, events=EVENTS, serializer=serializer, tenant="name", owner=lambda group: group)
     group = Group.objects.create(name="acme")
     group.save()
@@ -45,7 +45,7 @@ def test_a_life(serializer: Any) -> None:
 
 
 @pytest.mark.django_db
-def test_what_is_rolled_back_is_not_told() -> None:
+def test_rolled_back_change_emits_nothing() -> None:
     connect_model(Group, events=EVENTS, serializer=GroupSerializer)
     with transaction.atomic():
         Group.objects.create(name="acme")
@@ -54,8 +54,8 @@ def test_what_is_rolled_back_is_not_told() -> None:
 
 
 @pytest.mark.django_db
-def test_other_moments_and_mass_changes_tell_nothing() -> None:
-    """As the docstring says."""
+def test_unselected_operations_and_bulk_changes_emit_nothing() -> None:
+    """This is a documented limitation."""
     connect_model(Group, events={"deleted": "group.deleted"}, serializer=GroupSerializer)
     Group.objects.bulk_create([Group(name="a"), Group(name="b")])
     Group.objects.filter(name="a").update(name="x")
@@ -73,13 +73,13 @@ def test_save_outside_atomic_block_emits_event() -> None:
 
 
 @pytest.mark.parametrize("events", [{}, {"saved": "group.saved"}])
-def test_moments_have_names(events: dict[str, str]) -> None:
+def test_operation_names_are_validated(events: dict[str, str]) -> None:
     with pytest.raises(ConfigurationError, match="created, updated, deleted"):
         connect_model(Group, events=events, serializer=GroupSerializer)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_what_is_not_told_needs_no_transaction() -> None:
+def test_change_without_an_event_needs_no_transaction() -> None:
     connect_model(Group, events={"deleted": "group.deleted"}, serializer=GroupSerializer)
     Group.objects.create(name="acme").save()
     assert told() == []
@@ -94,6 +94,6 @@ def test_a_model_is_connected_once() -> None:
 @pytest.mark.parametrize(
     ("event", "values"), [("order paid", {}), ("webhook.disabled", {}), ("order.paid", {"tennant": "name"})]
 )
-def test_mistakes_are_told_before_a_row_is_saved(event: str, values: dict[str, str]) -> None:
+def test_invalid_arguments_are_reported_before_a_save(event: str, values: dict[str, str]) -> None:
     with pytest.raises(ConfigurationError):
         connect_model(Group, events={"created": event}, serializer=GroupSerializer, **values)

@@ -1,4 +1,4 @@
-"""emit and emit_many: what they write, in which order, with which numbers."""
+"""The rows, order and sequence numbers that emit() and emit_many() write."""
 
 import json
 import logging
@@ -86,13 +86,13 @@ def test_an_event_without_owner_has_no_sequence():
     assert not OwnerSequence.objects.exists()
 
 
-def test_ids_made_here_are_unique_and_ours():
+def test_generated_ids_are_unique_and_prefixed():
     refs = [emit("order.paid", {}) for _ in range(50)]
     assert len({ref.id for ref in refs}) == 50
     assert all(ref.id.startswith("evt_") for ref in refs)
 
 
-def test_saved_instances_stand_for_their_keys():
+def test_saved_instances_are_converted_to_primary_keys():
     customer = Customer.objects.create(name="Acme")
     order = Order.objects.create(customer=customer, number="1")
     emit("order.paid", {}, tenant=customer, identity=customer, owner=order)
@@ -101,7 +101,7 @@ def test_saved_instances_stand_for_their_keys():
     assert (entry.owner_kind, entry.owner_id) == ("order", str(order.pk))
 
 
-def test_values_of_django_are_written_as_its_encoder_does():
+def test_django_values_are_serialized_like_its_json_encoder():
     ref = emit(
         "order.paid",
         {
@@ -123,23 +123,22 @@ def test_the_sequence_rises_by_one_per_owner():
     assert [ref.sequence for ref in refs] == [1, 1, 2, 3, 2]
 
 
-def test_an_owner_belongs_to_its_tenant():
-    """Two tenants may name their orders alike; neither learns how many the other has."""
+def test_sequences_are_separate_per_tenant():
+    """Two tenants can use the same order IDs without affecting each other's sequences."""
     tenants = ("acme", "bolt", None, "acme")
     assert [emit("order.paid", {}, owner=ORDER, tenant=tenant).sequence for tenant in tenants] == [1, 1, 1, 2]
     items = [{"type": "order.paid", "data": {}, "owner": ORDER, "tenant": tenant} for tenant in tenants]
     assert [ref.sequence for ref in emit_many(items)] == [3, 2, 2, 4]
 
 
-def test_the_sequence_goes_on_when_old_rows_are_gone():
-    """B041"""
+def test_sequence_continues_after_old_rows_are_deleted():
     emit("order.paid", {}, owner=ORDER)
     OutboxEntry.objects.all().delete()
     assert emit("order.paid", {}, owner=ORDER).sequence == 2
 
 
-def test_a_rolled_back_savepoint_takes_only_its_own_events():
-    """B041"""
+def test_savepoint_rollback_discards_only_its_own_events():
+    """A rollback must not leave a gap in the sequence."""
     first = emit("order.paid", {}, owner=ORDER)
     with transaction.atomic():
         assert emit("order.paid", {}, owner=ORDER).sequence == 2
@@ -149,8 +148,8 @@ def test_a_rolled_back_savepoint_takes_only_its_own_events():
     assert sequences(ORDER) == [1, 2]
 
 
-def test_a_known_id_returns_the_first_event_and_gives_the_number_back():
-    """B018, B041"""
+def test_duplicate_id_returns_the_first_event_without_using_a_number():
+    """A duplicate must not be reported as new or leave a gap in the sequence."""
     first = emit("order.paid", {"n": 1}, owner=ORDER, event_id="mine")
     again = emit("order.other", {"n": 2}, owner=ORDER, event_id="mine")
     after = emit("order.paid", {}, owner=ORDER)
@@ -160,14 +159,13 @@ def test_a_known_id_returns_the_first_event_and_gives_the_number_back():
     assert OutboxEntry.objects.get(event_id="mine").type == "order.paid"
 
 
-def test_a_known_id_needs_no_owner_to_be_known():
+def test_duplicate_id_is_detected_without_an_owner():
     emit("order.paid", {}, event_id="mine")
     assert emit("order.paid", {}, owner=ORDER, event_id="mine") == EventRef("mine", None, False)
     assert not OwnerSequence.objects.exists()
 
 
 def test_the_same_id_twice_in_one_batch_is_one_event():
-    """B018"""
     item = {"type": "order.paid", "data": {}, "owner": ORDER, "event_id": "mine"}
     refs = emit_many([item, {**item, "data": {"n": 2}}, {**item, "event_id": "other"}])
     assert refs == [EventRef("mine", 1, True), EventRef("mine", 1, False), EventRef("other", 2, True)]
@@ -185,7 +183,7 @@ def test_emit_many_keeps_the_order_of_its_items():
     assert all(json.loads(bytes(row.body))["sequence"] == row.sequence for row in rows)
 
 
-def test_emit_many_of_nothing_does_nothing():
+def test_emit_many_accepts_an_empty_list():
     with CaptureQueriesContext(connection) as queries:
         assert emit_many([]) == []
     assert not queries
@@ -195,7 +193,7 @@ def test_emit_many_of_nothing_does_nothing():
 def test_emit_costs_one_statement(owner: tuple[str, str] | None):
     with CaptureQueriesContext(connection) as queries:
         emit("order.paid", {}, owner=owner)
-    # SQLite cannot draw the number and insert in one.
+    # SQLite cannot increment the sequence and insert in one statement.
     assert len(queries) == (2 if owner and connection.vendor == "sqlite" else 1)
 
 
@@ -214,14 +212,14 @@ def test_owners_are_locked_in_key_order():
     assert upsert.index("'a'") < upsert.index("'b'") < upsert.index("'c'")
 
 
-def test_a_known_id_costs_a_look_and_no_write():
+def test_duplicate_id_costs_one_read_and_no_write():
     emit("order.paid", {}, owner=ORDER, event_id="mine")
     with CaptureQueriesContext(connection) as queries:
         emit("order.paid", {}, owner=ORDER, event_id="mine")
     assert not [each for each in queries if "insert" in each["sql"].lower()]
 
 
-def test_large_events_are_taken_with_one_warning_per_type(
+def test_large_events_log_one_warning_per_type(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(outbox, "_warned", set())

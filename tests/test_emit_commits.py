@@ -1,4 +1,4 @@
-"""emit and the fate of its transaction: rollback, other hooks, rivals, a second database."""
+"""emit() with rollbacks, other on_commit hooks, concurrent transactions and a second database."""
 
 import threading
 import time
@@ -35,8 +35,7 @@ def test_a_commit_wakes_the_fan_out(wakes: Wakes):
 
 
 @committed
-def test_a_rollback_takes_the_event_its_number_and_the_wake(wakes: Wakes):
-    """B041"""
+def test_rollback_discards_event_sequence_number_and_wakeup(wakes: Wakes):
     with transaction.atomic():
         assert emit("order.paid", {}, owner=OWNER).sequence == 1
         transaction.set_rollback(True)
@@ -47,7 +46,7 @@ def test_a_rollback_takes_the_event_its_number_and_the_wake(wakes: Wakes):
 
 
 @committed
-def test_a_rolled_back_savepoint_takes_its_wake_too(wakes: Wakes):
+def test_savepoint_rollback_discards_its_wakeup(wakes: Wakes):
     with transaction.atomic(), transaction.atomic():
         emit("order.paid", {})
         transaction.set_rollback(True)
@@ -68,8 +67,7 @@ def emit_beside(*, before: bool) -> None:
 
 
 @committed
-def test_a_hook_that_raises_after_ours_does_not_stop_the_wake(wakes: Wakes):
-    """B138"""
+def test_later_failing_hook_does_not_prevent_the_wakeup(wakes: Wakes):
     with pytest.raises(RuntimeError, match="host"):
         emit_beside(before=False)
     assert set(wakes.take()) == {publisher.FAN_OUT}
@@ -77,8 +75,7 @@ def test_a_hook_that_raises_after_ours_does_not_stop_the_wake(wakes: Wakes):
 
 
 @committed
-def test_a_hook_that_raises_before_ours_leaves_the_event_to_the_workers_own_look(wakes: Wakes):
-    """B138"""
+def test_earlier_failing_hook_leaves_the_event_to_polling(wakes: Wakes):
     with pytest.raises(RuntimeError, match="host"):
         emit_beside(before=True)
     assert not wakes.take()
@@ -86,8 +83,9 @@ def test_a_hook_that_raises_before_ours_leaves_the_event_to_the_workers_own_look
 
 
 @committed
-def test_our_hook_never_breaks_the_hosts(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture):
-    """B138"""
+def test_wakeup_hook_never_breaks_project_hooks(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+):
 
     class Broken:
         def wake(self, task: str) -> None:
@@ -104,14 +102,13 @@ def test_our_hook_never_breaks_the_hosts(monkeypatch: pytest.MonkeyPatch, caplog
 @committed
 @pytest.mark.pg
 def test_the_same_id_from_two_threads_is_one_event():
-    """B018, B141"""
     started = threading.Event()
 
     def first() -> EventRef:
         with transaction.atomic():
             ref = emit("order.paid", {}, owner=OWNER, event_id="mine")
             started.set()
-            time.sleep(0.1)  # the rival waits for us
+            time.sleep(0.1)  # The other transaction is waiting for this one.
             return ref
 
     def second() -> tuple[EventRef, EventRef]:
@@ -128,14 +125,14 @@ def test_the_same_id_from_two_threads_is_one_event():
 
 @committed
 @pytest.mark.pg
-def test_a_rival_that_rolls_back_leaves_the_id_to_the_other():
+def test_concurrent_rollback_frees_the_id():
     started = threading.Event()
 
     def first() -> None:
         with transaction.atomic():
             emit("order.paid", {}, event_id="mine")
             started.set()
-            time.sleep(0.1)  # the rival waits for us
+            time.sleep(0.1)  # The other transaction is waiting for this one.
             transaction.set_rollback(True)
 
     def second() -> EventRef:
@@ -149,7 +146,7 @@ def test_a_rival_that_rolls_back_leaves_the_id_to_the_other():
 
 @committed
 @pytest.mark.pg
-def test_rivals_for_many_ids_share_them_out():
+def test_concurrent_batches_create_each_id_once():
     items = [{"type": "order.paid", "data": {}, "owner": OWNER, "event_id": f"e{n}"} for n in range(40)]
 
     def write() -> list[EventRef]:
@@ -164,7 +161,7 @@ def test_rivals_for_many_ids_share_them_out():
 
 
 @committed
-def test_the_sequence_has_neither_gap_nor_double_from_many_threads():
+def test_concurrent_sequence_has_no_gaps_or_duplicates():
     def write(place: int) -> None:
         for number in range(10):
             with transaction.atomic():
@@ -204,7 +201,7 @@ def test_a_second_database_has_an_outbox_of_its_own(wakes: Wakes):
 
 @committed_in_both
 @pytest.mark.usefixtures("both")
-def test_a_transaction_on_the_other_database_is_none():
+def test_transaction_on_another_database_is_not_sufficient():
     with pytest.raises(RuntimeError, match="atomic"), transaction.atomic(using="default"):
         emit("order.paid", {}, using="second")
     assert not connections["second"].in_atomic_block
@@ -212,7 +209,7 @@ def test_a_transaction_on_the_other_database_is_none():
 
 @committed_in_both
 @pytest.mark.usefixtures("both")
-def test_the_wake_waits_for_the_right_database(wakes: Wakes):
+def test_wakeup_waits_for_the_outbox_database_to_commit(wakes: Wakes):
     with transaction.atomic(using="default"), transaction.atomic(using="second"):
         emit("order.paid", {}, using="second")
         assert not wakes.take()

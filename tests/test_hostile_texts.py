@@ -1,4 +1,4 @@
-"""Whatever reads the text of strangers, of staff or of receivers takes time in proportion to its length."""
+"""Parsers of untrusted input run in linear time."""
 
 import time
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from webhooks_app.net.replies import kept_headers
 pytestmark = pytest.mark.once
 
 SHORT, LONG = 10_000, 40_000
-# Of the quadratic ones a text of LONG takes a hundred times as long.
+# A quadratic parser takes a hundred times as long for input of length LONG.
 QUICK = 0.005
 UNITS = [
     "a",
@@ -82,7 +82,7 @@ READERS: dict[str, Callable[[str], Any]] = {
 
 
 def seconds(read: Callable[[str], Any], unit: str, length: int) -> float:
-    """Return the least time that reading takes of a text that is nothing but `unit`, and then ends oddly."""
+    """Return the best time for parsing repetitions of `unit` followed by an unexpected ending."""
     text = unit * (length // len(unit)) + "\x01"
     taken = []
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""New ids: unique over threads and processes, rising within one process."""
+"""Generated IDs are unique across threads and processes, and increase within a process."""
 
 import os
 import threading
@@ -13,7 +13,7 @@ from tests.patience import PATIENCE
 from webhooks_app import ids
 from webhooks_app.core.ids import attempt_id, parse_id
 
-# Python 3.12 warns of threads at a fork; whether one is left from another test is not our question here.
+# Python 3.12 warns about forking with threads, which other tests may have left running.
 pytestmark = pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
 
 
@@ -44,13 +44,13 @@ def _in_children(count: int, make: Callable[[], str]) -> list[str]:
     return lines
 
 
-def test_ids_of_a_loop_rise_and_are_unique() -> None:
+def test_ids_increase_and_are_unique() -> None:
     made = [ids.new_id("evt") for _ in range(5000)]
     assert made == sorted(made)
     assert len(set(made)) == 5000
 
 
-def test_ids_rise_when_the_clock_stands_still_or_steps_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ids_increase_when_the_clock_stalls_or_steps_back(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns()
     steps = iter([now, now, now - 10**9, now - 10**9, now, now + 10**7])
     monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: next(steps))
@@ -58,7 +58,7 @@ def test_ids_rise_when_the_clock_stands_still_or_steps_back(monkeypatch: pytest.
     assert made == sorted(set(made))
 
 
-def test_threads_share_no_id_and_each_sees_its_own_rise() -> None:
+def test_ids_are_unique_across_threads_and_increase_in_each() -> None:
     results: list[list[int]] = []
 
     def work() -> None:
@@ -80,7 +80,7 @@ def test_forked_processes_share_no_id() -> None:
     assert len({first, *made}) == 20_001
 
 
-def test_a_child_does_not_count_on_from_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forked_child_does_not_continue_the_parent_sequence(monkeypatch: pytest.MonkeyPatch) -> None:
     now = time.time_ns() + 10**9
     monkeypatch.setattr("webhooks_app.ids.time.time_ns", lambda: now)
     ids.new_ulid_int()
@@ -90,7 +90,7 @@ def test_a_child_does_not_count_on_from_its_parent(monkeypatch: pytest.MonkeyPat
     assert len({text[:14] for text in made}) == 1
 
 
-def test_a_fork_while_the_lock_is_held_leaves_the_child_free() -> None:
+def test_fork_while_the_lock_is_held_does_not_block_the_child() -> None:
     with ids._sequence._lock:
         made = _in_children(1, lambda: ids.new_id("evt"))
     assert len(made) == 1
@@ -103,7 +103,7 @@ def test_an_id_carries_its_time() -> None:
     assert before <= value >> 80 <= before + 60_000
 
 
-def test_a_foreign_prefix_is_refused() -> None:
+def test_unknown_prefix_is_rejected() -> None:
     with pytest.raises(ValueError, match="prefix"):
         ids.new_id("order")
 

@@ -1,4 +1,4 @@
-"""How tests are shared out: files that stay together do so, what is long is begun early, nothing is lost."""
+"""Test distribution keeps grouped files together, starts slow tests early and loses none."""
 
 import os
 import subprocess
@@ -41,32 +41,32 @@ def ran(folder: Path) -> str:
     return (folder / "seen").read_text()
 
 
-def test_these_files_stay_in_one_process(tmp_path: Path):
+def test_grouped_files_run_in_one_process(tmp_path: Path):
     assert ran(tmp_path) in {"gw0" * 6, "gw1" * 6}
 
 
 @pytest.mark.parametrize("name", TOGETHER)
-def test_they_exist(name: str):
+def test_grouped_files_exist(name: str):
     assert (ROOT / name).exists()
 
 
 @pytest.mark.parametrize("few", [1, 2, 7, 50])
 @pytest.mark.parametrize("many", [0, 1, 6, 50])
-def test_all_are_there_and_in_order(few: int, many: int):
+def test_interleaving_keeps_all_tests_in_order(few: int, many: int):
     mixed = spread(list(range(few)), [-1 - n for n in range(many)])
     assert [each for each in mixed if each >= 0] == list(range(few))
     assert [-1 - each for each in mixed if each < 0] == list(range(many))
 
 
-def test_the_long_are_begun_at_even_distances_and_early():
+def test_slow_tests_start_early_and_evenly_spaced():
     mixed = spread(["long"] * 10, ["short"] * 1000)
     places = [place for place, each in enumerate(mixed) if each == "long"]
     assert places == list(range(0, 710, 71))
 
 
-def test_what_uses_no_database_runs_once(request: pytest.FixtureRequest):
+def test_test_without_a_database_runs_once(request: pytest.FixtureRequest):
     assert request.node.get_closest_marker("once")
 
 
-def test_what_uses_one_runs_on_each(request: pytest.FixtureRequest, db: None):
+def test_database_test_runs_on_each_backend(request: pytest.FixtureRequest, db: None):
     assert not request.node.get_closest_marker("once")

@@ -1,4 +1,4 @@
-"""Celery's side: which workers may start."""
+"""Celery worker startup."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -17,11 +17,11 @@ def worker(pool: str = "celery.concurrency.prefork:TaskPool", queue: str = "webh
     return SimpleNamespace(pool_cls=pool, app=SimpleNamespace(amqp=SimpleNamespace(queues=queues)))
 
 
-def test_a_sound_worker_starts():
+def test_correctly_configured_worker_starts():
     refuse_to_start(worker())
 
 
-def test_an_error_in_the_settings_ends_the_worker_and_says_how_to_mend_it(settings: Any):
+def test_invalid_settings_stop_the_worker_with_a_hint(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
     with pytest.raises(SystemExit, match="E002") as caught:
         refuse_to_start(worker())
@@ -45,7 +45,7 @@ def test_frequent_recycling_logs_a_warning(pool: str, limit: int | None, warns: 
     assert ("max-tasks-per-child" in caplog.text) is warns
 
 
-def test_a_worker_of_other_queues_is_not_our_business(settings: Any):
+def test_worker_for_other_queues_is_ignored(settings: Any):
     settings.WEBHOOKS = {**django_settings.WEBHOOKS, "MASTER_KEYS": []}
     refuse_to_start(worker(pool="gevent", queue="mail"))
 
@@ -53,14 +53,14 @@ def test_a_worker_of_other_queues_is_not_our_business(settings: Any):
 @pytest.mark.parametrize(
     "pool", ["celery.concurrency.gevent:TaskPool", "celery.concurrency.eventlet:TaskPool"]
 )
-def test_green_threads_are_refused(pool: str):
+def test_green_threads_are_rejected(pool: str):
     with pytest.raises(SystemExit, match="prefork, threads or solo"):
         refuse_to_start(worker(pool=pool))
 
 
 @pytest.mark.parametrize(("queue", "begins"), [("webhooks", True), ("mail", False)])
-def test_a_process_of_the_pool_begins_at_once(monkeypatch: pytest.MonkeyPatch, queue: str, begins: bool):
-    """Not when a message reaches it: while there is little to do, they all go to the same process."""
+def test_pool_process_starts_polling_immediately(monkeypatch: pytest.MonkeyPatch, queue: str, begins: bool):
+    """It cannot wait for a message, because under low load all messages go to the same process."""
     begun: list[bool] = []
     monkeypatch.setattr(loop, "worker", lambda place: begun.append(True))
     monkeypatch.setattr(tasks, "current_app", worker(queue=queue).app)
@@ -68,8 +68,8 @@ def test_a_process_of_the_pool_begins_at_once(monkeypatch: pytest.MonkeyPatch, q
     assert bool(begun) is begins
 
 
-def test_topics_are_read_where_webhooks_are_sent(monkeypatch: pytest.MonkeyPatch, settings: Any):
-    """By one set of threads in each process, and by none where there are no topics."""
+def test_delivery_workers_also_consume_topics(monkeypatch: pytest.MonkeyPatch, settings: Any):
+    """Each process has one set of consumer threads, or none if there are no topics."""
     begun: list[str] = []
     threads = SimpleNamespace(is_alive=True)
     monkeypatch.setattr(loop, "worker", lambda *_: SimpleNamespace(wake=lambda: None))

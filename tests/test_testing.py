@@ -1,4 +1,4 @@
-"""What projects test their own code with."""
+"""The helpers that projects use to test their own code."""
 
 from decimal import Decimal
 
@@ -32,7 +32,7 @@ def test_events_are_plain_values():
 
 
 @pytest.mark.django_db
-def test_events_of_a_transaction_that_was_undone_are_gone():
+def test_rolled_back_events_are_not_captured():
     with captured_events() as events:
         emit("order.paid", {})
         with transaction.atomic():
@@ -42,7 +42,7 @@ def test_events_of_a_transaction_that_was_undone_are_gone():
 
 
 @committed
-def test_nothing_is_sent_then_or_later(settings):
+def test_captured_events_are_never_sent(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "QUEUE": "inline", "DEV_RECEIVERS": True}
     make_endpoint(url="http://localhost:9/")
     with captured_events() as events, transaction.atomic():

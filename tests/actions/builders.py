@@ -1,4 +1,4 @@
-"""Rows for the tests of the actions: endpoints as registered, events and deliveries as left by the path."""
+"""Factories for the endpoints, events and deliveries used in action tests."""
 
 import threading
 import time
@@ -32,7 +32,7 @@ def partner(partner_id: str = "umbrella", **values: Any) -> Actor:
 
 
 def make_endpoint(**values: Any) -> Endpoint:
-    """Register an endpoint; of the tenant acme unless said otherwise."""
+    """Register an endpoint, by default for the tenant `acme`."""
     if "partner_id" not in values:
         values.setdefault("tenant_id", "acme")
     return register_endpoint(OPERATOR, **{"url": URL, "events": ["*"], **values}).endpoint
@@ -55,7 +55,7 @@ def make_event(*, age: timedelta = timedelta(hours=1), **values: Any) -> Event:
 
 
 def make_delivery(endpoint: Endpoint, event: Event | None = None, **values: Any) -> Delivery:
-    """A delivery; open and due unless said otherwise."""
+    """Create a delivery, by default pending and due."""
     event = event or make_event(tenant_id=endpoint.tenant_id)
     now = timezone.now()
     values = {"state": PENDING, "due_at": now, "position": 1, "created_at": event.recorded_at, **values}
@@ -69,7 +69,7 @@ def make_delivery(endpoint: Endpoint, event: Event | None = None, **values: Any)
 
 
 def make_attempt(delivery: Delivery, number: int = 1) -> Attempt:
-    """The evidence of a failed attempt."""
+    """Create a failed attempt."""
     return Attempt.objects.create(
         id=new_token(),
         delivery=delivery,
@@ -90,8 +90,8 @@ def leased(until: datetime | None = None) -> dict[str, Any]:
     return {"lease_token": new_token(), "lease_until": until or timezone.now() + timedelta(seconds=30)}
 
 
-# A lock on a row names no database; but whoever waits for it holds locks on tables of its own. Other test
-# processes share the server.
+# Other test processes share the server. Row locks do not identify a database, but a waiting session also
+# holds table locks, which do.
 _BLOCKED = """SELECT 1 FROM pg_locks AS waiting JOIN pg_locks AS held ON held.pid = waiting.pid
 WHERE NOT waiting.granted
 AND held.database = (SELECT oid FROM pg_database WHERE datname = current_database())"""
@@ -102,7 +102,7 @@ def wait_for_a_blocked_session() -> None:
     deadline = time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
         with connection.cursor() as cursor:
-            # Not pg_stat_activity, of which a transaction sees the same snapshot again and again.
+            # pg_stat_activity is unsuitable because it does not change within a transaction.
             cursor.execute(_BLOCKED)
             if cursor.fetchone():
                 return

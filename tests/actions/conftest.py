@@ -22,7 +22,7 @@ NETWORK = {
 
 @pytest.fixture(autouse=True)
 def network(settings: Any) -> Iterator[Callable[..., None]]:
-    """Names that resolve without DNS; call it to change further settings of the app."""
+    """Resolve host names without DNS. Call the fixture's value to override more settings."""
 
     def change(**values: Any) -> None:
         settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
@@ -35,7 +35,7 @@ def network(settings: Any) -> Iterator[Callable[..., None]]:
 
 @pytest.fixture
 def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The wakes that were published after commits."""
+    """The wake-up messages published after commits."""
     published: list[str] = []
     monkeypatch.setattr(publisher, "wake", lambda task=publisher.FAN_OUT: published.append(task))
     return published
@@ -43,12 +43,12 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def no_live_work() -> Iterator[None]:
-    """What one test saw of live work is not the next one's."""
+    """Reset the record of recent live traffic between tests."""
     yield
     throttle.pace._live_until = 0.0
 
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A batch is what there is to do, not what a busy machine can do in half a second."""
+    """Raise the scan timeout so that batch sizes do not depend on the machine's load."""
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 60.0)

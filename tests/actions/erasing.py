@@ -1,4 +1,4 @@
-"""Helpers for the tests of erasing: payloads to look for afterwards, and jobs that rest."""
+"""Helpers for erasure tests."""
 
 import time
 
@@ -22,14 +22,14 @@ def personal(**values) -> Event:
 
 
 def waiting_entry(event_id: str = "waiting", *, using: str = "default", **values) -> OutboxEntry:
-    """An entry of ann's that no fan-out has taken."""
+    """Create an undispatched outbox entry for the identity `ann`."""
     columns = {"type": "a", "tenant_id": "acme", "identity_id": "ann", "environment": "live", "body": CANARY}
     columns |= {"occurred_at": timezone.now(), **values}
     return OutboxEntry.objects.using(using).create(event_id=event_id, **columns)
 
 
 def copy_of(event: Event) -> Event:
-    """A copy as a replay under a new id makes it."""
+    """Create a replay copy with a new ID."""
     labels = {"identity_id": event.identity_id, "occurred_at": event.occurred_at}
     copy = make_event(replay_of=event.pk, recorded_at=timezone.now(), **labels)
     OutboxEntry.objects.filter(pk=copy.outbox_id).delete()
@@ -38,7 +38,7 @@ def copy_of(event: Event) -> Event:
 
 
 def canaries() -> int:
-    """Return how many payloads and replies are left."""
+    """Count the remaining payloads and responses."""
     bodies = [*OutboxEntry.objects.values_list("body", flat=True)]
     bodies += Event.objects.exclude(body=None).values_list("body", flat=True)
     bodies += Attempt.objects.values_list("reply_body", flat=True)
@@ -46,7 +46,7 @@ def canaries() -> int:
 
 
 def gone_on(job: Job, seconds: float = PATIENCE) -> Job:
-    """Work on a job that rests in between until it has ended, and return it."""
+    """Run a job to completion, including any delays between batches, and return it."""
     deadline = time.monotonic() + seconds
     job.refresh_from_db()
     while job.state in OPEN:

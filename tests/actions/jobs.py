@@ -5,14 +5,14 @@ from webhooks_app.worker.jobs import run_jobs, take_turn
 
 
 def finished(job: Job) -> Job:
-    """Do all of the open jobs and return this one as it is then."""
+    """Run all active jobs and return this one, refreshed."""
     run_jobs()
     job.refresh_from_db()
     return job
 
 
 def one_batch(job: Job) -> Job:
-    """Do one batch of the job."""
+    """Run one batch of the job."""
     assert take_turn("default", job.pk)
     job.refresh_from_db()
     return job

@@ -1,4 +1,4 @@
-"""A receiver on loopback that keeps what it was sent, and an endpoint that leads there."""
+"""A loopback receiver that records requests, and an endpoint that points to it."""
 
 import base64
 import threading
@@ -16,7 +16,7 @@ SECRET = "whsec_" + base64.b64encode(b"k" * 32).decode()
 
 
 class Receiver(HTTPServer):
-    """Takes one kind of answer to give, and keeps what it was sent."""
+    """Returns a configurable response and records each request."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -27,7 +27,7 @@ class Receiver(HTTPServer):
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers every POST."""
+    """Responds to every POST."""
 
     server: Receiver
 
@@ -43,7 +43,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"done")
 
     def log_message(self, *args: Any) -> None:
-        """Stay silent."""
+        """Suppress request logging."""
 
 
 @pytest.fixture

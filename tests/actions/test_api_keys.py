@@ -1,4 +1,4 @@
-"""API keys: made by the operator only, shown once, stored as a hash; what a key stands for."""
+"""Creating, authenticating and revoking API keys."""
 
 from datetime import timedelta
 
@@ -18,7 +18,7 @@ def make(**values):
     return create_api_key(OPERATOR, **{"scope": "tenant", "scope_id": "acme", **values})
 
 
-def test_a_key_stands_for_an_actor():
+def test_key_authenticates_as_an_actor():
     made = make(permissions=["webhooks:read", "mail:read"], environment="test")
     assert authenticate(made.key, request_id="req_1") == Actor(
         kind="key",
@@ -38,7 +38,7 @@ def test_a_platform_key_has_no_scope_id():
     assert not actor.is_operator
 
 
-def test_the_key_is_stored_nowhere(caplog):
+def test_token_is_never_stored(caplog):
     caplog.set_level("DEBUG")
     made = make(name="shop")
     token = made.key.removeprefix(made.api_key.public_id)
@@ -47,7 +47,7 @@ def test_the_key_is_stored_nowhere(caplog):
 
 
 @pytest.mark.parametrize("text", ["", "key_", "x" * 10_000, "key_\x00", "\ud800", "Bearer abc", "évt"])
-def test_what_is_no_key_is_nobody(text):
+def test_malformed_token_is_not_authenticated(text):
     assert authenticate(text) is None
 
 
@@ -61,7 +61,7 @@ def test_every_character_of_the_key_counts():
     assert authenticate(key + "\n") is None
 
 
-def test_expired_and_revoked_keys_are_nobody():
+def test_expired_and_revoked_keys_are_not_authenticated():
     expired = make(expires_at=timezone.now() + timedelta(hours=1))
     assert authenticate(expired.key) is not None
     ApiKey.objects.update(expires_at=timezone.now() - timedelta(seconds=1))
@@ -71,7 +71,7 @@ def test_expired_and_revoked_keys_are_nobody():
     assert authenticate(revoked.key) is None
 
 
-def test_revoking_twice_keeps_the_first_moment_and_is_audited_once():
+def test_revoking_twice_keeps_the_first_timestamp_and_audits_once():
     public_id = make().api_key.public_id
     first = revoke_api_key(OPERATOR, public_id)
     assert revoke_api_key(OPERATOR, public_id).revoked_at == first.revoked_at is not None
@@ -81,7 +81,7 @@ def test_revoking_twice_keeps_the_first_moment_and_is_audited_once():
     ]
 
 
-def test_the_use_is_noted_at_most_once_a_minute():
+def test_last_use_is_recorded_at_most_once_a_minute():
     made = make()
     authenticate(made.key)
     first = ApiKey.objects.get().last_used_at
@@ -108,7 +108,7 @@ def test_the_use_is_noted_at_most_once_a_minute():
         ({"expires_at": timezone.now().replace(tzinfo=None)}, "expires_at"),
     ],
 )
-def test_refused_values(values, path):
+def test_invalid_values_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         make(**values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -117,7 +117,7 @@ def test_refused_values(values, path):
 @pytest.mark.parametrize(
     "actor", [tenant(), partner(), Actor("key", "key_1", "platform", permissions=OPERATOR.permissions)]
 )
-def test_keys_neither_make_nor_revoke_keys(actor):
+def test_keys_cannot_create_or_revoke_keys(actor):
     public_id = make().api_key.public_id
     with pytest.raises(PermissionDenied):
         create_api_key(actor, scope="tenant", scope_id="acme")
@@ -132,7 +132,7 @@ def test_unknown_keys_cannot_be_revoked(public_id):
     assert caught.value.code == "api_key_not_found"
 
 
-def test_managing_includes_reading_and_not_the_other_way():
+def test_manage_includes_read_but_not_the_reverse():
     manager = tenant(permissions=frozenset({"webhooks:manage"}))
     require(manager, "webhooks:read")
     reader = tenant(permissions=frozenset({"webhooks:read"}))
@@ -156,7 +156,7 @@ def test_the_operator_may_do_everything():
         ("messages:read", "view_event"),
     ],
 )
-def test_staff_give_no_key_more_than_they_hold(permission, lacking):
+def test_staff_cannot_grant_more_permissions_than_they_have(permission, lacking):
     held, missing = {f"webhooks_app.{name}" for name in opened_by(permission)}, f"webhooks_app.{lacking}"
     key = {"scope": "tenant", "scope_id": "acme", "permissions": [permission]}
     with pytest.raises(PermissionDenied) as caught:

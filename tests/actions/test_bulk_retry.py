@@ -1,4 +1,4 @@
-"""Bulk retry: what the filters select begins anew, and nothing of anybody else's."""
+"""Bulk retry restarts the matching deliveries within the actor's scope."""
 
 from datetime import timedelta
 
@@ -33,7 +33,7 @@ def dead(endpoint: Endpoint, event: Event | None = None, **values) -> Delivery:
     )
 
 
-def test_without_filters_all_that_died_begins_anew():
+def test_default_selection_restarts_all_dead_deliveries():
     row, other = make_endpoint(), make_endpoint()
     old = [dead(row, step=12), dead(other, state=FAILED_PERMANENT, last_error="status_4xx")]
     left = [
@@ -80,7 +80,7 @@ def test_each_filter_selects(filters, names):
     assert changed == {rows[name].pk for name in names}
 
 
-def test_an_open_delivery_begins_anew_behind_the_live_traffic():
+def test_pending_delivery_restarts_with_bulk_priority():
     row = make_delivery(
         make_endpoint(), attempts=4, step=4, last_error="dns", due_at=timezone.now() + DAY, priority=1
     )
@@ -90,7 +90,7 @@ def test_an_open_delivery_begins_anew_behind_the_live_traffic():
     assert row.due_at <= timezone.now()
 
 
-def test_the_window_is_of_occurred_at():
+def test_time_range_uses_occurred_at():
     row = make_endpoint()
     old, inside, end = (dead(row, make_event(age=n * timedelta(hours=1))) for n in (30, 20, 10))
     job = bulk_retry(OPERATOR, since=inside.occurred_at, until=end.occurred_at)
@@ -99,7 +99,7 @@ def test_the_window_is_of_occurred_at():
     assert old.state == EXHAUSTED
 
 
-def test_scopes_hold_at_the_time_of_the_work():
+def test_scope_is_checked_when_the_job_runs():
     umbrella = Partner.objects.create(id="umbrella")
     Tenant.objects.create(id="acme", partner=umbrella)
     mine, partners, theirs = (
@@ -115,7 +115,7 @@ def test_scopes_hold_at_the_time_of_the_work():
     assert [counts(finished(job))[2] for job in (two, three)] == [1, 1]
 
 
-def test_one_endpoint_of_several():
+def test_selection_can_be_limited_to_one_endpoint():
     row, other = make_endpoint(), make_endpoint()
     dead(row), dead(other)
     job = bulk_retry(tenant(), endpoint=row)
@@ -124,7 +124,7 @@ def test_one_endpoint_of_several():
     assert Delivery.objects.get(state=PENDING).endpoint_id == row.pk
 
 
-def test_a_job_whose_endpoint_is_gone_does_not_turn_to_all_the_others():
+def test_deleting_the_endpoint_does_not_widen_the_job():
     row, other = make_endpoint(), make_endpoint()
     dead(row), dead(other)
     job, again = bulk_retry(OPERATOR, endpoint=row), bulk_retry(OPERATOR, endpoint=row)
@@ -135,7 +135,7 @@ def test_a_job_whose_endpoint_is_gone_does_not_turn_to_all_the_others():
     assert not Delivery.objects.filter(state=PENDING).exists()
 
 
-def test_disabled_endpoints_and_what_they_would_not_be_given_are_skipped():
+def test_disabled_endpoints_and_ineligible_events_are_skipped():
     Tenant.objects.create(id="short", retention_days=1)
     row, off = make_endpoint(events=["order.*"]), make_endpoint()
     dead(row)
@@ -148,7 +148,7 @@ def test_disabled_endpoints_and_what_they_would_not_be_given_are_skipped():
     assert counts(finished(bulk_retry(OPERATOR))) == ("succeeded", 6, 1, 5)
 
 
-def test_a_disabled_endpoint_that_is_named_is_refused_and_one_disabled_meanwhile_fails_the_job():
+def test_disabled_target_endpoint_rejects_the_request_or_fails_the_job():
     row = make_endpoint()
     old = dead(row)
     job = bulk_retry(OPERATOR, endpoint=row)
@@ -162,14 +162,14 @@ def test_a_disabled_endpoint_that_is_named_is_refused_and_one_disabled_meanwhile
     assert old.state == EXHAUSTED
 
 
-def test_what_was_erased_is_skipped():
+def test_erased_events_are_skipped():
     dead(make_endpoint(), state=DEAD_LETTERED, last_error="event_unavailable")
     OutboxEntry.objects.all().delete()
     Event.objects.update(outbox_id=None, outbox_alias=None)
     assert counts(finished(bulk_retry(OPERATOR))) == ("succeeded", 1, 0, 1)
 
 
-def test_lanes_are_kept():
+def test_ordering_groups_are_preserved():
     row = make_endpoint()
     Endpoint.objects.filter(pk=row.pk).update(ordering="fifo")
     rows = [dead(row) for _ in range(3)]
@@ -192,7 +192,7 @@ def test_lanes_are_kept():
         ({"since": timezone.now(), "until": timezone.now() - DAY}, "until"),
     ],
 )
-def test_refused_requests(values, path):
+def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         bulk_retry(OPERATOR, **values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -202,7 +202,7 @@ def test_every_dead_state_is_a_status():
     assert set(STATUSES) == {"dead", "failed", *DEAD}
 
 
-def test_more_than_a_million_is_refused(monkeypatch):
+def test_selection_over_the_job_limit_is_rejected(monkeypatch):
     monkeypatch.setattr(jobs, "MAX_TOTAL", 1)
     row = make_endpoint()
     dead(row), dead(row)
@@ -210,7 +210,7 @@ def test_more_than_a_million_is_refused(monkeypatch):
         bulk_retry(OPERATOR)
 
 
-def test_who_may_and_the_audit():
+def test_permissions_and_audit_entry():
     row = make_endpoint()
     dead(row)
     with pytest.raises(NotFound):

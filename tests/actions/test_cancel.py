@@ -1,4 +1,4 @@
-"""Cancel: open deliveries end unsent, one of them or all of an endpoint."""
+"""Canceling one or all of an endpoint's pending deliveries."""
 
 from datetime import timedelta
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db
 DAY = timedelta(days=1)
 
 
-def test_an_open_delivery_ends_and_keeps_its_last_error():
+def test_cancelled_delivery_keeps_its_last_error():
     row = make_delivery(make_endpoint(), attempts=3, step=3, last_error="timeout")
     done = cancel(tenant(), row)
     assert (done.state, done.last_error, done.due_at, done.attempts) == (CANCELLED, "timeout", None, 3)
@@ -33,7 +33,7 @@ def test_an_open_delivery_ends_and_keeps_its_last_error():
     assert EndpointState.objects.get().dead_lettered == 1
 
 
-def test_listeners_hear_of_it_after_the_commit(django_capture_on_commit_callbacks):
+def test_signal_is_sent_after_commit(django_capture_on_commit_callbacks):
     row, heard = make_delivery(make_endpoint()), []
 
     def listen(**values):
@@ -57,7 +57,7 @@ def test_a_cancelled_delivery_can_be_replayed():
     assert row.state == PENDING
 
 
-def test_what_is_being_sent_is_a_conflict_but_a_lapsed_claim_is_none():
+def test_active_lease_is_a_conflict_but_expired_lease_is_not():
     endpoint = make_endpoint()
     sending = make_delivery(endpoint, **leased())
     with pytest.raises(Conflict) as caught:
@@ -68,7 +68,7 @@ def test_what_is_being_sent_is_a_conflict_but_a_lapsed_claim_is_none():
 
 
 @pytest.mark.parametrize("state", sorted(ENDED))
-def test_what_has_ended_is_a_conflict(state):
+def test_finished_delivery_is_a_conflict(state):
     row = make_delivery(make_endpoint(), state=state)
     with pytest.raises(Conflict) as caught:
         cancel(OPERATOR, row)
@@ -77,7 +77,7 @@ def test_what_has_ended_is_a_conflict(state):
     assert row.state == state
 
 
-def test_who_may():
+def test_permissions():
     row = make_delivery(make_endpoint())
     with pytest.raises(NotFound) as caught:
         cancel(tenant("other"), row)
@@ -91,7 +91,7 @@ def test_who_may():
         cancel(OPERATOR, row)
 
 
-def test_the_next_of_a_lane_comes_due(wakes, django_capture_on_commit_callbacks):
+def test_next_delivery_in_the_ordering_group_becomes_due(wakes, django_capture_on_commit_callbacks):
     endpoint = make_endpoint()
     Endpoint.objects.filter(pk=endpoint.pk).update(ordering="subject")
     values = {"lane": "-5:order1:1", "priority": Delivery.Priority.ORDERED}
@@ -105,7 +105,7 @@ def test_the_next_of_a_lane_comes_due(wakes, django_capture_on_commit_callbacks)
     assert (set(wakes), ringing()) == ({FAN_OUT}, [endpoint.pk])
 
 
-def test_all_open_ones_of_an_endpoint(monkeypatch):
+def test_all_pending_deliveries_can_be_cancelled(monkeypatch):
     monkeypatch.setattr(ending, "BATCH_SIZE", 2)
     monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     endpoint, other = make_endpoint(), make_endpoint()
@@ -122,7 +122,7 @@ def test_all_open_ones_of_an_endpoint(monkeypatch):
     assert AuditEntry.objects.latest("id").action == "webhook.deliveries_cancelled"
 
 
-def test_it_stops_in_time_and_goes_on(monkeypatch):
+def test_cancellation_stops_at_its_deadline_and_can_resume(monkeypatch):
     monkeypatch.setattr(ending, "BATCH_SIZE", 2)
     monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     endpoint = make_endpoint()

@@ -1,4 +1,4 @@
-"""Deleting: gone at once, secrets destroyed, open deliveries ended, evidence kept."""
+"""Deleting an endpoint destroys its secrets, dead-letters its deliveries and keeps its attempts."""
 
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -32,7 +32,7 @@ from webhooks_app.worker import inline
 pytestmark = pytest.mark.django_db
 
 
-def test_it_is_gone_and_so_are_its_secrets():
+def test_endpoint_and_secrets_are_removed():
     row = make_endpoint(headers=[{"name": "X-Key", "value": "s3cr3t", "secret": True}])
     delete_endpoint(tenant(), row)
     with pytest.raises(NotFound):
@@ -52,7 +52,7 @@ def test_a_second_delete_finds_nothing():
         delete_endpoint(tenant(), row)
 
 
-def test_open_deliveries_end_whatever_they_wait_for():
+def test_all_pending_deliveries_are_dead_lettered():
     row = make_endpoint()
     due = make_delivery(row)
     later = make_delivery(row, due_at=timezone.now() + timedelta(hours=9), attempts=3)
@@ -65,7 +65,7 @@ def test_open_deliveries_end_whatever_they_wait_for():
         assert (each.due_at, each.lease_token, each.lease_until) == (None, None, None)
 
 
-def test_what_is_being_sent_and_what_has_ended_stay():
+def test_in_flight_and_finished_deliveries_are_unchanged():
     row = make_endpoint()
     sending = make_delivery(row, **leased())
     delivered = make_delivery(row, state=DELIVERED)
@@ -79,7 +79,9 @@ def test_what_is_being_sent_and_what_has_ended_stay():
     assert Attempt.objects.exists()
 
 
-def test_it_works_in_batches_and_tells_each_end_once(monkeypatch, caplog, django_capture_on_commit_callbacks):
+def test_deliveries_finish_in_batches_with_one_signal_each(
+    monkeypatch, caplog, django_capture_on_commit_callbacks
+):
     monkeypatch.setattr("webhooks_app.actions.deliveries.cancel.BATCH_SIZE", 2)
     told = []
 
@@ -105,7 +107,7 @@ def test_it_works_in_batches_and_tells_each_end_once(monkeypatch, caplog, django
     assert sum("endpoint_deleted" in record.message for record in caplog.records) == 5
 
 
-def test_the_log_does_not_grow_with_every_delivery_of_many(caplog, django_capture_on_commit_callbacks):
+def test_large_backlog_is_not_logged_per_delivery(caplog, django_capture_on_commit_callbacks):
     row = make_endpoint()
     for _ in range(14):
         make_delivery(row)
@@ -116,12 +118,12 @@ def test_the_log_does_not_grow_with_every_delivery_of_many(caplog, django_captur
     assert lines[-1].startswith("4 more deliveries")
 
 
-def test_foreign_endpoints_do_not_exist():
+def test_out_of_scope_endpoints_are_not_found():
     with pytest.raises(NotFound):
         delete_endpoint(tenant("other"), make_endpoint())
 
 
-def test_without_the_permission_nothing_happens():
+def test_permission_is_required():
     with pytest.raises(PermissionDenied):
         delete_endpoint(tenant(permissions=frozenset({"webhooks:read"})), make_endpoint())
 
@@ -138,7 +140,7 @@ LATE = {
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", sorted(LATE))
-def test_who_waited_for_the_delete_finds_nothing(verb):
+def test_action_waiting_for_a_delete_raises_not_found(verb):
     row = make_endpoint()
     with ThreadPoolExecutor(1) as pool:
         with transaction.atomic():

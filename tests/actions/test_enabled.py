@@ -1,4 +1,4 @@
-"""Whatever would queue or send something for a disabled endpoint is refused, in the same words."""
+"""Every action that queues or sends events rejects a disabled endpoint with the same error."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -28,7 +28,7 @@ WAYS: list[Callable[[Delivery], object]] = [
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_disabled_endpoint_refuses(way: Callable[[Delivery], object]) -> None:
+def test_disabled_endpoint_is_rejected(way: Callable[[Delivery], object]) -> None:
     row = make_delivery(make_endpoint(), state="exhausted")
     disable(OPERATOR, row.endpoint)
     with pytest.raises(Conflict) as caught:

@@ -1,4 +1,4 @@
-"""Order, rate and policy of an endpoint: what is stored, what a policy fills in, what is refused."""
+"""Validation and defaults for an endpoint's ordering, rate limit and policy."""
 
 import math
 
@@ -20,7 +20,7 @@ OWN = {
 
 
 def refused(**values) -> list[tuple[str, str]]:
-    """The faults of a request to register."""
+    """Return the validation errors of a registration request."""
     with pytest.raises(InvalidRequest) as caught:
         register_endpoint(OPERATOR, **{"url": URL, "events": ["*"], **values})
     return caught.value.errors
@@ -49,7 +49,7 @@ def paths(**values) -> list[str]:
         ({"policy": "patient", "ordering": "fifo"}, "fifo", 1),
     ],
 )
-def test_what_a_request_leaves_out_the_policy_says(network, given, ordering, in_flight):
+def test_policy_supplies_omitted_values(network, given, ordering, in_flight):
     network(**OWN)
     row = make_endpoint(**given)
     row.refresh_from_db()
@@ -63,12 +63,12 @@ def test_what_a_request_leaves_out_the_policy_says(network, given, ordering, in_
         {"policy": "quick", "max_in_flight": 2},
     ],
 )
-def test_a_strict_order_has_one_request_in_flight(given):
+def test_fifo_allows_one_request_in_flight(given):
     assert paths(**given) == ["max_in_flight"]
 
 
 @pytest.mark.parametrize("value", ["FIFO", "random", "", 1, True, ["fifo"]])
-def test_an_unknown_order(value):
+def test_unknown_ordering_is_rejected(value):
     [(path, message)] = refused(ordering=value)
     assert path == "ordering"
     assert "none, fifo, subject" in message
@@ -83,7 +83,7 @@ def test_an_unknown_order(value):
         ({"per_second": 40}, {"per_second": 40, "burst": 40.0}),
     ],
 )
-def test_a_rate_is_stored_whole(given, stored):
+def test_rate_limit_is_stored_with_its_burst(given, stored):
     row = make_endpoint(rate_limit=given)
     row.refresh_from_db()
     assert row.rate_limit == stored
@@ -108,18 +108,18 @@ def test_a_rate_is_stored_whole(given, stored):
         ({"per_second": 5, "per_minute": 300}, "rate_limit/per_minute"),
     ],
 )
-def test_a_rate_that_is_none(value, path):
+def test_invalid_rate_limit_is_rejected(value, path):
     assert paths(rate_limit=value) == [path]
 
 
 @pytest.mark.parametrize("name", ["standard", "strict", "exponential", "quick", "patient"])
-def test_presets_and_the_operators_own_policies_are_known(network, name):
+def test_preset_and_custom_policies_are_accepted(network, name):
     network(**OWN)
     assert make_endpoint(policy=name).policy == name
 
 
 @pytest.mark.parametrize("name", ["hopeful", "Standard", 7, ["strict"]])
-def test_an_unknown_policy_is_told_which_there_are(network, name):
+def test_unknown_policy_error_lists_the_choices(network, name):
     network(**OWN)
     [(path, message)] = refused(policy=name)
     assert path == "policy"
@@ -140,7 +140,7 @@ def test_an_unknown_policy_is_told_which_there_are(network, name):
         ({"retried": [200]}, "policy_overrides/retried/0", "300"),
     ],
 )
-def test_overrides_keep_to_the_operators_bounds(network, overrides, path, bound):
+def test_overrides_respect_policy_bounds(network, overrides, path, bound):
     network(POLICY_BOUNDS={"max_attempts": 6, "max_window": 172_800})
     [(named, message)] = refused(policy="strict", policy_overrides=overrides)
     assert named == path
@@ -154,12 +154,12 @@ def test_overrides_are_stored_as_given():
     assert row.policy_overrides == given
 
 
-def test_every_fault_is_named_at_once():
+def test_all_errors_are_reported_together():
     given = {"ordering": "x", "rate_limit": 1, "policy": "x", "max_in_flight": 0}
     assert set(paths(**given)) == set(given)
 
 
-def test_a_change_of_the_order_alone_may_not_leave_several_in_flight():
+def test_changing_to_fifo_requires_max_in_flight_of_one():
     row = make_endpoint()
     with pytest.raises(InvalidRequest) as caught:
         update_endpoint(tenant(), row, {"ordering": "fifo"})
@@ -171,13 +171,13 @@ def test_a_change_of_the_order_alone_may_not_leave_several_in_flight():
     assert update_endpoint(tenant(), row, {"max_in_flight": 2, "ordering": "none"}).max_in_flight == 2
 
 
-def test_an_order_that_does_not_fit_keeps_nobody_from_changing_something_else():
+def test_inconsistent_ordering_does_not_block_other_updates():
     row = make_endpoint()
     Endpoint.objects.update(ordering="fifo", max_in_flight=5)
     assert update_endpoint(tenant(), row, {"description": "new"}).description == "new"
 
 
-def test_open_deliveries_keep_the_order_they_have():
+def test_pending_deliveries_keep_their_ordering():
     row = make_endpoint()
     make_delivery(row)
     make_delivery(row, lane="1:a", due_at=None, priority=3)
@@ -186,20 +186,20 @@ def test_open_deliveries_keep_the_order_they_have():
     assert list(Delivery.objects.order_by("pk").values()) == before
 
 
-def test_another_policy_brings_no_other_order():
+def test_policy_change_keeps_the_ordering():
     row = make_endpoint()
     changed = update_endpoint(tenant(), row, {"policy": "quick"})
     assert (changed.policy, changed.ordering, changed.max_in_flight) == ("quick", "none", 100)
 
 
-def test_a_rate_comes_and_goes():
+def test_rate_limit_can_be_set_and_removed():
     row = make_endpoint()
     changed = update_endpoint(tenant(), row, {"rate_limit": {"per_second": 2}})
     assert changed.rate_limit == {"per_second": 2, "burst": 2.0}
     assert update_endpoint(tenant(), row, {"rate_limit": None}).rate_limit is None
 
 
-def test_they_are_audited_with_their_values():
+def test_changes_are_audited_with_their_values():
     update_endpoint(tenant(), make_endpoint(), {"ordering": "subject", "rate_limit": {"per_second": 2}})
     details = AuditEntry.objects.latest("id").details
     assert details == {
@@ -220,9 +220,7 @@ def test_they_are_audited_with_their_values():
         ({"description": "new"}, False),
     ],
 )
-def test_whoever_waits_at_a_gate_is_looked_at_when_it_moves(
-    wakes, django_capture_on_commit_callbacks, change, moves
-):
+def test_changing_a_limit_schedules_a_poll(wakes, django_capture_on_commit_callbacks, change, moves):
     row = make_endpoint()
     with django_capture_on_commit_callbacks(execute=True):
         update_endpoint(tenant(), row, change)

@@ -1,4 +1,4 @@
-"""Erase: no payload is left anywhere, and what happened can still be told."""
+"""Erasure removes every payload and keeps the delivery history."""
 
 from datetime import timedelta
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.django_db
 DAY = timedelta(days=1)
 
 
-def test_every_place_is_emptied():
+def test_payloads_are_removed_from_every_table():
     row, event = make_endpoint(), personal(identity_id="ann")
     delivered = make_delivery(row, event, state=DELIVERED)
     attempt = make_attempt(delivered)
@@ -57,7 +57,7 @@ def test_every_place_is_emptied():
     assert delivered.state == DELIVERED
 
 
-def test_open_deliveries_end_and_those_being_sent_are_waited_for():
+def test_pending_deliveries_finish_and_in_flight_requests_are_awaited():
     row, event = make_endpoint(), personal(subject="order/1")
     other = make_endpoint()
     waiting = make_delivery(row, event, attempts=2, last_error="timeout")
@@ -87,7 +87,7 @@ def test_open_deliveries_end_and_those_being_sent_are_waited_for():
     assert (sending.state, sending.lease_token) == (DEAD_LETTERED, None)
 
 
-def test_all_labels_must_hold():
+def test_all_labels_must_match():
     wanted = personal(tenant_id="acme", identity_id="ann")
     personal(tenant_id="other", identity_id="ann"), personal(tenant_id="acme", identity_id="bob")
     finished(erase(OPERATOR, tenant_id="acme", identity_id="ann"))
@@ -98,7 +98,7 @@ def test_all_labels_must_hold():
     assert canaries() == 1
 
 
-def test_again_does_no_harm():
+def test_erasure_is_idempotent():
     make_delivery(make_endpoint(), personal(identity_id="ann"))
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
     before = list(Delivery.objects.values())
@@ -106,7 +106,7 @@ def test_again_does_no_harm():
     assert list(Delivery.objects.values()) == before
 
 
-def test_a_crash_between_the_databases_is_made_good(monkeypatch):
+def test_job_recovers_from_a_crash_between_databases(monkeypatch):
     monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 2)
     events = [personal(identity_id="ann") for _ in range(5)]
     for event in events:
@@ -138,7 +138,7 @@ def test_an_event_for_very_many_endpoints_has_a_batch_of_its_own(monkeypatch):
     assert counts(finished(job)) == ("succeeded", 3, 3, 0)
 
 
-def test_deliveries_of_deleted_endpoints_are_no_hindrance():
+def test_deliveries_of_deleted_endpoints_do_not_block_erasure():
     row = make_endpoint()
     make_delivery(row, personal(identity_id="ann"), **leased())
     delete_endpoint(OPERATOR, row)
@@ -147,7 +147,7 @@ def test_deliveries_of_deleted_endpoints_are_no_hindrance():
     assert Delivery.objects.get().state == DEAD_LETTERED
 
 
-def test_who_was_erased_is_forgotten_with_the_work():
+def test_finished_job_clears_its_criteria():
     personal(identity_id="ann-canary")
     job = erase(OPERATOR, identity_id="ann-canary")
     assert finished(job).params == {}
@@ -166,7 +166,7 @@ def test_the_audit_names_the_tenant_and_the_kinds_of_the_labels():
     assert "canary" not in str(entry.details)
 
 
-def test_the_platforms_keys_see_the_job_and_leave_it_to_the_operator():
+def test_platform_keys_can_view_but_not_cancel_the_job():
     job = erase(OPERATOR, tenant_id="acme")
     key = Actor("key", "key_3", "platform", environment="live", permissions=ALL)
     assert get_job(key, job.public_id) == job
@@ -178,7 +178,7 @@ def test_the_platforms_keys_see_the_job_and_leave_it_to_the_operator():
     assert (cancelled.state, cancelled.params) == ("cancelled", {})
 
 
-def test_a_failed_erasure_forgets_whom_it_was_about_too(monkeypatch):
+def test_failed_job_clears_its_criteria(monkeypatch):
     personal(identity_id="ann-canary")
     job = erase(OPERATOR, identity_id="ann-canary")
 
@@ -189,7 +189,7 @@ def test_a_failed_erasure_forgets_whom_it_was_about_too(monkeypatch):
     assert (finished(job).state, finished(job).params) == ("failed", {})
 
 
-def test_what_was_erased_is_left_out_of_a_replay():
+def test_replay_skips_erased_events():
     row, event = make_endpoint(), personal(identity_id="ann")
     make_delivery(row, event, state=DELIVERED)
     assert replay(OPERATOR, row, event_ids=[event.public_id]).queued == 1
@@ -197,7 +197,7 @@ def test_what_was_erased_is_left_out_of_a_replay():
     assert replay(OPERATOR, row, event_ids=[event.public_id]).queued == 0
 
 
-def test_what_receivers_answered_to_a_payload_that_is_gone_already_is_forgotten_too():
+def test_responses_are_erased_when_the_payload_is_already_gone():
     event = personal(identity_id="ann")
     attempt = make_attempt(make_delivery(make_endpoint(), event, state=DELIVERED))
     Attempt.objects.filter(pk=attempt.pk).update(reply_body=CANARY)
@@ -217,7 +217,7 @@ def test_what_receivers_answered_to_a_payload_that_is_gone_already_is_forgotten_
         ({"subject": "a\x00b"}, "subject"),
     ],
 )
-def test_refused_requests(values, path):
+def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         erase(OPERATOR, **values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -229,7 +229,7 @@ def test_only_the_operator_erases():
 
 
 @pytest.mark.django_db(transaction=True)
-def test_an_event_that_was_erased_before_its_fan_out_never_leaves():
+def test_event_erased_before_fan_out_is_never_sent():
     make_endpoint()
     with transaction.atomic():
         emit("order.paid", {"a": 1}, tenant="acme", identity="ann")

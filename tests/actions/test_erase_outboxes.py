@@ -1,4 +1,4 @@
-"""Erase, as the outboxes see it: in portions, in every database, up to the moment it was asked for."""
+"""Erasure deletes outbox entries in batches, in every database, up to the time of the request."""
 
 from datetime import timedelta
 
@@ -28,7 +28,7 @@ both = pytest.mark.django_db(databases=["default", "second"])
 
 @pytest.fixture
 def second_is_down(monkeypatch, network):
-    """Let the outbox `second` not answer; call the fixture's value to start it again."""
+    """Make the outbox `second` unreachable. Call the fixture's value to restore it."""
     network(OUTBOX_DATABASES=["default", "second"])
     tries = []
 
@@ -48,7 +48,7 @@ def second_is_down(monkeypatch, network):
     return up
 
 
-def test_what_waits_is_deleted_in_portions(monkeypatch):
+def test_undispatched_entries_are_deleted_in_batches(monkeypatch):
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
@@ -83,7 +83,7 @@ def test_no_statement_reads_more_than_a_range_of_keys(monkeypatch):
     assert all(high - low <= 8 for low, high in ranges)
 
 
-def test_a_crash_between_portions_of_an_outbox_is_made_good(monkeypatch):
+def test_job_recovers_from_a_crash_between_batches(monkeypatch):
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
@@ -103,14 +103,14 @@ def test_a_crash_between_portions_of_an_outbox_is_made_good(monkeypatch):
     assert canaries() == 0
 
 
-def test_entries_that_nothing_points_to_any_more_and_such_that_were_set_aside_go_too():
+def test_orphaned_and_quarantined_entries_are_deleted():
     waiting_entry("orphan", dispatched_at=timezone.now())
     waiting_entry("aside", set_aside_at=timezone.now(), failures=3)
     finished(erase(OPERATOR, identity_id="ann"))
     assert not OutboxEntry.objects.exists()
 
 
-def test_what_is_recorded_after_the_job_was_made_is_new():
+def test_events_recorded_after_job_creation_are_kept():
     old, original = personal(identity_id="ann"), personal(identity_id="ann")
     waiting_entry("old")
     job = erase(OPERATOR, identity_id="ann")
@@ -118,7 +118,7 @@ def test_what_is_recorded_after_the_job_was_made_is_new():
     new = personal(identity_id="ann", recorded_at=late)
     OutboxEntry.objects.filter(pk=new.outbox_id).update(recorded_at=late)
     waiting_entry("new", recorded_at=late)
-    # Made after the job, of what was there before it.
+    # This copy is newer than the job, but its original is older.
     copy_of(original), copy_of(new)
     finished(job)
     assert set(OutboxEntry.objects.values_list("event_id", flat=True)) == {new.public_id, "new"}
@@ -126,7 +126,7 @@ def test_what_is_recorded_after_the_job_was_made_is_new():
     assert not Event.objects.filter(pk__in=[old.pk, original.pk], outbox_id__isnull=False).exists()
 
 
-def test_a_copy_whose_original_was_pruned_meanwhile_is_as_old_as_that():
+def test_copy_of_a_pruned_original_is_erased():
     original = personal(identity_id="ann")
     job = erase(OPERATOR, identity_id="ann")
     copy = copy_of(original)
@@ -138,7 +138,7 @@ def test_a_copy_whose_original_was_pruned_meanwhile_is_as_old_as_that():
 
 
 @both
-def test_what_a_database_recorded_whose_clock_is_ahead_was_there_before(network, monkeypatch):
+def test_entries_are_erased_when_the_outbox_clock_is_ahead(network, monkeypatch):
     network(OUTBOX_DATABASES=["default", "second"])
     ahead = {"default": timedelta(), "second": timedelta(minutes=5)}
     monkeypatch.setattr(transactions, "db_now", lambda alias: timezone.now() + ahead[alias])
@@ -149,7 +149,7 @@ def test_what_a_database_recorded_whose_clock_is_ahead_was_there_before(network,
     assert not OutboxEntry.objects.using("second").exists()
 
 
-def test_the_moment_of_a_job_of_an_earlier_version_is_that_of_its_creation():
+def test_job_from_an_earlier_version_uses_its_creation_time():
     waiting_entry("old")
     job = erase(OPERATOR, identity_id="ann")
     Job.objects.update(params={"identity_id": "ann"})
@@ -160,7 +160,7 @@ def test_the_moment_of_a_job_of_an_earlier_version_is_that_of_its_creation():
     assert OutboxEntry.objects.get().event_id == "new"
 
 
-def test_an_event_whose_fan_out_is_cut_gets_no_further_deliveries(monkeypatch):
+def test_partly_fanned_out_event_gets_no_more_deliveries(monkeypatch):
     endpoints = [make_endpoint() for _ in range(3)]
     event = personal(identity_id="ann", fanned_out_at=None, fan_out_cursor=endpoints[0].pk)
     OutboxEntry.objects.update(dispatched_at=None)
@@ -171,7 +171,7 @@ def test_an_event_whose_fan_out_is_cut_gets_no_further_deliveries(monkeypatch):
     assert event.deliveries.get().state == DEAD_LETTERED
 
 
-def test_a_reused_key_of_an_outbox_that_was_set_back_is_not_ours():
+def test_reused_primary_key_in_a_restored_outbox_is_kept():
     event = personal(identity_id="ann")
     OutboxEntry.objects.filter(pk=event.outbox_id).update(event_id="another", identity_id="bob")
     finished(erase(OPERATOR, identity_id="ann"))
@@ -193,7 +193,7 @@ def test_bodies_in_other_databases(network):
     assert not there.exists()
 
 
-def test_what_can_be_reached_is_removed_and_the_rest_stays_known():
+def test_references_to_an_unreachable_outbox_are_kept():
     row, away, here = make_endpoint(), personal(identity_id="ann"), personal(identity_id="ann")
     entry, last = away.outbox_id, personal(identity_id="ann")
     Event.objects.filter(pk=away.pk).update(outbox_alias="gone")
@@ -211,14 +211,14 @@ def test_what_can_be_reached_is_removed_and_the_rest_stays_known():
     away.refresh_from_db()
     assert (away.outbox_alias, away.outbox_id, canaries()) == ("gone", entry, 1)
     assert {each.event.deliveries.first().state for each in deliveries} == {DEAD_LETTERED}
-    # Mended, as the error says.
+    # Apply the fix that the error suggests.
     Event.objects.filter(pk=away.pk).update(outbox_alias="default")
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 1, 1, 0)
     assert canaries() == 0
 
 
 @both
-def test_an_outbox_that_does_not_answer_is_asked_once_and_named(second_is_down, monkeypatch):
+def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypatch):
     monkeypatch.setattr("webhooks_app.actions.retention.erase.EVENT_BATCH_SIZE", 1)
     there = OutboxEntry.objects.using("second")
     far = waiting_entry("far", using="second", dispatched_at=timezone.now())
@@ -233,7 +233,7 @@ def test_an_outbox_that_does_not_answer_is_asked_once_and_named(second_is_down, 
     assert finished(job).error.startswith("outbox_unreachable: second (OperationalError); ")
     here.refresh_from_db()
     assert (here.outbox_id, there.count()) == (None, 2)
-    # Counted, asked for its clock, and once by the job: whoever waits for a connection waits no more often.
+    # One connection attempt each for counting, reading the clock and running the job.
     assert second_is_down() == 3
     assert counts(finished(erase(OPERATOR, identity_id="ann"))) == ("succeeded", 4, 4, 0)
     assert not there.exists()
@@ -247,7 +247,7 @@ def test_the_error_fits_its_column():
     assert error.endswith("erase again")
 
 
-def test_the_delivery_database_itself_is_waited_for(monkeypatch):
+def test_delivery_database_errors_are_retried(monkeypatch):
     waiting_entry()
     job = erase(OPERATOR, identity_id="ann")
 

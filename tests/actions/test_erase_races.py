@@ -1,4 +1,4 @@
-"""Erase beside what else is going on: requests under way, replays, fan-outs, crashes."""
+"""Erasure during concurrent requests, replays, fan-outs and crashes."""
 
 import threading
 from datetime import timedelta
@@ -46,14 +46,14 @@ ECHO = {"body": CANARY, "x_echo": CANARY.decode()}
 
 @pytest.fixture
 def receiver(monkeypatch) -> Receiver:
-    """Answers by script, without a network."""
+    """Returns scripted responses without using the network."""
     scripted = Receiver()
     monkeypatch.setattr(https, "transport", lambda: scripted)
     return scripted
 
 
 class Halt:
-    """A place where a thread stops until it is told to go on."""
+    """A breakpoint at which a thread waits until it is released."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
@@ -67,7 +67,7 @@ class Halt:
         self._free.set()
 
     def before(self, function):
-        """Return a function that stops here, the first time, before it does what `function` does."""
+        """Wrap `function` so that its first call waits at this breakpoint."""
 
         def stopping(*given, **named):
             if not self.reached.is_set():
@@ -78,7 +78,7 @@ class Halt:
 
 
 def beside(work):
-    """Run it in a thread; the returned function waits for its end and gives the result."""
+    """Start the work in a thread, and return a function that waits for its result."""
     result = []
 
     def run():
@@ -116,8 +116,8 @@ def replies() -> list[tuple[bytes, list[object]]]:
 
 
 @pg
-def test_a_copy_that_is_committed_behind_the_erasure_sends_nothing(monkeypatch, receiver: Receiver):
-    """It holds no payload, so nobody waits for it."""
+def test_copy_committed_after_the_erasure_is_not_sent(monkeypatch, receiver: Receiver):
+    """The copy has no payload, so the erasure does not wait for it."""
     row, event = make_endpoint(), with_envelope(personal(identity_id="ann"))
     halt = Halt()
     monkeypatch.setattr(
@@ -138,7 +138,7 @@ def test_a_copy_that_is_committed_behind_the_erasure_sends_nothing(monkeypatch, 
     assert (receiver.requests, canaries()) == ([], 0)
 
 
-def test_a_reply_to_a_copy_that_was_under_way_is_forgotten(receiver: Receiver):
+def test_response_to_an_in_flight_copy_is_erased(receiver: Receiver):
     row = make_endpoint()
     receiver.always(row, reply(500, **ECHO))
     replay_new(row, with_envelope(personal(identity_id="ann")))
@@ -151,7 +151,7 @@ def test_a_reply_to_a_copy_that_was_under_way_is_forgotten(receiver: Receiver):
     assert (canaries(), Delivery.objects.get().state) == (0, DEAD_LETTERED)
 
 
-def test_a_reply_to_what_was_under_way_is_forgotten(receiver: Receiver):
+def test_response_to_an_in_flight_request_is_erased(receiver: Receiver):
     taking, refusing = make_endpoint(), make_endpoint(url=URL + "/refused")
     receiver.always(taking, reply(200, **ECHO)), receiver.always(refusing, reply(500, **ECHO))
     event = personal(identity_id="ann")
@@ -159,7 +159,7 @@ def test_a_reply_to_what_was_under_way_is_forgotten(receiver: Receiver):
     record = send(claim(taking, refusing))
     assert {request.body for request in receiver.requests} == {CANARY}
     job = finished(erase(OPERATOR, identity_id="ann"))
-    # Nothing is left of the body, but somebody still has it in memory.
+    # The stored body is gone, but a worker still has it in memory.
     assert (job.state, canaries()) == ("running", 0)
     record()
     assert canaries() == 2
@@ -170,7 +170,7 @@ def test_a_reply_to_what_was_under_way_is_forgotten(receiver: Receiver):
     assert not claim(taking, refusing).deliveries
 
 
-def test_a_job_that_waits_rests_and_can_be_cancelled():
+def test_waiting_job_is_delayed_and_can_be_cancelled():
     make_delivery(make_endpoint(), personal(identity_id="ann"), **leased())
     job = finished(erase(OPERATOR, identity_id="ann"))
     for _ in range(2):
@@ -183,12 +183,12 @@ def test_a_job_that_waits_rests_and_can_be_cancelled():
     assert job.params == {}
 
 
-def test_a_worker_that_wakes_up_when_its_claim_has_lapsed_records_nothing(receiver: Receiver):
+def test_worker_with_an_expired_lease_records_nothing(receiver: Receiver):
     row = make_endpoint()
     receiver.always(row, reply(200, **ECHO))
     open_one = make_delivery(row, personal(identity_id="ann"))
     record = send(claim(row))
-    # One that ended before is being sent once more, by hand.
+    # A finished delivery is being resent manually.
     by_hand = make_delivery(make_endpoint(), personal(identity_id="ann"), state=DELIVERED, **leased())
     job = finished(erase(OPERATOR, identity_id="ann"))
     assert job.params["busy"] == [open_one.pk, by_hand.pk]
@@ -201,7 +201,7 @@ def test_a_worker_that_wakes_up_when_its_claim_has_lapsed_records_nothing(receiv
     assert by_hand.state == DELIVERED
 
 
-def test_a_resend_that_is_under_way_is_waited_for_and_none_begins(receiver: Receiver):
+def test_running_resend_is_awaited_and_new_ones_are_rejected(receiver: Receiver):
     row, event = make_endpoint(), personal(identity_id="ann")
     delivery = make_delivery(row, event, state=DELIVERED)
     jobs = []
@@ -220,9 +220,9 @@ def test_a_resend_that_is_under_way_is_waited_for_and_none_begins(receiver: Rece
     assert caught.value.code == "event_unavailable"
 
 
-def test_a_replay_that_comes_too_late_ends_like_the_others(receiver: Receiver):
+def test_late_replay_is_dead_lettered(receiver: Receiver):
     row, event = make_endpoint(), personal(identity_id="ann")
-    # As a job of recovery leaves it that has looked before and written after.
+    # Simulate a recovery job that read before the erasure and wrote after it.
     finished(erase(OPERATOR, identity_id="ann"))
     late = make_delivery(row, event)
     inline.deliver([row.pk])
@@ -251,7 +251,7 @@ def test_a_fan_out_that_has_read_the_entry_is_waited_for(monkeypatch):
 
 
 @pg
-def test_two_erasures_of_the_same_events_do_not_hinder_each_other(monkeypatch):
+def test_concurrent_erasures_of_the_same_events_succeed(monkeypatch):
     monkeypatch.setattr(erase_module, "EVENT_BATCH_SIZE", 3)
     rows = [make_endpoint() for _ in range(2)]
     for _ in range(10):
@@ -267,7 +267,7 @@ def test_two_erasures_of_the_same_events_do_not_hinder_each_other(monkeypatch):
     assert set(Delivery.objects.values_list("state", flat=True)) == {DEAD_LETTERED}
 
 
-def test_a_crash_while_it_waits_is_made_good(monkeypatch, receiver: Receiver):
+def test_job_recovers_from_a_crash_while_waiting(monkeypatch, receiver: Receiver):
     row = make_endpoint()
     receiver.always(row, reply(200, **ECHO))
     delivery = make_delivery(row, personal(identity_id="ann"))

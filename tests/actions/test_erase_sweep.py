@@ -1,4 +1,4 @@
-"""After an erasure nothing of a payload is in any column of any table, whatever goes on beside it."""
+"""After an erasure, no column of any table contains the payload, despite concurrent activity."""
 
 import time
 from collections.abc import Callable
@@ -55,7 +55,7 @@ def text_of(cell: Any) -> str:
 
 
 class Echoing(Receiver):
-    """Answers every request with what it was sent, after a moment; every other time as a failure."""
+    """Echoes each request after a short delay, and fails every second one."""
 
     def post(self, request: Request) -> Any:
         self.requests.append(request)
@@ -76,7 +76,7 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Echoing:
 
 @pytest.fixture
 def endpoints(network: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> list[Endpoint]:
-    """Endpoints with and without order; portions are small, so that much can come between two."""
+    """Ordered and unordered endpoints, with small batches so that other work interleaves."""
     network(OUTBOX_DATABASES=list(ALIASES))
     for module, name, value in ((erase_module, "EVENT_BATCH_SIZE", 4), (erase_outbox, "BATCH_SIZE", 3)):
         monkeypatch.setattr(module, name, value)
@@ -96,7 +96,7 @@ def deliver(endpoints: list[Endpoint]) -> None:
 
 
 def everywhere(endpoints: list[Endpoint]) -> None:
-    """Leave payloads in every place there is: answered, dead, copied, waiting, set aside."""
+    """Create payloads in responses, dead deliveries, copies, and pending and quarantined entries."""
     emitted(8), emitted(4, using="second"), emitted(3, identity="bob", text=OTHERS)
     inline.fan_out()
     deliver(endpoints)
@@ -116,7 +116,7 @@ def resend_any(place: int) -> None:
 
 
 def while_open(job: Job, work: Callable[[int], object]) -> Callable[[], int]:
-    """Return a work that goes on, past every refusal, until the job has ended."""
+    """Return a function that repeats the action, ignoring rejections, until the job finishes."""
 
     def run() -> int:
         rounds = 0
@@ -165,7 +165,7 @@ def test_nothing_is_left_anywhere(receiver: Echoing, endpoints: list[Endpoint]):
 
 
 def check_afterwards(receiver: Echoing, endpoints: list[Endpoint]) -> None:
-    """Whatever is begun after the end of the job finds nothing either, and other people's events go on."""
+    """Actions after the job find no payload either, and unrelated events are still delivered."""
     sent = receiver.payloads()
     inline.fan_out()
     for each in endpoints:

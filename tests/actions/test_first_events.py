@@ -1,4 +1,4 @@
-"""A new webhook gets the events that are committed after it, however far the fan-out lags behind."""
+"""A new endpoint receives exactly the events committed after its creation, even if fan-out lags."""
 
 import threading
 
@@ -13,20 +13,20 @@ from webhooks_app.worker import inline
 
 
 def emitted(number: int) -> str:
-    """Commit an event of the tenant acme; nobody fans it out yet."""
+    """Commit an event for the tenant `acme` without fanning it out."""
     with transaction.atomic():
         return emit("order.paid", {"n": number}, tenant="acme").id
 
 
 def received(endpoint: Endpoint) -> list[str]:
-    """Fan out what waits; return the ids of the endpoint's events, oldest first."""
+    """Run fan-out and return the IDs of the endpoint's events, oldest first."""
     inline.fan_out()
     events = Delivery.objects.filter(endpoint=endpoint).values("event_id")
     return list(Event.objects.filter(pk__in=events).order_by("id").values_list("public_id", flat=True))
 
 
 @committed
-def test_what_waits_for_fan_out_is_not_for_a_webhook_that_comes_later():
+def test_new_endpoint_skips_earlier_undispatched_events():
     old, before = make_endpoint(), emitted(1)
     new, after = make_endpoint(), emitted(2)
     assert received(new) == [after]
@@ -34,13 +34,13 @@ def test_what_waits_for_fan_out_is_not_for_a_webhook_that_comes_later():
 
 
 @committed
-def test_whoever_begins_with_the_earliest_gets_what_waits_too():
+def test_earliest_includes_undispatched_events():
     before = emitted(1)
     assert received(make_endpoint(earliest=True)) == [before]
 
 
 @committed
-def test_what_is_emitted_in_the_transaction_that_makes_the_webhook_is_its_own():
+def test_endpoint_receives_events_from_its_creating_transaction():
     with transaction.atomic():
         endpoint = make_endpoint()
         event = emitted(1)
@@ -50,7 +50,7 @@ def test_what_is_emitted_in_the_transaction_that_makes_the_webhook_is_its_own():
 @pytest.mark.pg
 @committed
 def test_a_transaction_that_began_earlier_and_commits_later_is_not_lost():
-    """Also where the event is in a savepoint, which PostgreSQL numbers as a transaction of its own."""
+    """This includes events in a savepoint, to which PostgreSQL assigns a separate transaction ID."""
     emitting, registered, refs = threading.Event(), threading.Event(), list[str]()
 
     def commit_late() -> None:

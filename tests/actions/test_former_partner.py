@@ -1,4 +1,4 @@
-"""What a partner's people set up for a tenant stops with the partnership, whoever ends it and however."""
+"""Endpoints that a partner configured stop receiving events when the tenant leaves that partner."""
 
 from collections.abc import Callable
 from typing import Any
@@ -32,7 +32,7 @@ OLD, NEW = partner("old"), partner("new")
 
 
 class Host:
-    """A host that knows its partners itself, and tells nobody when one changes."""
+    """A TENANCY class whose partners change without notifying the app."""
 
     partner = "old"
 
@@ -50,7 +50,7 @@ class Host:
 def move(
     request: pytest.FixtureRequest, network: Any, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[..., None]:
-    """Give the tenant acme, which is the old partner's, to another one, behind the back of the app."""
+    """Move the tenant `acme` to another partner without notifying the app."""
     for name in ("old", "new"):
         Partner.objects.create(id=name)
     if request.param == "host":
@@ -73,7 +73,7 @@ def theirs(move: Any, url: str) -> Endpoint:
 
 
 def happens() -> None:
-    """Something happens at the tenant, and the path does what there is to do."""
+    """Emit an event for the tenant and run the delivery pipeline."""
     with transaction.atomic():
         emit("order.paid", {"n": 1}, tenant="acme")
     inline.run()
@@ -83,9 +83,7 @@ def state() -> tuple[bool, str | None]:
     return EndpointState.objects.values_list("enabled", "disabled_reason").get()
 
 
-def test_its_webhook_gets_nothing_more_and_is_disabled(
-    theirs: Endpoint, move: Any, receiver: Receiver
-) -> None:
+def test_former_partners_endpoint_is_disabled(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
     heard: list[str] = []
 
     def hear(reason: str, **_: Any) -> None:
@@ -107,7 +105,7 @@ def test_its_webhook_gets_nothing_more_and_is_disabled(
     )
 
 
-def test_what_was_queued_before_is_not_sent(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
+def test_queued_deliveries_are_not_sent(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
     with transaction.atomic():
         emit("order.paid", {"n": 1}, tenant="acme")
     inline.fan_out()
@@ -119,7 +117,7 @@ def test_what_was_queued_before_is_not_sent(theirs: Endpoint, move: Any, receive
     assert (delivery.state, delivery.last_error) == ("dead_lettered", "endpoint_disabled")
 
 
-def test_nor_by_hand(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
+def test_manual_sends_are_blocked(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
     happens()
     move("new")
     assert resend(OPERATOR, Delivery.objects.get()).error == "endpoint_disabled"
@@ -130,7 +128,7 @@ def test_nor_by_hand(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
 
 @pytest.mark.once
 @pytest.mark.parametrize(("actor", "answers"), [(tenant(), None), (OPERATOR, None), (NEW, "new")])
-def test_whoever_enables_it_again_answers_for_it(
+def test_enabling_takes_over_the_endpoint(
     theirs: Endpoint, move: Any, receiver: Receiver, actor: Actor, answers: str | None
 ) -> None:
     move("new")
@@ -141,7 +139,7 @@ def test_whoever_enables_it_again_answers_for_it(
     assert (len(receiver.requests), state()) == (1, (True, None))
 
 
-def test_that_holds_whatever_it_was_disabled_for(theirs: Endpoint, move: Any) -> None:
+def test_takeover_applies_for_any_disabled_reason(theirs: Endpoint, move: Any) -> None:
     disable(tenant(), theirs, reason="failing")
     enable(tenant(), theirs)
     assert Endpoint.objects.get().chosen_by_partner == "old"
@@ -151,7 +149,7 @@ def test_that_holds_whatever_it_was_disabled_for(theirs: Endpoint, move: Any) ->
     assert Endpoint.objects.get().chosen_by_partner is None
 
 
-def test_taking_it_over_takes_the_right_to_read(theirs: Endpoint, move: Any) -> None:
+def test_takeover_requires_read_permission(theirs: Endpoint, move: Any) -> None:
     disable(tenant(), theirs)
     clerk = Actor("staff", "7", "platform", permissions={"webhooks:manage"})
     enable(clerk, theirs)
@@ -171,7 +169,7 @@ def test_taking_it_over_takes_the_right_to_read(theirs: Endpoint, move: Any) -> 
         (tenant(), {"url": "https://a.customer.com/"}, None),
     ],
 )
-def test_a_partner_that_changes_the_place_answers_for_it(
+def test_partner_that_changes_the_destination_becomes_responsible(
     move: Any, url: str, actor: Actor, change: dict[str, Any], answers: str | None
 ) -> None:
     own = register_endpoint(tenant(), url=url, events=["*"]).endpoint
@@ -179,7 +177,7 @@ def test_a_partner_that_changes_the_place_answers_for_it(
     assert update_endpoint(actor, own, change).chosen_by_partner == answers
 
 
-def test_a_partner_that_knows_the_secret_cannot_speak_to_the_receiver_for_ever(move: Any, url: str) -> None:
+def test_partner_that_rotates_the_secret_becomes_responsible(move: Any, url: str) -> None:
     register_endpoint(tenant(), url=url, events=["*"])
     rotate_secret(OLD, Endpoint.objects.get())
     happens()
@@ -189,17 +187,17 @@ def test_a_partner_that_knows_the_secret_cannot_speak_to_the_receiver_for_ever(m
     assert state() == (False, "partner_changed")
 
 
-def test_a_change_by_the_tenant_takes_it_over_from_nobody(theirs: Endpoint) -> None:
-    """The partner may know the secret still, or an account that a header names."""
+def test_tenant_update_keeps_the_responsible_partner(theirs: Endpoint) -> None:
+    """The partner may still know the secret or control an account named in a header."""
     assert update_endpoint(tenant(), theirs, {"headers": []}).chosen_by_partner == "old"
     assert update_endpoint(tenant(), theirs, {"url": "https://a.customer.com/"}).chosen_by_partner == "old"
 
 
 @pytest.mark.parametrize(("before", "after"), [("manual", "partner_changed"), ("url_changed", "url_changed")])
-def test_one_that_was_disabled_before_says_so_too(
+def test_already_disabled_endpoint_gets_the_partner_changed_reason(
     theirs: Endpoint, move: Any, before: str, after: str
 ) -> None:
-    """But for a new URL, which has to prove itself whoever chose it."""
+    """The exception is an unverified URL, which still needs a successful test."""
     disable(tenant(), theirs, reason=before)
     move("new")
     assert disable_left(OPERATOR, ["acme"]) == 1
@@ -216,7 +214,7 @@ def test_one_that_was_disabled_before_says_so_too(
     ids=["url", "headers", "secret"],
 )
 @pytest.mark.parametrize("before", ["old", None])
-def test_a_new_partner_cannot_keep_from_the_tenant_what_waits(
+def test_new_partner_cannot_block_pending_deliveries_by_updating(
     move: Any, url: str, receiver: Receiver, change: Callable[[Endpoint], Any], before: str | None
 ) -> None:
     own = register_endpoint(tenant(), url=url, events=["*"]).endpoint
@@ -235,7 +233,9 @@ def test_a_new_partner_cannot_keep_from_the_tenant_what_waits(
     assert len(receiver.requests) == 3
 
 
-def test_nor_by_enabling_it(theirs: Endpoint, move: Any, receiver: Receiver) -> None:
+def test_new_partner_cannot_block_pending_deliveries_by_enabling(
+    theirs: Endpoint, move: Any, receiver: Receiver
+) -> None:
     make_delivery(theirs, make_event(partner_id="old"))
     disable(tenant(), theirs)
     move("new")
@@ -249,7 +249,7 @@ def test_nor_by_enabling_it(theirs: Endpoint, move: Any, receiver: Receiver) -> 
 
 @pytest.fixture
 def lost(move: Any, url: str, receiver: Receiver) -> Delivery:
-    """A delivery from before the new partner's time, made while that changed the tenant's webhook."""
+    """A delivery from before the new partner took over, created while it was updating the endpoint."""
     own = register_endpoint(tenant(), url=url, events=["*"]).endpoint
     move("new")
     update_endpoint(NEW, own, {"url": f"{url}/of-the-partner"})
@@ -261,7 +261,7 @@ def lost(move: Any, url: str, receiver: Receiver) -> Delivery:
     return delivery
 
 
-def test_a_new_partner_gets_nothing_of_the_time_before_it(lost: Delivery, receiver: Receiver) -> None:
+def test_new_partner_receives_no_earlier_events(lost: Delivery, receiver: Receiver) -> None:
     moved, before = lost.endpoint, lost.event
     assert missed(NEW, moved).rows == []
     assert finished(recover(NEW, moved, since=before.occurred_at)).total == 0
@@ -283,7 +283,7 @@ def test_a_new_partner_gets_nothing_of_the_time_before_it(lost: Delivery, receiv
     ],
     ids=["resend", "replay", "recover"],
 )
-def test_the_tenant_gets_it_once_the_webhook_is_its_own_again(
+def test_tenant_receives_earlier_events_after_taking_over(
     lost: Delivery, move: Any, receiver: Receiver, again: Callable[[Delivery], Any]
 ) -> None:
     move(None)
@@ -296,7 +296,7 @@ def test_the_tenant_gets_it_once_the_webhook_is_its_own_again(
 
 
 @pytest.mark.once
-def test_or_at_another_one_while_it_stays_with_the_partner(
+def test_tenant_can_receive_earlier_events_at_another_endpoint(
     lost: Delivery, url: str, receiver: Receiver
 ) -> None:
     other = register_endpoint(tenant(), url=url, events=["*"]).endpoint
@@ -306,7 +306,7 @@ def test_or_at_another_one_while_it_stays_with_the_partner(
     assert receiver.paths == ["/in"]
 
 
-def test_a_dry_run_says_so(theirs: Endpoint) -> None:
+def test_dry_run_reports_the_mismatch(theirs: Endpoint) -> None:
     reasons = {}
     for partner_id in ("old", "new"):
         [match] = match_event(OPERATOR, EventFacts("order.paid", "acme", partner_id, None, "live"))

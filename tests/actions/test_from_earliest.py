@@ -1,4 +1,4 @@
-"""Registering with the past: what is kept is counted before anybody has to wait for the registration."""
+"""Registering with `earliest` counts the retained events before taking any locks."""
 
 import pytest
 from django.db import connection
@@ -28,7 +28,7 @@ def test_no_lock_is_held_while_the_events_are_counted(scope: dict[str, str]) -> 
 
 
 @pytest.mark.parametrize("scope", SCOPES)
-def test_what_is_counted_is_what_the_endpoint_gets(scope: dict[str, str]) -> None:
+def test_count_matches_the_queued_events(scope: dict[str, str]) -> None:
     wanted = {"type": "order.paid", "partner_id": "umbrella", "identity_id": "a"}
     make_event(**wanted), make_event(**wanted)
     make_event(**{**wanted, "type": "invoice.paid"}), make_event(**{**wanted, "identity_id": "b"})
@@ -42,7 +42,7 @@ def test_what_is_counted_is_what_the_endpoint_gets(scope: dict[str, str]) -> Non
     assert counts(finished(job)) == ("succeeded", 2, 2, 0)
 
 
-def test_too_many_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_events_create_no_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "MAX_TOTAL", 2)
     for _ in range(3):
         make_event()

@@ -1,4 +1,4 @@
-"""Whoever has a copy of the database may guess: no digest in it says which guess is right."""
+"""No digest in the database can confirm a guess of an erased or encrypted value."""
 
 import base64
 import hashlib
@@ -47,7 +47,7 @@ def api() -> Api:
 
 
 def guessed(texts: Texts) -> set[str]:
-    """Return the guesses of which the database holds a digest, in any of the usual forms, cut or whole."""
+    """Return the guesses whose digest is in the database, in any common encoding, even truncated."""
     dump = b"\n".join(tables(without={"auth_permission"}).values())
     return {
         guess for guess in GUESSES if any(form in dump for text in texts(guess) for form in digests(text))
@@ -56,18 +56,18 @@ def guessed(texts: Texts) -> set[str]:
 
 def digests(text: bytes) -> Iterable[bytes]:
     for name in ("sha256", "sha1", "md5", "sha512"):
-        # Half of a digest is enough to tell.
+        # Half of a digest is enough to confirm a guess.
         raw = hashlib.new(name, text).digest()[:15]
         yield from (raw, raw.hex().encode(), base64.b64encode(raw), base64.urlsafe_b64encode(raw))
 
 
 def asked(path: str, body: object) -> bytes:
-    """What 0.1.0 took the digest of, for a request with an Idempotency-Key."""
+    """Return the input that version 0.1.0 hashed for a request with an Idempotency-Key."""
     return json.dumps(["POST", ROOT + path, "", body], sort_keys=True, separators=(",", ":")).encode()
 
 
 @pytest.mark.parametrize("way", ["erase", "prune"])
-def test_what_is_gone_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
+def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
     secret = api.post("/webhooks", {"url": URL, "events": ["*"]}).json()["secret"]
     event = {"type": "order.paid", "data": {"phone": RIGHT}, "identity_id": "ann"}
     api.post("/events", event, **KEY)
@@ -77,7 +77,7 @@ def test_what_is_gone_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
     stamp = headers_of(request)
 
     def texts(guess: str) -> Iterable[bytes]:
-        """The value itself, the data, the body, and what was asked for."""
+        """Return the forms of a guess: the value, the data, the body and the request."""
         data = {"phone": guess}
         yield from (
             guess.encode(),
@@ -88,7 +88,7 @@ def test_what_is_gone_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
         yield asked("/events", {**event, "data": data})
 
     def signed() -> set[str]:
-        """Whoever runs the receiver has its secret, and can sign guesses."""
+        """The receiver's owner knows the secret and can sign guesses."""
         dump = b"\n".join(tables().values())
         when, keys = int(stamp["webhook-timestamp"]), [SigningKey(("v1",), parse_key(secret))]
         bodies = {guess: request.body.replace(RIGHT.encode(), guess.encode()) for guess in GUESSES}
@@ -111,7 +111,7 @@ def test_what_is_gone_cannot_be_guessed(way: str, api: Api, receiver: Receiver):
     assert not any(RIGHT.encode() in rows for rows in tables().values()), "a receiver had sent it back"
 
 
-def test_a_sealed_value_cannot_be_guessed_from_the_request_that_brought_it(api: Api):
+def test_encrypted_value_cannot_be_guessed_from_the_request_fingerprint(api: Api):
     def create(value: str) -> object:
         return {"url": URL, "events": ["*"], "headers": [{"name": "X-Key", "value": value, "secret": True}]}
 

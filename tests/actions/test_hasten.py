@@ -1,4 +1,4 @@
-"""Hasten: a new URL gets what waits, a little at once, much in the background."""
+"""A URL change makes scheduled retries due, using a background job for a large backlog."""
 
 import threading
 from datetime import datetime, timedelta
@@ -27,7 +27,7 @@ LATER = timezone.now() + timedelta(hours=8)
 
 @pytest.fixture(autouse=True)
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let more than two be many, and a batch two."""
+    """Lower the inline limit and the batch size to two."""
     monkeypatch.setattr(hasten_module, "MAX_INLINE_DELIVERIES", 2)
     monkeypatch.setattr(hasten_module, "BATCH_SIZE", 2)
 
@@ -48,7 +48,7 @@ def later() -> list[int]:
     )
 
 
-def test_a_few_come_due_with_the_change() -> None:
+def test_small_backlog_becomes_due_immediately() -> None:
     row = make_endpoint()
     waiting(row, 2)
     move(row)
@@ -56,7 +56,7 @@ def test_a_few_come_due_with_the_change() -> None:
     assert not Job.objects.exists()
 
 
-def test_many_come_due_batch_by_batch() -> None:
+def test_large_backlog_becomes_due_in_batches() -> None:
     row = make_endpoint()
     made = waiting(row, 5)
     other = waiting(make_endpoint(), 1)
@@ -92,7 +92,7 @@ def test_one_job_is_enough_however_often_the_url_changes() -> None:
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_a_change_does_not_wait_for_a_batch_that_waits_for_it() -> None:
+def test_url_change_does_not_deadlock_with_a_running_batch() -> None:
     row = make_endpoint()
     waiting(row, 5)
     move(row)
@@ -117,7 +117,7 @@ def test_a_change_does_not_wait_for_a_batch_that_waits_for_it() -> None:
     assert later() == []
 
 
-def test_what_fails_at_the_new_url_meanwhile_keeps_its_new_time() -> None:
+def test_failure_at_the_new_url_keeps_its_backoff() -> None:
     row = make_endpoint()
     made = waiting(row, 5)
     move(row)
@@ -127,7 +127,7 @@ def test_what_fails_at_the_new_url_meanwhile_keeps_its_new_time() -> None:
     assert later() == [made[0].pk]
 
 
-def test_what_is_being_sent_and_what_has_ended_is_left_alone() -> None:
+def test_in_flight_and_finished_deliveries_are_unchanged() -> None:
     row = make_endpoint()
     made = waiting(row, 4)
     move(row)
@@ -138,7 +138,7 @@ def test_what_is_being_sent_and_what_has_ended_is_left_alone() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_only_the_heads_of_lanes_come_due(count: int) -> None:
+def test_only_the_first_delivery_of_each_ordering_group_becomes_due(count: int) -> None:
     row = make_endpoint(ordering="subject")
     for n in range(2 * count):
         head = {"lane": f"o{n}", "priority": Delivery.Priority.ORDERED, "position": 2 * n}
@@ -154,7 +154,7 @@ def test_only_the_heads_of_lanes_come_due(count: int) -> None:
 
 
 @pytest.mark.parametrize("number", [2, 3])
-def test_at_a_disabled_endpoint_nothing_comes_due_only_to_end(number: int) -> None:
+def test_disabled_endpoint_keeps_its_schedule(number: int) -> None:
     row = make_endpoint()
     made = waiting(row, number)
     disable(OPERATOR, row)
@@ -165,7 +165,7 @@ def test_at_a_disabled_endpoint_nothing_comes_due_only_to_end(number: int) -> No
     assert later() == [each.pk for each in made]
 
 
-def test_a_change_that_enables_too_hastens_and_one_that_disables_does_not() -> None:
+def test_retries_become_due_when_enabling_but_not_when_disabling() -> None:
     row = make_endpoint()
     made = waiting(row, 1)
     moved = move(row, enabled=False)
@@ -174,7 +174,7 @@ def test_a_change_that_enables_too_hastens_and_one_that_disables_does_not() -> N
     assert later() == []
 
 
-def test_disabled_meanwhile_fails_the_job() -> None:
+def test_disabling_the_endpoint_fails_the_job() -> None:
     row = make_endpoint()
     waiting(row, 3)
     disable(OPERATOR, move(row))
@@ -182,7 +182,7 @@ def test_disabled_meanwhile_fails_the_job() -> None:
     assert (job.state, job.error, len(later())) == ("failed", "webhook_disabled", 3)
 
 
-def test_deleted_meanwhile_is_skipped() -> None:
+def test_deleted_endpoint_is_skipped() -> None:
     row = make_endpoint()
     made = waiting(row, 3)
     move(row)
@@ -193,7 +193,7 @@ def test_deleted_meanwhile_is_skipped() -> None:
     assert Delivery.objects.get(pk=made[0].pk).due_at == LATER
 
 
-def test_a_url_that_has_proven_itself_gets_many_in_the_background(
+def test_verifying_a_url_starts_a_job_for_a_large_backlog(
     endpoint: Endpoint, receiver: Receiver, network: Any
 ) -> None:
     network(URL_CHANGE="disable")
@@ -205,7 +205,7 @@ def test_a_url_that_has_proven_itself_gets_many_in_the_background(
     assert later() == []
 
 
-def test_nothing_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_url_change_without_a_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     row = make_endpoint()
     made = make_delivery(row, due_at=timezone.now() - timedelta(hours=1))
     before: datetime | None = made.due_at

@@ -1,4 +1,4 @@
-"""What providers have sent goes after its retention, and with a tenant's data."""
+"""Pruning and erasing inbound events."""
 
 from datetime import timedelta
 
@@ -17,14 +17,14 @@ State = InboundEvent.State
 
 
 def sent(id: str, *, days: int = 0, state: str = State.PROCESSED, tenant: str = "") -> InboundEvent:
-    """Return an event that came so many days ago."""
+    """Create an event that was received this many days ago."""
     at = timezone.now() - timedelta(days=days)
     return InboundEvent.objects.create(
         provider="stripe", event_id=id, tenant_id=tenant, state=state, received_at=at, body=b"{}"
     )
 
 
-def test_events_go_after_the_retention_but_for_those_that_wait():
+def test_old_events_are_pruned_unless_pending():
     sent("old", days=31)
     sent("young", days=29)
     sent("waits", days=31, state=State.PENDING)
@@ -32,14 +32,14 @@ def test_events_go_after_the_retention_but_for_those_that_wait():
     assert set(InboundEvent.objects.values_list("event_id", flat=True)) == {"young", "waits"}
 
 
-def test_they_are_remembered_for_as_long_as_providers_repeat_them(settings):
+def test_events_are_kept_while_providers_can_retry(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "RETENTION_DAYS": 1}
     sent("old", days=9)
     sent("repeated", days=4)
     assert prune().inbound == 1
 
 
-def test_the_erasure_of_a_tenant_takes_them_along(monkeypatch):
+def test_tenant_erasure_includes_inbound_events(monkeypatch):
     monkeypatch.setattr(erase_module, "INBOUND_BATCH_SIZE", 2)
     for number in range(5):
         sent(str(number), tenant="acme")
@@ -52,7 +52,7 @@ def test_the_erasure_of_a_tenant_takes_them_along(monkeypatch):
     assert InboundEvent.objects.get(event_id="waits").state == State.FAILED
 
 
-def test_the_erasure_of_a_person_leaves_them(monkeypatch):
+def test_identity_erasure_keeps_inbound_events(monkeypatch):
     sent("1", tenant="acme")
     finished(erase(OPERATOR, tenant_id="acme", identity_id="ann"))
     assert InboundEvent.objects.get().body is not None

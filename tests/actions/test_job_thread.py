@@ -1,4 +1,4 @@
-"""The thread for jobs: one process works at a time, and another goes on when that one is lost."""
+"""One process at a time runs jobs, and another takes over if it dies."""
 
 import threading
 import time
@@ -23,7 +23,7 @@ def begun_job() -> Job:
 
 
 def are_done(seconds: float = PATIENCE) -> bool:
-    """Return whether all jobs have succeeded, or do within so many seconds."""
+    """Return whether all jobs succeed within the timeout."""
     deadline = time.monotonic() + seconds
     while Job.objects.exclude(state="succeeded").exists():
         if time.monotonic() > deadline:
@@ -34,7 +34,7 @@ def are_done(seconds: float = PATIENCE) -> bool:
 
 @pytest.fixture
 def begin() -> Iterator[Callable[..., JobThread]]:
-    """Begin threads as so many processes have them; they end with the test."""
+    """Start one job thread per simulated process, and stop them after the test."""
     threads: list[JobThread] = []
 
     def one(every: float = 600.0) -> JobThread:
@@ -51,7 +51,7 @@ def begin() -> Iterator[Callable[..., JobThread]]:
 
 
 @committed
-def test_a_message_has_the_jobs_done(begin, monkeypatch):
+def test_wakeup_message_runs_the_jobs(begin, monkeypatch):
     thread = begin()
     monkeypatch.setattr(jobs.thread, "present", thread)
     begun_job()
@@ -67,8 +67,8 @@ def test_a_job_whose_message_was_lost_is_found(begin):
 
 
 @committed
-def test_one_process_works_and_another_goes_on_when_that_one_is_lost(begin):
-    """Jobs are bulk work: they must not take every process."""
+def test_another_process_takes_over_from_a_dead_one(begin):
+    """Jobs have low priority and must not occupy every process."""
     lock = PipelineLock.objects.create(name=jobs.LOCK, value=int((time.time() + 3600) * 1000))
     begin(every=0.05)
     job = begun_job()
@@ -80,13 +80,14 @@ def test_one_process_works_and_another_goes_on_when_that_one_is_lost(begin):
 
 
 @committed
-def test_a_job_that_is_begun_while_the_last_one_ends_is_done_at_once(begin, monkeypatch):
+def test_job_created_as_the_previous_one_finishes_runs_immediately(begin, monkeypatch):
     work = jobs.run_jobs
 
     def all_but_the_last_moment(**options):
         monkeypatch.setattr(jobs, "run_jobs", work)
         work(**options)
-        begun_job()  # its own message finds another process, which sees that this one still works
+        # The new job's message reaches another process, which sees that this one is still running.
+        begun_job()
         begun.set()
         return True
 
@@ -98,7 +99,7 @@ def test_a_job_that_is_begun_while_the_last_one_ends_is_done_at_once(begin, monk
     assert are_done()
 
 
-def test_beat_asks_every_few_seconds():
+def test_beat_triggers_jobs_every_few_seconds():
     entry = beat_schedule()["webhooks-jobs"]
     assert entry["task"] == tasks.run_jobs.name
     assert entry["options"]["queue"] == "webhooks"

@@ -1,4 +1,4 @@
-"""Ranges of keys: every row once, in order, however the table is filled."""
+"""Key range scans return every row once and in order, however sparse the table is."""
 
 from itertools import count
 from types import SimpleNamespace
@@ -37,7 +37,7 @@ def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int
     assert seen == [key for key in sorted(keys) if key <= last]
 
 
-def test_ranges_grow_where_nothing_is_found_and_stop_growing() -> None:
+def test_empty_ranges_grow_up_to_the_limit() -> None:
     asked: list[tuple[int, int]] = []
     scan_key_ranges(reader([], asked), int, after=0, last=10**6, limit=500)
     sizes = [high - low for low, high in asked]
@@ -47,7 +47,7 @@ def test_ranges_grow_where_nothing_is_found_and_stop_growing() -> None:
 
 
 def test_costly_rows_are_read_in_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One statement could else take many times as long as a whole turn may."""
+    """Otherwise one query could take many times the scan's timeout."""
     clock = count()
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", 0.5)
     monkeypatch.setattr(rows, "time", SimpleNamespace(monotonic=lambda: next(clock) / 10))
@@ -56,7 +56,7 @@ def test_costly_rows_are_read_in_small_steps(monkeypatch: pytest.MonkeyPatch) ->
     assert {high - low for low, high in asked} == {rows.INITIAL_RANGE_SIZE}
 
 
-def test_it_gives_up_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scan_stops_at_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "SCAN_TIMEOUT_SECONDS", -1.0)
     asked: list[tuple[int, int]] = []
     found = scan_key_ranges(reader([], asked), int, after=5, last=10**9, limit=500)

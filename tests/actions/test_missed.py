@@ -1,4 +1,4 @@
-"""Missed: what an endpoint lacks, page by page, nothing skipped and nothing twice."""
+"""Listing the events that an endpoint missed, without gaps or duplicates between pages."""
 
 from datetime import timedelta
 from itertools import count, product
@@ -43,7 +43,7 @@ def all_pages(endpoint: Endpoint, **values) -> list[int]:
     raise AssertionError
 
 
-def test_dead_deliveries_and_events_without_any_newest_first():
+def test_lists_dead_and_never_queued_events_newest_first():
     row = disable(OPERATOR, old_endpoint())
     never = make_event(age=3 * HOUR)
     died = make_delivery(row, make_event(age=2 * HOUR), state=EXHAUSTED, last_error="timeout")
@@ -57,14 +57,14 @@ def test_dead_deliveries_and_events_without_any_newest_first():
 
 
 @pytest.mark.parametrize("state", sorted(DEAD))
-def test_every_death_counts_unless_it_was_delivered_before(state):
+def test_every_dead_state_counts_unless_previously_delivered(state):
     row = old_endpoint()
     make_delivery(row, state=state, first_delivered_at=timezone.now())
     died = make_delivery(row, state=state)
     assert [each.pk for each in found(row)] == [died.event_id]
 
 
-def test_what_expired_is_shown_and_what_is_past_the_retention_is_not():
+def test_expired_events_are_listed_until_the_retention_cutoff():
     row = old_endpoint()
     Endpoint.objects.update(created_at=timezone.now() - 90 * DAY)
     expired = make_delivery(row, make_event(expires_at=timezone.now() - HOUR), state=EXPIRED)
@@ -72,7 +72,7 @@ def test_what_expired_is_shown_and_what_is_past_the_retention_is_not():
     assert [each.pk for each in found(row)] == [expired.event_id]
 
 
-def test_what_it_should_not_have_had_is_not_missed():
+def test_unsubscribed_events_are_not_listed():
     row = old_endpoint(events=["order.*"], identity_ids=["a"])
     wanted = make_event(identity_id="a")
     make_event(identity_id="a", tenant_id="other")
@@ -85,7 +85,7 @@ def test_what_it_should_not_have_had_is_not_missed():
     assert [each.pk for each in found(row)] == [wanted.pk]
 
 
-def test_events_from_before_it_was_created_count():
+def test_events_from_before_endpoint_creation_are_listed():
     event = make_event(age=2 * DAY)
     make_event(type="invoice.sent"), make_event(fanned_out_at=None), make_event(age=30.1 * DAY)
     row = make_endpoint(events=["order.*"])
@@ -94,22 +94,22 @@ def test_events_from_before_it_was_created_count():
     assert found(row, since=timezone.now() - DAY) == []
 
 
-def test_news_about_itself_is_not_missed():
+def test_operational_events_about_the_endpoint_are_not_listed():
     row, other = old_endpoint(tenant_id=None), old_endpoint(tenant_id=None)
     news = make_event(type="webhook.disabled", about_endpoint_id=row.pk)
     assert found(row) == []
     assert [each.pk for each in found(other)] == [news.pk]
 
 
-def test_a_partner_misses_its_tenants_events_and_the_platform_everybodys():
+def test_partner_and_platform_endpoints_list_their_whole_scope():
     mine = make_event(partner_id="umbrella", age=2 * HOUR)
     other = make_event(tenant_id="other", age=HOUR)
     assert [each.pk for each in found(old_endpoint(partner_id="umbrella"), partner())] == [mine.pk]
-    # The platform's come in the order of their recording.
+    # For platform endpoints, events are listed in recording order.
     assert [each.pk for each in found(old_endpoint(tenant_id=None))] == [other.pk, mine.pk]
 
 
-def test_the_window_is_of_occurred_at():
+def test_time_range_uses_occurred_at():
     row = old_endpoint()
     _, inside, end = (make_event(age=hours * HOUR) for hours in (30, 20, 10))
     window = {"since": inside.occurred_at, "until": end.occurred_at}
@@ -119,7 +119,7 @@ def test_the_window_is_of_occurred_at():
 
 
 @pytest.mark.parametrize("scope", [{}, {"tenant_id": None}])
-def test_pages_hold_every_row_once_also_of_one_moment(scope, monkeypatch):
+def test_pages_have_no_duplicates_with_equal_timestamps(scope, monkeypatch):
     monkeypatch.setattr(missed_module, "STRETCHES", 2)
     row, now = old_endpoint(**scope), timezone.now()
     events = []
@@ -136,7 +136,7 @@ def test_pages_hold_every_row_once_also_of_one_moment(scope, monkeypatch):
         assert all_pages(row, limit=limit) == expected, (stretch, limit)
 
 
-def test_a_stretch_without_any_gives_an_empty_page_that_goes_on(monkeypatch):
+def test_chunk_without_matches_returns_an_empty_page_with_a_cursor(monkeypatch):
     monkeypatch.setattr(missed_module, "STRETCH", 2)
     monkeypatch.setattr(missed_module, "STRETCHES", 1)
     row = old_endpoint()
@@ -150,7 +150,7 @@ def test_a_stretch_without_any_gives_an_empty_page_that_goes_on(monkeypatch):
 
 
 @pytest.mark.parametrize(("mine", "others"), [("live", "test"), ("test", "live")])
-def test_events_of_the_other_environment_are_not_walked(mine, others, monkeypatch):
+def test_other_environment_is_not_scanned(mine, others, monkeypatch):
     monkeypatch.setattr(missed_module, "STRETCH", 2)
     monkeypatch.setattr(missed_module, "STRETCHES", 1)
     row = old_endpoint(environment=mine)
@@ -161,7 +161,7 @@ def test_events_of_the_other_environment_are_not_walked(mine, others, monkeypatc
     assert ([each.event.pk for each in page.rows], page.cursor) == ([event.pk], None)
 
 
-def test_a_search_of_the_platform_ends_behind_its_window(monkeypatch):
+def test_platform_scan_stops_before_the_time_range(monkeypatch):
     monkeypatch.setattr(missed_module, "STRETCH", 2)
     row = old_endpoint(tenant_id=None)
     for days in (9, 8, 7, 6, 5):
@@ -181,13 +181,13 @@ def test_a_search_of_the_platform_ends_behind_its_window(monkeypatch):
         ({"cursor": "999999999999999999.1"}, "cursor"),
     ],
 )
-def test_refused_requests(values, path):
+def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         missed(OPERATOR, make_endpoint(), **values)
     assert [each for each, _ in caught.value.errors] == [path]
 
 
-def test_who_may():
+def test_permissions():
     row = make_endpoint()
     with pytest.raises(NotFound):
         missed(tenant("other"), row)
@@ -209,7 +209,7 @@ def test_a_new_partner_sees_none_of_its_predecessors_events():
     mine = make_event(partner_id="umbrella")
     assert [each.pk for each in found(row, partner())] == [mine.pk]
     assert len(found(row, tenant())) == 2
-    # Nor by how many a replay or a recovery would send.
+    # The counts of a replay or recovery do not reveal them either.
     since = timezone.now() - DAY
     assert recoverable(partner(), row, since=since) == 1
     assert replay(partner(), row, since=since).queued == 1

@@ -1,4 +1,4 @@
-"""What an endpoint lacks is found along indexes, a bounded part at a time, however many events there are."""
+"""Queries for missed events use indexes and read a bounded number of rows."""
 
 from datetime import timedelta
 
@@ -17,7 +17,7 @@ from webhooks_app.models import Endpoint, Job
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
 
 EVENTS, DAYS, WINDOW = 24_000, 20, 5
-# Nine of ten events are one tenant's, a fiftieth another's; they occurred one after another.
+# One tenant has 90% of the events and another has 2%. The timestamps are sequential.
 ROWS = """
 INSERT INTO webhooks_app_event (public_id, type, tenant_id, environment, occurred_at, recorded_at,
   outbox_alias, outbox_id, fanned_out_at, fan_out_cursor)
@@ -27,7 +27,7 @@ SELECT 'evt_old' || n, 'order.paid',
 FROM (SELECT n, now() - %(span)s + n * (%(span)s / %(events)s) AS moment
   FROM generate_series(1, %(events)s) n) made;
 """
-# A tenth of the deliveries died, and for another tenth of the events there is none.
+# 10% of the deliveries are dead, and another 10% of the events have no delivery.
 DELIVERIES = """
 INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, attempts, step, deferrals,
   lapses, position, last_error, occurred_at, created_at, finished_at, first_delivered_at)
@@ -50,21 +50,22 @@ def endpoint(request: pytest.FixtureRequest) -> Endpoint:
         for each in (row, other):
             cursor.execute(DELIVERIES, {"endpoint": each.pk})
         cursor.execute(f"ANALYZE {EVENT}, {DELIVERY}")
-        # What a server on SSDs is told; with the price of turning discs a table of this size is read whole.
+        # The usual setting for SSD storage. With the default cost, a table of this size is scanned
+        # sequentially.
         cursor.execute("SET LOCAL random_page_cost = 1.1")
     return Endpoint.objects.get(pk=row.pk)
 
 
 def bounded(plans: Plans, most: int) -> None:
-    """Fail unless indexes bound every statement to so many rows of each table."""
+    """Assert that indexes limit every statement to this many rows per table."""
     plans.check()
     assert plans.most_read(EVENT) <= most
     assert plans.most_read(DELIVERY) <= most
 
 
-def test_a_batch_of_recover(endpoint: Endpoint):
+def test_recovery_batch_plan(endpoint: Endpoint):
     job = recover(OPERATOR, endpoint, since=timezone.now() - timedelta(days=DAYS))
-    # Behind the first half: what was done already is not looked at again.
+    # Start halfway through. Rows that were already processed must not be read again.
     Job.objects.filter(pk=job.pk).update(cursor=job.params["last"] - EVENTS // 2)
     job.refresh_from_db()
     with explained(analyze=True) as plans:
@@ -73,8 +74,8 @@ def test_a_batch_of_recover(endpoint: Endpoint):
     bounded(plans, rows.INITIAL_RANGE_SIZE * rows.GROWTH_FACTOR)
 
 
-def test_the_count_of_recover(endpoint: Endpoint):
-    """A tenant's window is a range of its index; the platform has none by time, and reads every event."""
+def test_recovery_count_plan(endpoint: Endpoint):
+    """A tenant's time range uses its index. The platform has no index on time and reads every event."""
     with explained(analyze=True) as plans:
         job = recover(OPERATOR, endpoint, since=timezone.now() - timedelta(hours=WINDOW))
     assert job.total
@@ -82,11 +83,11 @@ def test_the_count_of_recover(endpoint: Endpoint):
         bounded(plans, EVENTS * WINDOW // 24 // DAYS)
 
 
-def test_pages_of_what_is_missed(endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
+def test_missed_events_page_plan(endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(missed, "STRETCH", 500)
     first = missed.missed(OPERATOR, endpoint, limit=20)
     with explained(analyze=True) as plans:
         page = missed.missed(OPERATOR, endpoint, cursor=first.cursor, limit=20)
     assert len(page.rows) == 20
-    # A few more, which the end of a stretch takes.
+    # Finding the end of a chunk reads a few extra rows.
     bounded(plans, 510)

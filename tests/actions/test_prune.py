@@ -1,4 +1,4 @@
-"""Prune: what goes, what must stay, whose retention counts, and that it can stop and go on."""
+"""Pruning rules, per-tenant retention, and resuming after an interruption."""
 
 from datetime import timedelta
 from itertools import count
@@ -38,28 +38,28 @@ DAY = timedelta(days=1)
 
 
 def ended(endpoint, *, event_age: float, end_age: float, **values) -> Delivery:
-    """A delivery that ended so many days ago, of an event so many days old, with two attempts."""
+    """Create a finished delivery with two attempts. The ages of the delivery and event are in days."""
     values = {"state": EXHAUSTED, "finished_at": timezone.now() - end_age * DAY, **values}
     row = make_delivery(endpoint, make_event(age=event_age * DAY, tenant_id=endpoint.tenant_id), **values)
     make_attempt(row, 1), make_attempt(row, 2)
     return row
 
 
-def test_nothing_old_nothing_done():
+def test_recent_rows_are_kept():
     ended(make_endpoint(), event_age=29, end_age=29)
     before = AuditEntry.objects.count()
     assert prune() == PruneResult()
     assert AuditEntry.objects.count() == before
 
 
-def test_an_old_event_goes_with_everything_of_it():
+def test_old_event_is_deleted_with_its_related_rows():
     ended(make_endpoint(), event_age=33, end_age=31)
     assert prune() == PruneResult(events=1, deliveries=1, attempts=2, outbox=1)
     for model in (Event, OutboxEntry, Delivery, Attempt):
         assert not model.objects.exists()
 
 
-def test_it_is_audited_in_numbers():
+def test_counts_are_audited():
     ended(make_endpoint(), event_age=33, end_age=31)
     prune()
     entry = AuditEntry.objects.latest("id")
@@ -71,7 +71,7 @@ def test_it_is_audited_in_numbers():
     assert entry.details["deliveries"] == 1
 
 
-def test_a_delivery_goes_by_its_end_and_the_payload_by_the_age_of_the_event():
+def test_delivery_is_pruned_by_finish_time_and_payload_by_event_age():
     row = ended(make_endpoint(), event_age=33, end_age=1)
     Event.objects.update(body=b"{}")
     assert prune() == PruneResult(outbox=1)
@@ -81,7 +81,7 @@ def test_a_delivery_goes_by_its_end_and_the_payload_by_the_age_of_the_event():
     assert prune() == PruneResult()
 
 
-def test_an_event_without_deliveries_goes_by_its_age():
+def test_event_without_deliveries_is_pruned_by_age():
     make_event(age=31 * DAY)
     kept = make_event(age=29 * DAY)
     assert prune() == PruneResult(events=1, outbox=1)
@@ -103,7 +103,7 @@ def test_an_entry_that_is_not_marked_dispatched_yet_keeps_its_event():
     assert Event.objects.get().outbox_id == event.outbox_id
 
 
-def test_an_open_delivery_past_the_retention_ends_first_and_its_event_later():
+def test_old_pending_delivery_expires_before_its_event_is_pruned():
     row = make_delivery(make_endpoint(), make_event(age=31 * DAY), due_at=timezone.now() + DAY, attempts=3)
     assert prune() == PruneResult(outbox=1)
     row.refresh_from_db()
@@ -112,8 +112,8 @@ def test_an_open_delivery_past_the_retention_ends_first_and_its_event_later():
     assert prune(now=timezone.now() + 31 * DAY) == PruneResult(events=1, deliveries=1, statistics=1)
 
 
-def test_what_is_held_past_the_retention_ends_however_young_its_delivery():
-    """Somebody recovered it before the pause, so it comes behind younger ones."""
+def test_held_delivery_expires_by_event_age():
+    """It was recovered before the pause, so its primary key is higher than those of newer events."""
     row = make_endpoint()
     EndpointState.objects.update(paused_at=timezone.now(), held_from=timezone.now())
     make_delivery(row)
@@ -123,7 +123,7 @@ def test_what_is_held_past_the_retention_ends_however_young_its_delivery():
     assert list(Delivery.objects.exclude(state=PENDING).values_list("pk", "state")) == [(held.pk, EXPIRED)]
 
 
-def test_what_is_being_sent_keeps_its_event_and_body():
+def test_in_flight_delivery_keeps_its_event_and_body():
     row = make_delivery(make_endpoint(), make_event(age=31 * DAY), **leased())
     assert prune(now=timezone.now() + 5 * DAY) == PruneResult()
     row.refresh_from_db()
@@ -131,8 +131,8 @@ def test_what_is_being_sent_keeps_its_event_and_body():
     assert row.lease_token is not None
 
 
-def test_what_somebody_sends_again_keeps_its_body_until_that_is_recorded():
-    """Else the record would leave the digest and the reply of a payload that is gone."""
+def test_resent_delivery_keeps_its_body_until_recorded():
+    """Otherwise recording the attempt would store a digest and response for a deleted payload."""
     ended(make_endpoint(), event_age=31, end_age=0)
     Delivery.objects.update(**leased())
     assert prune() == PruneResult()
@@ -161,7 +161,7 @@ def test_the_retention_is_that_of_the_events_tenant():
     assert not Delivery.objects.filter(pk=gone.pk).exists()
 
 
-def test_test_attempts_go_by_their_age():
+def test_test_attempts_are_pruned_by_age():
     row = make_endpoint()
     old, young = make_attempt(make_delivery(row)), make_attempt(make_delivery(row), 2)
     Attempt.objects.update(delivery=None)
@@ -173,7 +173,7 @@ def test_test_attempts_go_by_their_age():
     assert Attempt.objects.get() == young
 
 
-def test_a_deleted_endpoint_goes_when_nothing_is_left_of_it():
+def test_deleted_endpoint_is_removed_once_unreferenced():
     empty, full, young = make_endpoint(), make_endpoint(), make_endpoint()
     ended(full, event_age=2, end_age=2)
     for row in (empty, full, young):
@@ -185,14 +185,14 @@ def test_a_deleted_endpoint_goes_when_nothing_is_left_of_it():
     assert prune(now=timezone.now() + 40 * DAY).endpoints == 2
 
 
-def test_many_deleted_endpoints_go_in_one_run():
+def test_many_deleted_endpoints_are_removed_in_one_run():
     for _ in range(5):
         delete_endpoint(OPERATOR, make_endpoint())
     Endpoint.objects.update(deleted_at=timezone.now() - 2 * DAY)
     assert prune(batch=2).endpoints == 5
 
 
-def test_what_a_delete_left_open_is_ended():
+def test_pending_deliveries_of_deleted_endpoints_are_finished():
     row = make_endpoint()
     delete_endpoint(OPERATOR, row)
     left = make_delivery(row, due_at=timezone.now() + DAY)
@@ -211,7 +211,7 @@ def test_the_size_of_the_batches_changes_nothing(batch):
     assert prune(batch=batch) == PruneResult(events=5, deliveries=3, attempts=6, outbox=5)
 
 
-def test_it_stops_when_its_time_is_over_and_goes_on_next_time(monkeypatch):
+def test_pruning_stops_at_its_deadline_and_resumes(monkeypatch):
     row = make_endpoint()
     for _ in range(5):
         ended(row, event_age=40, end_age=39)
@@ -228,7 +228,7 @@ def test_it_stops_when_its_time_is_over_and_goes_on_next_time(monkeypatch):
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_it_does_not_wait_for_a_row_somebody_holds():
+def test_locked_rows_are_skipped():
     row = make_endpoint()
     held, free = (ended(row, event_age=40, end_age=39) for _ in range(2))
 
@@ -245,7 +245,7 @@ def test_it_does_not_wait_for_a_row_somebody_holds():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_two_at_once_do_no_harm():
+def test_concurrent_runs_are_safe():
     row = make_endpoint()
     for _ in range(30):
         ended(row, event_age=40, end_age=39)
@@ -255,7 +255,7 @@ def test_two_at_once_do_no_harm():
 
 
 @pytest.mark.django_db(databases=["default", "second"])
-def test_bodies_in_another_database_go_too(network):
+def test_bodies_in_another_database_are_deleted(network):
     network(OUTBOX_DATABASES=["default", "second"])
     event = make_event(age=31 * DAY)
     entry = OutboxEntry.objects.get()
@@ -272,7 +272,7 @@ def test_bodies_in_another_database_go_too(network):
     assert not OutboxEntry.objects.using("second").exists()
 
 
-def test_the_walk_ends_at_rows_that_are_too_young(django_assert_max_num_queries):
+def test_scan_stops_at_recent_rows(django_assert_max_num_queries):
     row = make_endpoint()
     for _ in range(30):
         make_delivery(row, state=DELIVERED)
@@ -281,8 +281,8 @@ def test_the_walk_ends_at_rows_that_are_too_young(django_assert_max_num_queries)
         prune(batch=5)
 
 
-def test_what_is_left_of_an_event_is_not_read_again(monkeypatch: pytest.MonkeyPatch):
-    """Its row stays as long as its deliveries: behind very many, others' payloads never had their turn."""
+def test_events_without_a_payload_are_not_rescanned(monkeypatch: pytest.MonkeyPatch):
+    """Event rows outlive their payloads. Rescanning them could starve the pruning of other payloads."""
     row = make_endpoint()
     for _ in range(5):
         make_delivery(row, make_event(age=31 * DAY), state=DELIVERED, finished_at=timezone.now())
@@ -297,8 +297,8 @@ def test_what_is_left_of_an_event_is_not_read_again(monkeypatch: pytest.MonkeyPa
     assert sum(seen) == 0
 
 
-def test_rows_that_stay_keep_no_others_beyond_their_retention(monkeypatch: pytest.MonkeyPatch):
-    """The walk over deliveries began anew with each run, and no later step ever had time."""
+def test_retained_rows_do_not_starve_other_pruning(monkeypatch: pytest.MonkeyPatch):
+    """If the delivery scan restarted on every run, later steps would never get any time."""
     Tenant.objects.create(id="long", retention_days=365)
     patient = make_endpoint(tenant_id="long")
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Prune: idempotency keys go when they have expired, in batches."""
+"""Pruning deletes expired idempotency keys in batches."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -25,7 +25,7 @@ def sweep(*, batch: int = 3, deadline: float | None = None) -> PruneRun:
 
 
 @pytest.mark.parametrize("count", [0, 2, 3, 7])
-def test_expired_keys_go_and_others_stay(count: int) -> None:
+def test_only_expired_keys_are_deleted(count: int) -> None:
     keys(count, NOW)
     keys(2, NOW + timedelta(microseconds=1))
     run = sweep()
@@ -34,7 +34,7 @@ def test_expired_keys_go_and_others_stay(count: int) -> None:
     assert not run.timed_out
 
 
-def test_it_stops_when_the_time_is_over() -> None:
+def test_pruning_stops_at_its_deadline() -> None:
     keys(7, NOW)
     run = sweep(deadline=0)
     prune_idempotency(run)

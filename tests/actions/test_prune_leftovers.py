@@ -1,4 +1,4 @@
-"""Prune: jobs that ended long ago, idle rate buckets, expired idempotency keys, notes of health."""
+"""Pruning old jobs, idle token buckets, expired idempotency keys and audit entries."""
 
 from datetime import timedelta
 
@@ -25,7 +25,7 @@ def job(**values) -> Job:
     return row
 
 
-def test_jobs_go_when_they_ended_long_ago():
+def test_old_finished_jobs_are_deleted():
     job(state="succeeded", finished_at=timezone.now() - 30.1 * DAY)
     kept = [
         job(state="failed", finished_at=timezone.now() - 29.9 * DAY),
@@ -35,7 +35,7 @@ def test_jobs_go_when_they_ended_long_ago():
     assert set(Job.objects.values_list("pk", flat=True)) == {row.pk for row in kept}
 
 
-def test_buckets_go_when_nobody_uses_them():
+def test_idle_buckets_are_deleted():
     ages = {
         "tenant:a": 1.1,
         "host:b": 30,
@@ -50,7 +50,7 @@ def test_buckets_go_when_nobody_uses_them():
     assert left == {"tenant:c", "storage:tenant:a"}, "a storage quota fills over a retention"
 
 
-def test_they_go_in_batches():
+def test_rows_are_deleted_in_batches():
     for place in range(5):
         RateBucket.objects.create(key=f"host:{place}", tokens=1, updated_at=timezone.now() - 2 * DAY)
         job(state="succeeded", finished_at=timezone.now() - 40 * DAY)
@@ -59,7 +59,7 @@ def test_they_go_in_batches():
     assert {counts.get("jobs", 0) for counts in told} >= {2, 4, 5}
 
 
-def test_expired_idempotency_keys_go_too():
+def test_expired_idempotency_keys_are_deleted():
     now = timezone.now()
     common = {"caller": "c", "method": "POST", "path": "/", "fingerprint": "f", "started_at": now}
     for key, expiry in (("old", now - DAY), ("new", now + DAY)):
@@ -68,7 +68,7 @@ def test_expired_idempotency_keys_go_too():
     assert IdempotencyRecord.objects.get().key == "new"
 
 
-def test_the_audit_keeps_what_people_did_longer_than_what_the_sender_noted_of_health(settings):
+def test_user_audit_entries_outlive_health_entries(settings):
     def entry(action: str, days: float, kind: str = "system") -> str:
         who = {"actor_kind": kind, "actor_id": "a", "target_type": "webhook", "target_id": "w"}
         made = timezone.now() - days * DAY
@@ -92,7 +92,7 @@ def test_the_audit_keeps_what_people_did_longer_than_what_the_sender_noted_of_he
     assert prune() == PruneResult()
 
 
-def test_what_was_set_aside_goes_with_its_retention():
+def test_quarantined_entries_are_deleted_after_retention():
     for days in (29, 31, 32):
         event = make_event(age=days * DAY)
         OutboxEntry.objects.filter(pk=event.outbox_id).update(dispatched_at=None, set_aside_at=timezone.now())
@@ -125,7 +125,7 @@ def test_a_delivery_that_is_being_resent_stays():
 
 @pytest.mark.pg
 @pytest.mark.usefixtures("tables_as_new")
-def test_notes_of_health_are_found_among_all_that_people_did():
+def test_health_entries_are_found_among_many_user_entries():
     made = timezone.now() - 90 * DAY
     who = {"actor_kind": "staff", "target_type": "webhook", "action": "webhook.updated", "created_at": made}
     AuditEntry.objects.bulk_create(AuditEntry(public_id=f"aud_{place}", **who) for place in range(5_000))

@@ -1,4 +1,4 @@
-"""Recover: what an endpoint lacks becomes due again, and nothing else."""
+"""Recovery queues exactly the events that an endpoint missed."""
 
 from datetime import timedelta
 
@@ -43,7 +43,7 @@ def lately(endpoint: Endpoint, actor=OPERATOR, **values):
 
 @pytest.mark.once
 @pytest.mark.parametrize("state", [EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDED, EXPIRED])
-def test_a_dead_delivery_begins_anew(state):
+def test_dead_delivery_is_restarted(state):
     row = old_endpoint()
     old = make_delivery(row, state=state, attempts=13, step=12, deferrals=2, last_error="timeout")
     job = finished(lately(row, tenant()))
@@ -54,7 +54,7 @@ def test_a_dead_delivery_begins_anew(state):
     assert old.started_at == old.due_at <= timezone.now()
 
 
-def test_what_was_delivered_cancelled_or_is_open_is_left_alone():
+def test_delivered_cancelled_and_pending_deliveries_are_unchanged():
     row = old_endpoint()
     make_delivery(row, state=DELIVERED)
     make_delivery(row, state=CANCELLED)
@@ -67,8 +67,8 @@ def test_what_was_delivered_cancelled_or_is_open_is_left_alone():
     assert list(Delivery.objects.order_by("pk").values()) == before
 
 
-def test_what_waits_for_a_far_off_retry_leaves_too():
-    """Whoever has mended his receiver does not want to wait for tomorrow's attempt."""
+def test_distant_retry_becomes_due():
+    """After fixing a receiver, its owner should not have to wait for the next scheduled retry."""
     row = old_endpoint()
     waits = make_delivery(row, attempts=9, step=8, last_error="timeout", due_at=timezone.now() + DAY)
     assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
@@ -95,7 +95,7 @@ def test_events_from_while_it_was_disabled_get_their_first_delivery():
     assert (made.occurred_at, made.expires_at) == (missed.occurred_at, missed.expires_at)
 
 
-def test_dead_and_missed_ones_come_in_the_order_of_the_events():
+def test_deliveries_are_queued_in_event_order():
     row = old_endpoint()
     Endpoint.objects.filter(pk=row.pk).update(ordering="fifo")
     events = [make_event() for _ in range(4)]
@@ -108,7 +108,7 @@ def test_dead_and_missed_ones_come_in_the_order_of_the_events():
     assert set(Delivery.objects.values_list("lane", "priority")) == {("", Delivery.Priority.ORDERED)}
 
 
-def test_since_decides_also_about_events_from_before_the_endpoint():
+def test_since_also_selects_events_from_before_endpoint_creation():
     make_event(), make_event(age=29 * DAY)
     row, other = make_endpoint(), make_endpoint()
     assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
@@ -116,7 +116,7 @@ def test_since_decides_also_about_events_from_before_the_endpoint():
     assert counts(finished(replay_from_earliest(OPERATOR, other))) == ("succeeded", 2, 2, 0)
 
 
-def test_the_window_is_of_occurred_at():
+def test_time_range_uses_occurred_at():
     row = old_endpoint()
     old, inside, end = (make_event(age=hours * timedelta(hours=1)) for hours in (30, 20, 10))
     make_delivery(row, old, state=EXHAUSTED)
@@ -126,7 +126,7 @@ def test_the_window_is_of_occurred_at():
 
 
 @pytest.mark.parametrize("values", [{"age": 30.1 * DAY}, {"expires_at": timezone.now() - DAY}])
-def test_what_is_too_old_never_leaves_again(values):
+def test_events_that_are_too_old_are_not_sent(values):
     row = old_endpoint()
     Endpoint.objects.update(created_at=timezone.now() - 90 * DAY)
     make_delivery(row, make_event(**values), state=EXHAUSTED)
@@ -143,7 +143,7 @@ def test_a_tenants_shorter_retention_counts_for_the_platform_too():
     assert counts(finished(lately(row))) == ("succeeded", 2, 1, 1)
 
 
-def test_scope_and_filters_hold():
+def test_scope_and_filters_apply():
     make_event(tenant_id="other")
     make_event(type="invoice.paid")
     make_event(environment="test")
@@ -155,7 +155,7 @@ def test_scope_and_filters_hold():
     assert Delivery.objects.get(state=PENDING).event_id == wanted.pk
 
 
-def test_copies_come_back_only_where_they_died():
+def test_copies_are_recovered_only_at_their_own_endpoint():
     row, other = old_endpoint(), old_endpoint()
     original = make_event()
     for each in (row, other):
@@ -166,7 +166,7 @@ def test_copies_come_back_only_where_they_died():
     assert counts(finished(lately(row))) == ("succeeded", 1, 1, 0)
 
 
-def test_an_event_whose_body_was_erased_stays_away():
+def test_erased_events_are_skipped():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     OutboxEntry.objects.all().delete()
@@ -174,7 +174,7 @@ def test_an_event_whose_body_was_erased_stays_away():
     assert counts(finished(lately(row))) == ("succeeded", 0, 0, 0)
 
 
-def test_a_disabled_endpoint_refuses_and_a_paused_one_holds():
+def test_disabled_endpoint_is_rejected_and_paused_endpoint_holds_deliveries():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     pause(OPERATOR, row)
@@ -207,7 +207,7 @@ def test_an_endpoint_that_is_deleted_meanwhile_is_skipped():
     assert counts(finished(another)) == ("succeeded", 1, 0, 1)
 
 
-def test_the_second_press_does_not_double():
+def test_repeating_a_recovery_creates_no_duplicates():
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     make_event()
@@ -226,13 +226,13 @@ def test_the_second_press_does_not_double():
         ({"since": timezone.now(), "until": timezone.now() - DAY}, "until"),
     ],
 )
-def test_refused_requests(values, path):
+def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         recover(OPERATOR, make_endpoint(), **values)
     assert [each for each, _ in caught.value.errors] == [path]
 
 
-def test_more_than_a_million_is_refused(monkeypatch):
+def test_selection_over_the_job_limit_is_rejected(monkeypatch):
     monkeypatch.setattr(jobs, "MAX_TOTAL", 2)
     row = old_endpoint()
     for _ in range(3):
@@ -244,7 +244,7 @@ def test_more_than_a_million_is_refused(monkeypatch):
     assert [path for path, _ in caught.value.errors] == ["from"]
 
 
-def test_who_may():
+def test_permissions():
     row = make_endpoint()
     with pytest.raises(NotFound):
         lately(row, tenant("other"))
@@ -254,7 +254,7 @@ def test_who_may():
         lately(row, tenant(permissions=frozenset({"webhooks:read"})))
 
 
-def test_it_is_audited_and_names_its_owner():
+def test_job_is_audited_and_has_an_owner():
     row = old_endpoint()
     make_event()
     job = lately(row, tenant(request_id="req_1"))
@@ -265,7 +265,7 @@ def test_it_is_audited_and_names_its_owner():
     assert (job.actor_id, job.request_id) == ("key_1", "req_1")
 
 
-def test_the_path_is_woken(wakes):
+def test_workers_are_woken(wakes):
     row = old_endpoint()
     make_delivery(row, state=EXHAUSTED)
     finished(lately(row))

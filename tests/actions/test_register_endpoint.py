@@ -1,4 +1,4 @@
-"""Registering: what is stored, what is refused, whose it is, and the limit."""
+"""Creating endpoints: stored values, validation, ownership and the endpoint limit."""
 
 import pytest
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db
 GIVEN = "whsec_" + "QUJD" * 8
 
 
-def test_the_new_endpoint_is_enabled_and_its_secret_sealed():
+def test_new_endpoint_is_enabled_with_an_encrypted_secret():
     made = register_endpoint(tenant(), url=URL, events=["order.*"], description="books")
     row = Endpoint.objects.get(public_id=made.endpoint.public_id)
     assert (row.tenant_id, row.partner_id, row.url, row.events) == ("acme", None, URL, ["order.*"])
@@ -33,12 +33,12 @@ def test_the_new_endpoint_is_enabled_and_its_secret_sealed():
     assert len(parse_key(made.secret).raw) == 32
 
 
-def test_a_secret_that_is_brought_along_is_stored_in_its_one_spelling():
+def test_imported_secret_is_normalized():
     made = register_endpoint(tenant(), url=URL, events=[], secret=f"  {GIVEN}\n")
     assert made.secret == GIVEN
 
 
-def test_secret_headers_are_sealed_and_others_are_not():
+def test_only_secret_headers_are_encrypted():
     headers = [{"name": "X-Key", "value": "s3cr3t", "secret": True}, {"name": "X-Team", "value": "blue"}]
     row = register_endpoint(tenant(), url=URL, events=["*"], headers=headers).endpoint
     row.refresh_from_db()
@@ -47,7 +47,7 @@ def test_secret_headers_are_sealed_and_others_are_not():
     assert open_header(row.public_id, "x-key", sealed) == "s3cr3t"
 
 
-def test_every_fault_is_named_at_once():
+def test_all_errors_are_reported_together():
     with pytest.raises(InvalidRequest) as caught:
         register_endpoint(
             tenant(),
@@ -102,13 +102,13 @@ def test_every_fault_is_named_at_once():
         ({"tenant_id": "acme", "partner_id": "umbrella"}, "partner_id"),
     ],
 )
-def test_a_refused_value_is_named(values, path):
+def test_error_names_the_invalid_field(values, path):
     with pytest.raises(InvalidRequest) as caught:
         register_endpoint(OPERATOR, **{"url": URL, "events": ["*"], **values})
     assert [each for each, _ in caught.value.errors] == [path]
 
 
-def test_the_refusal_of_an_address_names_the_setting_to_the_operator_alone():
+def test_blocked_address_error_names_the_setting_only_for_operators():
     said = []
     for actor in (OPERATOR, tenant()):
         with pytest.raises(InvalidRequest) as caught:
@@ -119,12 +119,12 @@ def test_the_refusal_of_an_address_names_the_setting_to_the_operator_alone():
     assert not any("10.0.0.1" in each for each in said)
 
 
-def test_an_empty_list_and_no_list_of_identities_are_stored_as_given():
+def test_empty_and_null_identity_filters_are_distinct():
     assert make_endpoint(identity_ids=[]).identity_ids == []
     assert make_endpoint(identity_ids=None).identity_ids is None
 
 
-def test_without_the_permission_nothing_happens():
+def test_permission_is_required():
     with pytest.raises(PermissionDenied):
         register_endpoint(tenant(permissions=frozenset({WEBHOOKS_READ})), url=URL, events=["*"])
 
@@ -142,7 +142,7 @@ def test_without_the_permission_nothing_happens():
         (OPERATOR, {"partner_id": "anybody"}, (None, "anybody")),
     ],
 )
-def test_whose_the_endpoint_becomes(actor, values, owner):
+def test_endpoint_owner(actor, values, owner):
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
     made = register_endpoint(actor, url=URL, events=["*"], **values).endpoint
     assert (made.tenant_id, made.partner_id) == owner
@@ -158,7 +158,7 @@ def test_whose_the_endpoint_becomes(actor, values, owner):
         (partner(), {"partner_id": "other"}, "partner_not_found"),
     ],
 )
-def test_somebody_elses_tenants_and_partners_do_not_exist(actor, values, code):
+def test_out_of_scope_tenants_and_partners_are_not_found(actor, values, code):
     Tenant.objects.create(id="theirs", partner=Partner.objects.create(id="other"))
     with pytest.raises(NotFound) as caught:
         register_endpoint(actor, url=URL, events=["*"], **values)
@@ -179,7 +179,7 @@ def test_a_scope_without_an_id_cannot_be_an_actor():
         Actor("key", "key_1", scope="platform", scope_id="acme")
 
 
-def test_the_limit_counts_living_endpoints_of_one_owner(network):
+def test_limit_counts_undeleted_endpoints_per_owner(network):
     network(MAX_ENDPOINTS=2)
     first, _, _ = make_endpoint(), make_endpoint(), make_endpoint(environment="test")
     with pytest.raises(LimitReached) as caught:
@@ -194,7 +194,7 @@ def test_the_limit_counts_living_endpoints_of_one_owner(network):
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_two_at_once_cannot_both_take_the_last_place(network):
+def test_concurrent_requests_cannot_exceed_the_limit(network):
     network(MAX_ENDPOINTS=3)
     make_endpoint()
     results = together(*[make_endpoint] * 6)
@@ -205,13 +205,12 @@ def test_two_at_once_cannot_both_take_the_last_place(network):
 @pytest.mark.parametrize(
     ("key", "is_told"), [(b"acme-webhook-secret-2026", True), (bytes(range(120, 152)), False)]
 )
-def test_a_secret_that_can_be_guessed_is_told(key, is_told):
+def test_guessable_secret_causes_a_warning(key, is_told):
     made = register_endpoint(tenant(), url=URL, events=["*"], secret=Secret(key).text)
     assert any("guessed" in text for text in made.warnings) == is_told
 
 
-def test_the_same_url_twice_is_allowed_and_told():
-    """B037"""
+def test_duplicate_url_is_allowed_and_reported():
     first = register_endpoint(tenant(), url=URL, events=["*"])
     again = register_endpoint(tenant(), url="https://HOOKS.customer.com:443/in", events=["*"])
     other = register_endpoint(tenant(), url="https://hooks.customer.com/other", events=["*"])

@@ -1,4 +1,4 @@
-"""Release of outbox entries that were set aside."""
+"""Releasing quarantined outbox entries."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.django_db(databases=["default", "second"])
 
 
 def aside(using: str = "default", **values: Any) -> OutboxEntry:
-    """An entry that was set aside, in one of the databases."""
+    """A quarantined entry in one of the databases."""
     with transaction.atomic(using=using):
         ref = emit("order.paid", {}, tenant="acme", using=using)
     rows = OutboxEntry.objects.using(using).filter(event_id=ref.id)
@@ -27,7 +27,7 @@ def aside(using: str = "default", **values: Any) -> OutboxEntry:
 
 
 @pytest.mark.parametrize("alias", ["default", "second"])
-def test_it_is_fanned_out_then(
+def test_released_entry_is_fanned_out(
     network: Any, alias: str, wakes: list[str], django_capture_on_commit_callbacks: Any
 ):
     network(OUTBOX_DATABASES=["default", "second"])
@@ -46,7 +46,7 @@ def test_it_is_fanned_out_then(
     assert entry.dispatched_at is not None
 
 
-def test_others_are_left_alone():
+def test_other_entries_are_unchanged():
     waiting = aside(set_aside_at=None, failures=2)
     gone = aside(dispatched_at=timezone.now())
     assert release_entries(OPERATOR, outbox_alias="default", ids=[waiting.pk, gone.pk, 10**9]) == 0
@@ -55,7 +55,7 @@ def test_others_are_left_alone():
     assert not AuditEntry.objects.filter(action="outbox.released").exists()
 
 
-def test_it_is_audited():
+def test_action_is_audited():
     entry = aside()
     release_entries(OPERATOR, outbox_alias="default", ids=[entry.pk])
     audited = AuditEntry.objects.get(action="outbox.released")
@@ -63,7 +63,7 @@ def test_it_is_audited():
     assert (audited.target_type, audited.actor_kind) == ("installation", "command")
 
 
-def test_keys_release_nothing():
+def test_api_keys_cannot_release_entries():
     entry = aside()
     with pytest.raises(PermissionDenied):
         release_entries(tenant(), outbox_alias="default", ids=[entry.pk])

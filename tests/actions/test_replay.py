@@ -1,4 +1,4 @@
-"""Replay: which events are meant, and what becomes of their deliveries."""
+"""Which events a replay selects, and how it changes their deliveries."""
 
 from datetime import timedelta
 
@@ -39,7 +39,7 @@ def lately(endpoint: Endpoint, **values) -> int:
     return replay(OPERATOR, endpoint, **{"since": timezone.now() - 2 * DAY, **values}).queued
 
 
-def test_whoever_asks_for_ids_is_told_what_is_left_out_and_why():
+def test_skipped_ids_are_reported_with_reasons():
     row = make_endpoint(events=["order.*"])
     mine, copy = make_event(), make_event(replay_of=1)
     reasons = {
@@ -57,7 +57,7 @@ def test_whoever_asks_for_ids_is_told_what_is_left_out_and_why():
 
 
 @pytest.mark.parametrize("state", sorted(ENDED))
-def test_an_ended_delivery_begins_anew(state):
+def test_finished_delivery_is_restarted(state):
     row = make_endpoint()
     old = make_delivery(row, state=state, attempts=13, step=12, deferrals=2, lapses=1, last_error="timeout")
     assert by_id(row, old.event, actor=tenant()) == 1
@@ -70,7 +70,7 @@ def test_an_ended_delivery_begins_anew(state):
     assert new.first_delivered_at == old.first_delivered_at
 
 
-def test_positions_in_a_lane_are_new_and_in_the_order_of_the_events():
+def test_ordered_deliveries_get_new_positions_in_event_order():
     row = make_endpoint(ordering="fifo", max_in_flight=1)
     events = [make_event() for _ in range(4)]
     for event in reversed(events[1:]):
@@ -82,8 +82,8 @@ def test_positions_in_a_lane_are_new_and_in_the_order_of_the_events():
     assert PipelineLock.objects.get(name="position").value == 11
 
 
-def test_positions_are_drawn_last():
-    """The counter stays locked to the commit, and each fan-out with an ordered endpoint waits for it."""
+def test_positions_are_reserved_last():
+    """The counter stays locked until commit, which blocks every fan-out to an ordered endpoint."""
     row = make_endpoint(ordering="fifo", max_in_flight=1)
     old = make_delivery(row, state=EXHAUSTED, lane="", priority=Delivery.Priority.ORDERED)
     PipelineLock.objects.create(name="position")
@@ -95,8 +95,8 @@ def test_positions_are_drawn_last():
     assert "webhooks_app_delivery" in written[-1]
 
 
-def test_outside_of_lanes_nothing_draws_a_position():
-    """The counter stays locked to the commit: a recovery that draws from it holds up every fan-out."""
+def test_unordered_deliveries_reserve_no_positions():
+    """The counter stays locked until commit, so using it unnecessarily would delay fan-out."""
     row = make_endpoint()
     old = make_delivery(row, state=EXHAUSTED)
     PipelineLock.objects.create(name="position", value=7)
@@ -104,7 +104,7 @@ def test_outside_of_lanes_nothing_draws_a_position():
     assert PipelineLock.objects.get(name="position").value == 7
 
 
-def test_an_event_that_was_never_there_gets_its_first_delivery():
+def test_never_queued_event_gets_a_delivery():
     event = make_event(expires_at=timezone.now() + DAY)
     row = make_endpoint()
     assert by_id(row, event) == 1
@@ -114,7 +114,7 @@ def test_an_event_that_was_never_there_gets_its_first_delivery():
     assert new.priority == Delivery.Priority.RETRY
 
 
-def test_an_open_delivery_is_hastened_and_begins_its_schedule_anew():
+def test_pending_delivery_restarts_its_schedule():
     row = make_endpoint()
     waiting = make_delivery(row, due_at=timezone.now() + DAY, step=5, attempts=5, position=3)
     assert by_id(row, waiting.event) == 1
@@ -124,7 +124,7 @@ def test_an_open_delivery_is_hastened_and_begins_its_schedule_anew():
     assert waiting.started_at > waiting.created_at
 
 
-def test_what_is_being_sent_is_left_alone():
+def test_in_flight_delivery_is_unchanged():
     row = make_endpoint()
     sending = make_delivery(row, **leased())
     dead = make_delivery(row, state=EXHAUSTED)
@@ -133,13 +133,13 @@ def test_what_is_being_sent_is_left_alone():
     assert Delivery.objects.get(pk=sending.pk).due_at == sending.due_at
 
 
-def test_a_lapsed_lease_is_nobody_sending():
+def test_expired_lease_is_not_in_flight():
     row = make_endpoint()
     lapsed = make_delivery(row, **leased(timezone.now() - DAY))
     assert by_id(row, lapsed.event) == 1
 
 
-def test_the_window_is_of_occurred_at_and_leaves_its_end_out():
+def test_time_range_uses_occurred_at_and_excludes_its_end():
     row, now = make_endpoint(), timezone.now()
     old, edge, inside, end = (make_event(age=hours * timedelta(hours=1)) for hours in (30, 20, 10, 5))
     assert replay(OPERATOR, row, since=edge.occurred_at, until=end.occurred_at).queued == 2
@@ -164,7 +164,7 @@ def deliveries_of_all_kinds(row: Endpoint) -> dict[str, Delivery]:
     ("status", "names"),
     [("dead", {"dead"}), ("failed", {"failed"}), ("succeeded", {"succeeded", "replayed and dead"})],
 )
-def test_a_status_selects_by_what_became_of_the_deliveries(status, names):
+def test_status_filters_by_delivery_outcome(status, names):
     row = make_endpoint()
     kinds = deliveries_of_all_kinds(row)
     make_event()
@@ -175,14 +175,14 @@ def test_a_status_selects_by_what_became_of_the_deliveries(status, names):
     assert changed == {kinds[name].pk for name in names}
 
 
-def test_without_a_status_everything_in_the_window_is_meant():
+def test_default_status_selects_the_whole_range():
     row = make_endpoint()
     deliveries_of_all_kinds(row)
     make_event()
     assert lately(row) == 6
 
 
-def test_other_owners_events_are_left_out_in_silence():
+def test_other_owners_events_are_silently_skipped():
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
     mine, theirs = make_event(), make_event(tenant_id="other")
     ours = make_event(tenant_id="ours", partner_id="umbrella")
@@ -195,7 +195,7 @@ def test_other_owners_events_are_left_out_in_silence():
     assert lately(make_endpoint()) == 1
 
 
-def test_the_filters_of_the_endpoint_hold():
+def test_endpoint_filters_apply():
     paid = make_event(identity_id="a")
     make_event(type="orders.paid")
     make_event(type="invoice.paid")
@@ -209,7 +209,7 @@ def test_the_filters_of_the_endpoint_hold():
     assert by_id(make_endpoint(), test) == 0
 
 
-def test_tests_pings_and_news_about_itself_are_never_replayed():
+def test_tests_pings_and_events_about_the_endpoint_are_not_replayed():
     row, other = make_endpoint(partner_id="umbrella"), make_endpoint(partner_id="umbrella")
     common = {"tenant_id": None, "partner_id": "umbrella"}
     test = make_event(type="webhook.test", **common)
@@ -220,7 +220,7 @@ def test_tests_pings_and_news_about_itself_are_never_replayed():
 
 
 @pytest.mark.parametrize(("days", "queued"), [(29.9, 1), (30.1, 0)])
-def test_the_retention_counts_from_occurred_at_and_not_from_the_death(days, queued):
+def test_retention_is_measured_from_occurred_at(days, queued):
     row = make_endpoint()
     delivery = make_delivery(row, make_event(age=days * DAY), state=EXHAUSTED)
     assert by_id(row, delivery.event) == queued
@@ -245,7 +245,7 @@ def test_an_expired_event_is_not_queued():
     assert by_id(make_endpoint(), make_event(expires_at=timezone.now() - DAY)) == 0
 
 
-def test_ids_that_nobody_knows_are_left_out_in_silence():
+def test_unknown_ids_are_silently_skipped():
     row, event = make_endpoint(), make_event()
     ids = ["evt_unknown", "a\x00b", "\ud800", "", "x" * 400]
     assert replay(OPERATOR, row, event_ids=[*ids, event.public_id]).queued == 1
@@ -270,7 +270,7 @@ def test_ids_that_nobody_knows_are_left_out_in_silence():
         ({"since": timezone.now(), "status": "lost"}, "status"),
     ],
 )
-def test_refused_requests(values, path):
+def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         replay(OPERATOR, make_endpoint(), **values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -287,7 +287,7 @@ def test_too_many_events_ask_for_a_narrower_window(monkeypatch):
         lately(row)
 
 
-def test_a_disabled_endpoint_refuses_and_a_paused_one_holds():
+def test_disabled_endpoint_is_rejected_and_paused_endpoint_holds_deliveries():
     row, event = make_endpoint(), make_event()
     pause(OPERATOR, row)
     assert by_id(row, event) == 1
@@ -297,14 +297,14 @@ def test_a_disabled_endpoint_refuses_and_a_paused_one_holds():
     assert caught.value.code == "webhook_disabled"
 
 
-def test_the_path_is_woken_after_the_commit(wakes, django_capture_on_commit_callbacks):
+def test_workers_are_woken_after_commit(wakes, django_capture_on_commit_callbacks):
     row, event = make_endpoint(), make_event()
     with django_capture_on_commit_callbacks(execute=True):
         by_id(row, event)
     assert (set(wakes), ringing()) == ({FAN_OUT}, [row.pk])
 
 
-def test_it_is_audited():
+def test_action_is_audited():
     row, event = make_endpoint(), make_event()
     by_id(row, event)
     assert AuditEntry.objects.latest("id").details == {"queued": 1, "asked": 1}
@@ -313,7 +313,7 @@ def test_it_is_audited():
     assert (details["queued"], details["status"], set(details)) == (0, "dead", {"queued", "status", "since"})
 
 
-def test_foreign_and_deleted_endpoints_do_not_exist():
+def test_out_of_scope_and_deleted_endpoints_are_not_found():
     row, event = make_endpoint(), make_event()
     with pytest.raises(NotFound):
         by_id(row, event, actor=tenant("other"))
@@ -322,14 +322,14 @@ def test_foreign_and_deleted_endpoints_do_not_exist():
         by_id(row, event)
 
 
-def test_without_the_permission_nothing_happens():
+def test_permission_is_required():
     with pytest.raises(PermissionDenied):
         by_id(make_endpoint(), make_event(), actor=tenant(permissions=frozenset({"webhooks:read"})))
 
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_replays_at_once_queue_each_event_once():
+def test_concurrent_replays_queue_each_event_once():
     row = make_endpoint(ordering="fifo", max_in_flight=1)
     events = [make_event() for _ in range(20)]
     for event in events[:10]:

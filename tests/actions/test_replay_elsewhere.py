@@ -1,4 +1,4 @@
-"""Replay to another endpoint, at an open breaker, into lanes, and of what somebody is sending."""
+"""Replays with another target, an open circuit breaker, ordering groups or in-flight deliveries."""
 
 from datetime import timedelta
 
@@ -42,14 +42,14 @@ def test_another_endpoint_gets_the_events():
     assert (entry.target_id, entry.details["from"]) == (new.public_id, old.public_id)
 
 
-def test_the_other_endpoints_scope_and_filters_count():
+def test_target_scope_and_filters_apply():
     old = make_endpoint(events=["order.*"])
     mine, theirs, invoice = make_event(), make_event(tenant_id="other"), make_event(type="invoice.sent")
     assert by_id(old, mine, theirs, invoice, to=make_endpoint(events=["invoice.*"])) == 1
     assert by_id(old, mine, theirs, to=make_endpoint(tenant_id="other")) == 1
 
 
-def test_a_status_looks_at_the_first_endpoints_deliveries():
+def test_status_filter_uses_the_source_endpoint():
     old, new = make_endpoint(), make_endpoint()
     make_delivery(old, state=EXHAUSTED, attempts=13, last_error="timeout")
     make_delivery(old, state=DELIVERED)
@@ -59,7 +59,7 @@ def test_a_status_looks_at_the_first_endpoints_deliveries():
     assert Delivery.objects.filter(endpoint=new, state=PENDING).count() == 1
 
 
-def test_the_other_endpoint_must_be_visible_alive_and_of_the_same_environment():
+def test_target_must_be_visible_undeleted_and_in_the_same_environment():
     old, event = make_endpoint(), make_event()
     with pytest.raises(NotFound) as caught:
         by_id(old, event, to=make_endpoint(tenant_id="other"), actor=tenant())
@@ -78,7 +78,7 @@ def test_the_other_endpoint_must_be_visible_alive_and_of_the_same_environment():
 
 @pytest.mark.parametrize("breaker", [OPEN, HALF_OPEN])
 @pytest.mark.parametrize(("policy", "queued"), [("exponential", None), ("strict", 1), ("standard", 1)])
-def test_an_open_breaker_refuses_or_holds_as_the_policy_says(policy, queued, breaker):
+def test_policy_decides_whether_an_open_breaker_rejects_a_replay(policy, queued, breaker):
     row, event = make_endpoint(policy=policy), make_event()
     EndpointState.objects.filter(pk=row.pk).update(breaker=breaker)
     if queued:
@@ -101,14 +101,14 @@ def test_one_delivery_that_is_being_sent_is_a_conflict_and_several_are_skipped()
     assert Delivery.objects.get(pk=two.pk).state == EXHAUSTED
 
 
-def test_many_go_behind_the_live_traffic(monkeypatch):
+def test_large_replay_has_bulk_priority(monkeypatch):
     monkeypatch.setattr(replay_module, "MAX_RETRY_PRIORITY_EVENTS", 2)
     row, events = make_endpoint(), [make_event() for _ in range(3)]
     assert by_id(row, *events) == 3
     assert set(Delivery.objects.values_list("priority", flat=True)) == {Delivery.Priority.BULK}
 
 
-def test_lanes_of_a_strictly_ordered_endpoint():
+def test_fifo_ordering_groups():
     row = ordered("fifo")
     events = [make_event() for _ in range(3)]
     make_delivery(row, events[1], state=EXHAUSTED, priority=Delivery.Priority.LIVE)
@@ -118,7 +118,7 @@ def test_lanes_of_a_strictly_ordered_endpoint():
     assert {(each.lane, each.priority) for each in rows} == {("", Delivery.Priority.ORDERED)}
 
 
-def test_lanes_of_owners_and_the_events_without_one():
+def test_subject_ordering_groups_with_and_without_an_owner():
     row = ordered("subject")
     owned = [make_event(owner_kind="order", owner_id=owner) for owner in ("1", "2", "1")]
     loose = make_event()
@@ -130,7 +130,7 @@ def test_lanes_of_owners_and_the_events_without_one():
     assert Delivery.objects.get(event=owned[0]).priority == Delivery.Priority.ORDERED
 
 
-def test_a_lane_whose_ordering_was_given_up_is_left():
+def test_delivery_leaves_its_group_when_ordering_is_turned_off():
     row = make_endpoint()
     old = make_delivery(row, state=EXHAUSTED, lane="", priority=Delivery.Priority.ORDERED)
     assert by_id(row, old.event) == 1
@@ -138,7 +138,7 @@ def test_a_lane_whose_ordering_was_given_up_is_left():
     assert (old.lane, old.priority) == (None, Delivery.Priority.RETRY)
 
 
-def test_what_is_parked_behind_a_head_stays_there_and_the_head_is_due():
+def test_only_the_first_delivery_of_an_ordering_group_becomes_due():
     row = ordered("subject")
     events = [make_event(owner_kind="order", owner_id="1") for _ in range(2)]
     values = {"lane": "-5:order1:1", "priority": Delivery.Priority.ORDERED}

@@ -1,4 +1,4 @@
-"""Resealing: every secret moves to the first key, nothing is lost, what does not open is counted."""
+"""Re-encrypting all secrets with the first master key."""
 
 import base64
 
@@ -30,7 +30,7 @@ def config(endpoint: Endpoint):
     return load_configs("default", [endpoint.pk])[endpoint.pk]
 
 
-def test_all_values_move_and_the_old_key_can_go(endpoint, network):
+def test_old_key_can_be_removed_after_reencryption(endpoint, network):
     before = config(endpoint)
     network(MASTER_KEYS=[NEW, OLD])
     assert reseal() == ReencryptionResult(done=3, remaining=0, failed=0)
@@ -59,7 +59,7 @@ def test_a_limit_leaves_the_rest_for_the_next_run(endpoint, network):
     assert reseal(limit=2) == ReencryptionResult(done=1, remaining=0, failed=0)
 
 
-def test_what_does_not_open_is_counted_and_left_as_it_is(endpoint, network):
+def test_undecryptable_values_are_counted_and_unchanged(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
     foreign = EndpointSecret.objects.get(version=2).sealed
     EndpointSecret.objects.filter(version=1).update(sealed=foreign)
@@ -83,7 +83,7 @@ def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, mo
     assert all(sealed.endswith("A") for sealed in EndpointSecret.objects.values_list("sealed", flat=True))
 
 
-def test_it_is_audited_without_a_secret(endpoint, network):
+def test_audit_entry_contains_no_secret(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
     reseal()
     entry = AuditEntry.objects.latest("id")
@@ -91,7 +91,7 @@ def test_it_is_audited_without_a_secret(endpoint, network):
     assert set(entry.details) == {"done", "failed", "kid"}
 
 
-def test_without_a_master_key_it_says_so(endpoint, network):
+def test_missing_master_key_is_an_error(endpoint, network):
     network(MASTER_KEYS=[])
     with pytest.raises(ConfigurationError, match="MASTER_KEYS"):
         reseal()

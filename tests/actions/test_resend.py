@@ -1,4 +1,4 @@
-"""Resend: one attempt at once, and the four rules of what it changes."""
+"""A resend makes one immediate attempt outside the retry schedule."""
 
 from datetime import timedelta
 
@@ -36,7 +36,7 @@ def columns(row: Delivery) -> dict:
     return Delivery.objects.values(*COLUMNS).get(pk=row.pk)
 
 
-def test_a_success_ends_an_open_delivery_and_its_schedule(endpoint, receiver):
+def test_success_finishes_a_pending_delivery(endpoint, receiver):
     row = make_delivery(endpoint, attempts=3, step=3, last_error="timeout", due_at=timezone.now() + DAY)
     attempt = resend(tenant(), row)
     assert (attempt.trigger, attempt.status, attempt.number) == ("manual", "succeeded", 4)
@@ -49,8 +49,8 @@ def test_a_success_ends_an_open_delivery_and_its_schedule(endpoint, receiver):
     assert body == b"{}"
 
 
-def test_what_the_webhook_does_not_subscribe_to_any_more_is_not_sent(endpoint, receiver):
-    """Who may not read an event could narrow the webhook, move it, and have the event resent."""
+def test_unsubscribed_event_is_not_sent(endpoint, receiver):
+    """Otherwise a user could narrow the filters, change the URL and resend an event they may not read."""
     row = make_delivery(endpoint, state=EXHAUSTED)
     Endpoint.objects.update(events=["something.else"], url="https://elsewhere.example/")
     with pytest.raises(Conflict) as caught:
@@ -72,7 +72,7 @@ def test_a_failure_leaves_the_schedule_as_it_was(endpoint, receiver):
 
 @pytest.mark.once
 @pytest.mark.parametrize("state", sorted(DEAD))
-def test_an_ended_delivery_is_delivered_or_stays_what_it_was(state, endpoint, receiver):
+def test_finished_delivery_changes_only_on_success(state, endpoint, receiver):
     row = make_delivery(endpoint, state=state, attempts=13, last_error="timeout")
     before = columns(row)
     receiver.status = 503
@@ -84,7 +84,7 @@ def test_an_ended_delivery_is_delivered_or_stays_what_it_was(state, endpoint, re
     assert (row.state, row.attempts) == (DELIVERED, 15)
 
 
-def test_a_paused_endpoint_gets_it_and_a_disabled_one_does_not(endpoint, receiver):
+def test_resend_works_when_paused_but_not_when_disabled(endpoint, receiver):
     row = make_delivery(endpoint)
     pause(OPERATOR, endpoint)
     assert resend(OPERATOR, row).status == "succeeded"
@@ -96,7 +96,7 @@ def test_a_paused_endpoint_gets_it_and_a_disabled_one_does_not(endpoint, receive
 
 
 @pytest.mark.parametrize(("status", "control", "reason"), [(410, "", "gone"), (503, "disable", "consumer")])
-def test_a_receiver_that_wants_no_more_is_disabled(status, control, reason, endpoint, receiver):
+def test_receiver_that_unsubscribes_is_disabled(status, control, reason, endpoint, receiver):
     receiver.status, receiver.control = status, control
     resend(OPERATOR, make_delivery(endpoint, state=EXHAUSTED, attempts=13))
     endpoint.state.refresh_from_db()
@@ -115,7 +115,7 @@ def test_a_suspended_tenant_gets_nothing_and_its_delivery_stays(endpoint, receiv
     assert resend(OPERATOR, row).status == "succeeded"
 
 
-def test_what_is_being_sent_is_a_conflict(endpoint, receiver):
+def test_in_flight_delivery_is_a_conflict(endpoint, receiver):
     row = make_delivery(endpoint, **leased())
     with pytest.raises(Conflict) as caught:
         resend(OPERATOR, row)
@@ -124,7 +124,7 @@ def test_what_is_being_sent_is_a_conflict(endpoint, receiver):
 
 
 @pytest.mark.parametrize("values", [{"age": 31 * DAY}, {"expires_at": timezone.now() - DAY}])
-def test_what_is_too_old_is_not_sent(values, endpoint, receiver):
+def test_event_that_is_too_old_is_not_sent(values, endpoint, receiver):
     row = make_delivery(endpoint, make_event(**values))
     with pytest.raises(Conflict) as caught:
         resend(OPERATOR, row)
@@ -132,7 +132,7 @@ def test_what_is_too_old_is_not_sent(values, endpoint, receiver):
     assert not receiver.requests
 
 
-def test_what_was_erased_is_not_sent(endpoint, receiver):
+def test_erased_event_is_not_sent(endpoint, receiver):
     row = make_delivery(endpoint)
     OutboxEntry.objects.all().delete()
     Event.objects.update(outbox_id=None, outbox_alias=None)
@@ -141,7 +141,7 @@ def test_what_was_erased_is_not_sent(endpoint, receiver):
     assert caught.value.code == "event_unavailable"
 
 
-def test_an_outbox_that_does_not_answer(endpoint, monkeypatch):
+def test_unreachable_outbox(endpoint, monkeypatch):
     row = make_delivery(endpoint)
     monkeypatch.setattr(resend_module.manual, "send_now", lambda alias, key: Manual(None, PENDING))
     with pytest.raises(ActionError) as caught:
@@ -150,8 +150,8 @@ def test_an_outbox_that_does_not_answer(endpoint, monkeypatch):
 
 
 @pytest.mark.parametrize("error", [OperationalError("away"), OutcomesKeptError()])
-def test_what_was_sent_is_recorded_although_that_fails_at_first(error, endpoint, receiver, monkeypatch):
-    """Else the schedule would send it again, and nobody would know of this request."""
+def test_recording_is_retried_after_an_error(error, endpoint, receiver, monkeypatch):
+    """Otherwise the delivery would be sent again and this request would go unrecorded."""
     row = make_delivery(endpoint, due_at=timezone.now() + DAY)
     real, tries = InFlight.record, []
 
@@ -168,7 +168,7 @@ def test_what_was_sent_is_recorded_although_that_fails_at_first(error, endpoint,
     assert (tries, attempt.status, row.state) == ([1, 1, 1], "succeeded", DELIVERED)
 
 
-def test_a_record_is_tried_while_the_claim_holds_and_no_longer(endpoint, receiver, monkeypatch):
+def test_recording_is_retried_only_until_the_lease_expires(endpoint, receiver, monkeypatch):
     def record(batch, *args):
         batch.lease.mark -= 60
         raise OperationalError("away")
@@ -178,7 +178,7 @@ def test_a_record_is_tried_while_the_claim_holds_and_no_longer(endpoint, receive
         resend(OPERATOR, make_delivery(endpoint, due_at=timezone.now() + DAY))
 
 
-def test_who_may_and_the_audit(endpoint):
+def test_permissions_and_audit_entry(endpoint):
     row = make_delivery(endpoint)
     with pytest.raises(NotFound) as caught:
         resend(tenant("other"), row)
@@ -197,7 +197,7 @@ def test_who_may_and_the_audit(endpoint):
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_of_several_at_once_one_runs(endpoint, receiver):
+def test_only_one_concurrent_resend_runs(endpoint, receiver):
     row = make_delivery(endpoint)
     results = together(*[lambda: resend(OPERATOR, row)] * 4)
     attempts = [each for each in results if isinstance(each, Attempt)]
@@ -208,7 +208,7 @@ def test_of_several_at_once_one_runs(endpoint, receiver):
     assert numbers == list(range(1, len(attempts) + 1))
 
 
-def test_a_failure_does_not_deliver_again_what_was_delivered(endpoint, receiver):
+def test_failure_does_not_reopen_a_delivered_delivery(endpoint, receiver):
     receiver.status = 500
     long_ago = timezone.now() - 3 * DAY
     times = {"finished_at": long_ago, "first_delivered_at": long_ago}
@@ -221,7 +221,7 @@ def test_a_failure_does_not_deliver_again_what_was_delivered(endpoint, receiver)
 
 
 @pytest.mark.parametrize("state", [PENDING, EXHAUSTED])
-def test_what_could_not_be_sent_leaves_everything_as_it_was(state, endpoint, receiver, monkeypatch):
+def test_unsent_request_changes_nothing(state, endpoint, receiver, monkeypatch):
     due_at = timezone.now() + DAY if state == PENDING else None
     row = make_delivery(endpoint, state=state, due_at=due_at)
     Endpoint.objects.update(rate_limit={"per_second": 1, "burst": 5})

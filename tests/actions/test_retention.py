@@ -1,4 +1,4 @@
-"""One rule of retention: what recovery offers leaves, what prune would end does not, whoever is asked."""
+"""Recovery, delivery and pruning all apply the same retention period."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -26,12 +26,12 @@ pytestmark = pytest.mark.django_db
 
 DAY = timedelta(days=1)
 SINCE = timezone.now() - 90 * DAY
-# How old an event of a tenant with 5 days is, and whether it is within its retention.
+# Event ages for a tenant with 5 days of retention, and whether each event is retained.
 AGES = [(4.9, True), (5.1, False)]
 
 
 class Host:
-    """A host that knows its tenants itself."""
+    """A TENANCY class with its own retention periods."""
 
     def partner_of(self, tenant_id: str) -> str | None:
         return None
@@ -45,7 +45,7 @@ class Host:
 
 @pytest.fixture(params=["table", "host"])
 def short(request: pytest.FixtureRequest, network: Callable[..., None]) -> None:
-    """The tenant `short` keeps its events for 5 days; a table that says otherwise is nobody's to read."""
+    """Give the tenant `short` 5 days of retention. A TENANCY class overrides the Tenant table."""
     if request.param == "host":
         network(TENANCY="tests.actions.test_retention.Host")
     Tenant.objects.create(id="short", retention_days=5 if request.param == "table" else 300)
@@ -90,7 +90,7 @@ WAYS: dict[str, Callable[[Delivery], int]] = {
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("days", "kept"), AGES)
-def test_every_way_back_ends_with_the_retention(
+def test_every_recovery_action_respects_retention(
     short: None, row: Endpoint, days: float, kept: bool, way: str
 ):
     assert WAYS[way](dead(row, days)) == int(kept)
@@ -98,10 +98,10 @@ def test_every_way_back_ends_with_the_retention(
 
 @pytest.mark.once
 @pytest.mark.parametrize(("days", "kept"), AGES)
-def test_what_is_open_leaves_or_ends_as_prune_would_end_it(
+def test_pending_delivery_is_sent_or_expired_consistently_with_pruning(
     short: None, row: Endpoint, receiver: Receiver, days: float, kept: bool
 ):
-    """An open delivery that was held past the retention, and not seen by prune since."""
+    """A pending delivery was held past its retention period, and pruning has not run since."""
     delivery = make_delivery(row, make_event(tenant_id="short", age=days * DAY))
     inline.deliver([row.pk])
     delivery.refresh_from_db()
@@ -112,17 +112,15 @@ def test_what_is_open_leaves_or_ends_as_prune_would_end_it(
 
 @pytest.mark.once
 @pytest.mark.parametrize(("days", "kept"), AGES)
-def test_prune_goes_by_the_same_days(short: None, row: Endpoint, days: float, kept: bool):
+def test_pruning_uses_the_same_period(short: None, row: Endpoint, days: float, kept: bool):
     delivery = make_delivery(row, make_event(tenant_id="short", age=days * DAY))
     prune()
     delivery.refresh_from_db()
     assert delivery.state == ("pending" if kept else "expired")
 
 
-def test_an_attempt_that_could_not_be_repeated_in_time_is_the_last(
-    short: None, row: Endpoint, receiver: Receiver
-):
-    """What `expires_at` does: the end is known with the failure, not only when the next attempt comes due."""
+def test_no_retry_is_scheduled_past_retention(short: None, row: Endpoint, receiver: Receiver):
+    """As with `expires_at`, the delivery finishes at the failure instead of when the retry would be due."""
     receiver.status = 500
     minutes = timedelta(minutes=1)
     soon, later = (make_event(tenant_id="short", age=5 * DAY - gap) for gap in (minutes / 4, 60 * minutes))
@@ -135,7 +133,7 @@ def test_an_attempt_that_could_not_be_repeated_in_time_is_the_last(
 
 
 @pytest.mark.once
-def test_it_can_be_read_until_prune_has_removed_it(short: None, row: Endpoint):
+def test_event_is_readable_until_pruned(short: None, row: Endpoint):
     event = make_event(tenant_id="short", age=6 * DAY)
     assert get_event(OPERATOR, event.public_id) == event
     assert read_payloads("default", [event.pk])[event.pk].body == b"{}"
@@ -143,7 +141,7 @@ def test_it_can_be_read_until_prune_has_removed_it(short: None, row: Endpoint):
     assert not Event.objects.exists()
 
 
-def test_a_shorter_retention_that_is_raised_brings_back_what_prune_has_not_seen(network: Any, row: Endpoint):
+def test_raising_retention_restores_unpruned_events(network: Any, row: Endpoint):
     tenant = Tenant.objects.create(id="short", retention_days=5)
     dead(row, 6)
     assert missed(OPERATOR, row).rows == []
@@ -152,8 +150,8 @@ def test_a_shorter_retention_that_is_raised_brings_back_what_prune_has_not_seen(
     assert len(missed(OPERATOR, row).rows) == 1
 
 
-def test_the_hosts_class_is_asked_once_for_a_tenant_whatever_is_sent(network: Any, monkeypatch: Any):
-    """It is asked in the thread that sends for everybody: what it costs is every delivery's."""
+def test_tenancy_class_is_called_once_per_tenant(network: Any, monkeypatch: Any):
+    """The class is called in the shared worker loop, so its cost delays every delivery."""
     network(TENANCY="tests.actions.test_retention.Host")
     events = [make_event(tenant_id=name) for name in ("short", "other") for _ in range(5)]
     asked: list[str] = []

@@ -1,4 +1,4 @@
-"""Rotating: the new key signs at once, the old ones end with the overlap, nothing leaks, nothing moves."""
+"""After a rotation, the new key signs immediately and the old keys expire with the overlap."""
 
 import time
 from datetime import timedelta
@@ -23,7 +23,7 @@ GIVEN = "whsec_" + "QUJD" * 8
 
 
 def signing(endpoint: Endpoint, *, ahead: float = 0) -> list[str]:
-    """The keys that sign so many hours from now."""
+    """Return the keys that are active this many hours from now."""
     config = load_configs("default", [endpoint.pk])[endpoint.pk]
     return [each.key.text for each in config.signing_keys(time.time() + ahead * 3600)]
 
@@ -36,7 +36,7 @@ def test_both_keys_sign_until_the_overlap_ends_newest_first():
     assert rotated.previous_expires_at == EndpointSecret.objects.get(version=1).expires_at
 
 
-def test_no_overlap_leaves_exactly_one_key_whatever_was_there():
+def test_zero_overlap_leaves_exactly_one_key():
     row = make_endpoint()
     rotate_secret(tenant(), row, overlap_hours=100)
     rotated = rotate_secret(tenant(), row, overlap_hours=0)
@@ -45,7 +45,7 @@ def test_no_overlap_leaves_exactly_one_key_whatever_was_there():
     assert signing(row) == [rotated.secret]
 
 
-def test_keys_of_schemes_that_were_changed_meanwhile_are_not_stored(monkeypatch: pytest.MonkeyPatch):
+def test_concurrent_scheme_change_is_a_conflict(monkeypatch: pytest.MonkeyPatch):
     row, make = make_endpoint(), keys.generate_keys
 
     def meanwhile(*given: Any) -> keys.KeyMaterial:
@@ -76,12 +76,12 @@ def test_expired_keys_are_destroyed():
     assert list(EndpointSecret.objects.values_list("version", flat=True)) == [2]
 
 
-def test_a_secret_may_be_brought_along():
+def test_secret_can_be_imported():
     row = make_endpoint()
     assert rotate_secret(tenant(), row, secret=f" {GIVEN} ").secret == GIVEN
 
 
-def test_too_many_keys_at_once():
+def test_too_many_active_keys_is_a_conflict():
     row = make_endpoint()
     for _ in range(9):
         rotate_secret(tenant(), row)
@@ -103,7 +103,7 @@ def test_too_many_keys_at_once():
         ({"secret": "whsec_S3CRET"}, "secret"),
     ],
 )
-def test_refused_values(values, path):
+def test_invalid_values_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
         rotate_secret(tenant(), make_endpoint(), **values)
     assert [each for each, _ in caught.value.errors] == [path]
@@ -122,7 +122,7 @@ def test_the_secret_is_in_no_repr_audit_or_log(caplog):
         assert rotated.secret not in text
 
 
-def test_a_ciphertext_opens_in_its_own_row_only():
+def test_ciphertext_is_bound_to_its_row():
     one, other = make_endpoint(), make_endpoint()
     sealed = one.secrets.get().sealed
     for public_id, version in ((other.public_id, 1), (one.public_id, 2)):
@@ -132,20 +132,20 @@ def test_a_ciphertext_opens_in_its_own_row_only():
     assert load_configs("default", [other.pk])[other.pk].fault == "secret_unavailable"
 
 
-def test_rotation_heals_a_secret_that_does_not_open():
+def test_rotation_replaces_an_undecryptable_secret():
     row = make_endpoint()
     EndpointSecret.objects.update(sealed="whs1.broken")
     rotate_secret(tenant(), row, overlap_hours=0)
     assert len(signing(row)) == 1
 
 
-def test_the_revision_rises():
+def test_revision_is_incremented():
     row = make_endpoint()
     rotate_secret(tenant(), row)
     assert Endpoint.objects.get().revision == row.revision + 1
 
 
-def test_foreign_and_deleted_endpoints_do_not_exist():
+def test_out_of_scope_and_deleted_endpoints_are_not_found():
     row = make_endpoint()
     with pytest.raises(NotFound):
         rotate_secret(tenant("other"), row)
@@ -154,14 +154,14 @@ def test_foreign_and_deleted_endpoints_do_not_exist():
         rotate_secret(tenant(), row)
 
 
-def test_without_the_permission_nothing_happens():
+def test_permission_is_required():
     with pytest.raises(PermissionDenied):
         rotate_secret(tenant(permissions=frozenset({"webhooks:read"})), make_endpoint())
 
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_two_rotations_at_once_make_two_versions():
+def test_concurrent_rotations_create_two_versions():
     row = make_endpoint()
     results = together(*[lambda: rotate_secret(tenant(), row)] * 2)
     assert len({result.secret for result in results}) == 2

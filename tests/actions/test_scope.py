@@ -1,4 +1,4 @@
-"""Scope: what each kind of actor sees; everything else gives the same answer as nothing."""
+"""What each kind of actor can see. Objects outside its scope appear not to exist."""
 
 from datetime import timedelta
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def owners():
-    """The partner umbrella with the tenant ours; the tenant acme stands alone."""
+    """The partner `umbrella` owns the tenant `ours`. The tenant `acme` has no partner."""
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
     Tenant.objects.create(id="acme")
     return {
@@ -76,8 +76,8 @@ def test_endpoints_with_their_deliveries_attempts_and_audit(owners, actor, seen)
         ({"tenant_id": None}, "platform"),
     ],
 )
-def test_a_tenants_receiver_is_the_tenants_whoever_chose_it(whose, owner):
-    """What it costs is not to be paid by the other tenants of its partner."""
+def test_endpoint_created_by_a_partner_belongs_to_the_tenant(whose, owner):
+    """The partner's other tenants must not bear its cost."""
     Tenant.objects.create(id="ours", partner=Partner.objects.create(id="umbrella"))
     values = {"actor": OPERATOR, "url": URL, "events": ["*"], **whose}
     endpoint = register_endpoint(**values).endpoint
@@ -103,7 +103,7 @@ def test_the_audit_of_the_other_environment_is_hidden():
 
 @pytest.mark.once
 @pytest.mark.parametrize(("actor", "seen"), SEEN)
-def test_one_endpoint(owners, actor, seen):
+def test_endpoint_lookup(owners, actor, seen):
     for name, row in owners.items():
         if name in seen:
             assert visible.get_endpoint(actor, row.public_id) == row
@@ -113,7 +113,7 @@ def test_one_endpoint(owners, actor, seen):
             assert caught.value.code == "webhook_not_found"
 
 
-def test_missing_and_foreign_look_the_same():
+def test_missing_and_out_of_scope_objects_give_the_same_error():
     row = make_endpoint()
     answers = []
     for public_id in (row.public_id, "whk_" + "0" * 26, "nonsense", "", "whk_\x00", "\ud800"):
@@ -123,7 +123,7 @@ def test_missing_and_foreign_look_the_same():
     assert len(set(answers)) == 1
 
 
-def test_deleted_endpoints_take_their_deliveries_out_of_sight():
+def test_deliveries_of_deleted_endpoints_are_hidden():
     row = make_endpoint()
     delivery = make_delivery(row)
     assert visible.get_delivery(tenant(), delivery.public_id) == delivery
@@ -132,7 +132,7 @@ def test_deleted_endpoints_take_their_deliveries_out_of_sight():
         visible.get_delivery(tenant(), delivery.public_id)
 
 
-def test_a_delivery_id_counts_with_its_time():
+def test_delivery_id_must_match_its_timestamp():
     delivery = make_delivery(make_endpoint())
     forged = delivery_id(delivery.pk, delivery.created_at + timedelta(seconds=1))
     for public_id in (forged, "dlv_nonsense", ""):
@@ -141,7 +141,7 @@ def test_a_delivery_id_counts_with_its_time():
         assert caught.value.code == "delivery_not_found"
 
 
-def test_events_of_the_tenant_of_its_partner_and_all():
+def test_visible_events_for_each_scope():
     mine = make_event()
     ours = make_event(tenant_id="ours", partner_id="umbrella")
     platform = make_event(tenant_id=None)
@@ -152,7 +152,7 @@ def test_events_of_the_tenant_of_its_partner_and_all():
     assert set(visible.visible_events(OPERATOR)) == {mine, ours, platform, test}
 
 
-def test_one_event():
+def test_event_lookup():
     event = make_event()
     assert visible.get_event(tenant(), event.public_id) == event
     for actor, public_id in ((tenant("other"), event.public_id), (tenant(), "evt\x00"), (tenant(), "")):
@@ -162,7 +162,7 @@ def test_one_event():
 
 
 class Hosted:
-    """A host's own tenancy: the partner is what stands before the dash."""
+    """A TENANCY class in which the partner is the part of the tenant ID before the dash."""
 
     def partner_of(self, tenant_id):
         return tenant_id.partition("-")[0] if "-" in tenant_id else None
@@ -174,7 +174,7 @@ class Hosted:
         return None
 
 
-def test_a_hosts_own_tenancy_decides_who_belongs_to_a_partner(network):
+def test_tenancy_class_defines_a_partners_tenants(network):
     network(TENANCY="tests.actions.test_scope.Hosted")
     ours, theirs = make_endpoint(tenant_id="umbrella-1"), make_endpoint(tenant_id="other-1")
     make_endpoint(tenant_id="alone")

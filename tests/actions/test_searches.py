@@ -1,4 +1,4 @@
-"""Searches among a customer's events are stopped in time, and few run at once: each holds a web thread."""
+"""Event searches have a timeout and a concurrency limit, because each one occupies a web thread."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -34,7 +34,7 @@ SEARCHES: dict[str, Callable[[Endpoint], Any]] = {
 
 
 @pytest.mark.parametrize("name", SEARCHES)
-def test_few_run_at_once(name: str, network: Callable[..., None]) -> None:
+def test_concurrent_searches_are_limited(name: str, network: Callable[..., None]) -> None:
     row = make_endpoint()
     network(MAX_WAITING_REQUESTS=1)
     with quotas.searching(OPERATOR, "since"), pytest.raises(TooManyRequests):
@@ -42,8 +42,8 @@ def test_few_run_at_once(name: str, network: Callable[..., None]) -> None:
     SEARCHES[name](row)
 
 
-def test_a_replay_keeps_its_place_while_it_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may write a thousand copies and deliveries: as much work as the search."""
+def test_replay_holds_its_slot_while_writing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Writing a thousand copies and deliveries can cost as much as the search."""
     row, taken = make_endpoint(), []
     monkeypatch.setattr(requeue, "queue", lambda *_, **__: taken.append(len(quotas._places._taken)))
     replay(tenant(), row, since=SINCE)
@@ -51,7 +51,7 @@ def test_a_replay_keeps_its_place_while_it_writes(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.pg
-def test_one_that_takes_too_long_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_search_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "SEARCH_TIMEOUT_SECONDS", 0.05)
     with (
         pytest.raises(InvalidRequest, match="since: covers too many events"),

@@ -1,4 +1,4 @@
-"""Who is suspended gets not even what people send by hand."""
+"""Suspension also blocks manual sends."""
 
 import pytest
 from django.utils import timezone
@@ -15,7 +15,7 @@ ALIAS = "default"
 
 
 class Host:
-    """A host's own tenancy, which holds the tenant acme and the partner umbrella."""
+    """A TENANCY class that suspends the tenant `acme` and the partner `umbrella`."""
 
     def partner_of(self, tenant_id):
         return None
@@ -51,7 +51,7 @@ def refusal(endpoint: Endpoint) -> str | None:
     return None
 
 
-def test_the_tables_say_who_is_suspended(owners):
+def test_models_can_suspend_an_owner(owners):
     assert held(owners) == []
     Tenant.objects.update(suspended_at=timezone.now())
     assert held(owners) == ["acme"]
@@ -63,7 +63,7 @@ def test_the_tables_say_who_is_suspended(owners):
     assert held(owners) == ["umbrella"]
 
 
-def test_and_so_does_a_class_of_the_hosts_own(owners, network):
+def test_tenancy_class_can_suspend_an_owner(owners, network):
     network(TENANCY="tests.actions.test_suspended.Host")
     assert held(owners) == ["acme", "umbrella"]
 

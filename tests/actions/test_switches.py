@@ -33,12 +33,12 @@ def test_disable_keeps_its_reason_when_repeated():
     assert audited() == ["webhook.disabled"]
 
 
-def test_disable_knows_its_reasons():
+def test_disable_validates_its_reason():
     with pytest.raises(InvalidRequest):
         disable(tenant(), make_endpoint(), reason="bored")
 
 
-def test_enable_forgets_the_failures_of_the_life_before():
+def test_enable_resets_failures():
     row = make_endpoint()
     soon = timezone.now() + timedelta(hours=1)
     EndpointState.objects.update(
@@ -82,7 +82,7 @@ def test_pause_and_resume():
 
 
 def test_resuming_touches_no_delivery():
-    """There may be a million, and whoever resumes holds a lock."""
+    """There can be a million deliveries, and resuming holds a lock."""
     row = make_endpoint()
     make_delivery(row, due_at=timezone.now())
     pause(tenant(), row)
@@ -92,7 +92,7 @@ def test_resuming_touches_no_delivery():
 
 
 @pytest.mark.parametrize(("before", "switch"), [(disable, enable), (enable, disable), (pause, resume)])
-def test_the_path_is_woken(before, switch, wakes, django_capture_on_commit_callbacks):
+def test_workers_are_woken(before, switch, wakes, django_capture_on_commit_callbacks):
     row = make_endpoint()
     before(tenant(), row)
     with django_capture_on_commit_callbacks(execute=True):
@@ -101,7 +101,7 @@ def test_the_path_is_woken(before, switch, wakes, django_capture_on_commit_callb
 
 
 @pytest.mark.parametrize("switch", [enable, disable])
-def test_the_revision_rises_with_the_state(switch):
+def test_state_change_increments_the_revision(switch):
     row = make_endpoint()
     if switch is enable:
         disable(tenant(), row)
@@ -110,7 +110,7 @@ def test_the_revision_rises_with_the_state(switch):
 
 
 @pytest.mark.parametrize("switch", ALL)
-def test_foreign_and_deleted_endpoints_do_not_exist(switch):
+def test_out_of_scope_and_deleted_endpoints_are_not_found(switch):
     row = make_endpoint()
     with pytest.raises(NotFound):
         switch(tenant("other"), row)
@@ -120,14 +120,14 @@ def test_foreign_and_deleted_endpoints_do_not_exist(switch):
 
 
 @pytest.mark.parametrize("switch", ALL)
-def test_without_the_permission_nothing_happens(switch):
+def test_permission_is_required(switch):
     with pytest.raises(PermissionDenied):
         switch(tenant(permissions=frozenset()), make_endpoint())
 
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_disable_and_enable_at_once_leave_one_of_both_whole():
+def test_concurrent_disable_and_enable_leave_a_consistent_state():
     row = make_endpoint()
     for _ in range(10):
         together(lambda: disable(tenant(), row), lambda: enable(tenant(), row))

@@ -1,4 +1,4 @@
-"""The test delivery: one signed request, its evidence, and nothing else moves."""
+"""A test sends one signed request and records the attempt, without affecting the endpoint's health."""
 
 import json
 from datetime import timedelta
@@ -56,7 +56,7 @@ def test_the_attempt_is_stored(endpoint):
     assert "S3CRET" not in row.url
 
 
-def test_of_a_long_answer_the_beginning_is_kept(endpoint, monkeypatch):
+def test_long_response_is_truncated(endpoint, monkeypatch):
     answer = Sent(AttemptResult(error="status_5xx", http_status=500, body=b"x" * 16_384))
     monkeypatch.setattr(https, "send", lambda *_: answer)
     assert len(sending.send_test(tenant(), endpoint).reply_body) == 1_024
@@ -73,8 +73,7 @@ def test_a_failure_is_stored_and_disables_nothing(endpoint, receiver, status, er
 
 @pytest.mark.parametrize("status", [200, 500])
 @pytest.mark.parametrize("breaker", ["closed", "open", "half_open"])
-def test_nothing_else_moves(endpoint, receiver, status, breaker):
-    """B030"""
+def test_health_state_is_unchanged(endpoint, receiver, status, breaker):
     receiver.status = status
     waiting = make_delivery(endpoint)
     at = timezone.now() + timedelta(minutes=1)
@@ -84,7 +83,7 @@ def test_nothing_else_moves(endpoint, receiver, status, breaker):
     for _ in range(10):
         sending.send_test(tenant(), endpoint)
     after = [list(model.objects.values()) for model in (EndpointState, EndpointSecret, Endpoint, Delivery)]
-    # People are told of it.
+    # The successful test is shown to users.
     assert bool(after[0][0].pop("tested_at")) == (status == 200)
     assert before[0][0].pop("tested_at") is None
     assert after == before
@@ -93,13 +92,13 @@ def test_nothing_else_moves(endpoint, receiver, status, breaker):
 
 
 @pytest.mark.parametrize("stop", [disable, pause])
-def test_it_is_allowed_on_endpoints_that_rest(endpoint, stop):
+def test_paused_and_disabled_endpoints_can_be_tested(endpoint, stop):
     stop(tenant(), endpoint)
     assert sending.send_test(tenant(), endpoint).status == "succeeded"
     assert EndpointState.objects.get().enabled == (stop is pause)
 
 
-def test_a_secret_that_does_not_open_is_a_result(endpoint, receiver):
+def test_undecryptable_secret_is_a_failed_attempt(endpoint, receiver):
     EndpointSecret.objects.update(sealed="whs1.broken")
     row = sending.send_test(tenant(), endpoint)
     assert (row.status, row.error) == ("failed", "secret_unavailable")
@@ -119,14 +118,14 @@ def test_no_transaction_is_open_while_the_receiver_is_waited_for(endpoint, monke
     assert seen == [False]
 
 
-def test_it_is_audited_without_url_and_secret(endpoint):
+def test_audit_entry_has_no_url_or_secret(endpoint):
     row = sending.send_test(tenant(), endpoint)
     entry = AuditEntry.objects.latest("id")
     assert entry.action == "webhook.tested"
     assert entry.details == {"attempt": row.public_id, "trigger": "test", "status": "succeeded", "error": ""}
 
 
-def test_a_forged_one_is_refused_by_who_checks_signatures(endpoint, receiver):
+def test_verifying_receiver_rejects_a_forged_test(endpoint, receiver):
     sending.send_test(tenant(), endpoint, forged=True)
     ((headers, body),) = receiver.requests
     with pytest.raises(WebhookVerificationError):
@@ -136,7 +135,7 @@ def test_a_forged_one_is_refused_by_who_checks_signatures(endpoint, receiver):
     assert EndpointState.objects.get().tested_at is None, "taking a forged event proves nothing"
 
 
-def test_the_example_of_an_event_type(endpoint, receiver, monkeypatch):
+def test_event_type_example_is_sent(endpoint, receiver, monkeypatch):
     monkeypatch.setattr(event_types, "_types", {})
     event_types.event_type(
         "order.paid", example={"total": "12.90", "email": "a@example.com"}, personal=["email"]
@@ -146,12 +145,12 @@ def test_the_example_of_an_event_type(endpoint, receiver, monkeypatch):
     event = Webhook(SECRET).verify(body.decode(), headers)
     assert (event["type"], event["data"]) == ("order.paid", {"total": "12.90"}), "filtered like any other"
     assert headers["webhook-event-type"] == "order.paid"
-    with pytest.raises(InvalidRequest, match="event_type: is not among"):
+    with pytest.raises(InvalidRequest, match="event_type: is not a registered"):
         sending.send_test(tenant(), endpoint, event_type="order.lost")
     assert len(receiver.requests) == 1
 
 
-def test_who_may_replay_may_test_what_is_on(endpoint, receiver):
+def test_replay_permission_allows_testing_an_enabled_endpoint(endpoint, receiver):
     helper = tenant(permissions=frozenset({"webhooks:replay"}))
     assert sending.send_test(helper, endpoint).status == "succeeded"
     EndpointState.objects.update(enabled=False, disabled_reason="unverified")
@@ -160,7 +159,7 @@ def test_who_may_replay_may_test_what_is_on(endpoint, receiver):
     assert len(receiver.requests) == 1
 
 
-def test_foreign_and_deleted_endpoints_do_not_exist(endpoint, receiver):
+def test_out_of_scope_and_deleted_endpoints_are_not_found(endpoint, receiver):
     with pytest.raises(NotFound):
         sending.send_test(tenant("other"), endpoint)
     delete_endpoint(OPERATOR, endpoint)

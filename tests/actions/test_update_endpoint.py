@@ -1,4 +1,4 @@
-"""Updating: only what is named changes, a new URL needs care, secrets cannot be read back."""
+"""Updating an endpoint: partial changes, URL changes and write-only secrets."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -43,7 +43,7 @@ def test_a_stale_copy_overwrites_nothing():
     assert update_endpoint(tenant(), stale, {"max_in_flight": 5}).description == "new"
 
 
-def test_nothing_new_changes_nothing_and_is_not_audited():
+def test_unchanged_values_are_not_written_or_audited():
     row = make_endpoint(description="same")
     before = AuditEntry.objects.count()
     changed = update_endpoint(tenant(), row, {"description": "same", "url": URL})
@@ -70,7 +70,7 @@ def test_nothing_new_changes_nothing_and_is_not_audited():
         ({"max_in_flight": "7"}, "max_in_flight"),
     ],
 )
-def test_a_refused_change_is_named_and_nothing_is_written(changes, path):
+def test_invalid_change_is_reported_and_not_written(changes, path):
     row = make_endpoint()
     with pytest.raises(InvalidRequest) as caught:
         update_endpoint(tenant(), row, {**changes})
@@ -78,14 +78,14 @@ def test_a_refused_change_is_named_and_nothing_is_written(changes, path):
     assert Endpoint.objects.get().revision == row.revision
 
 
-def test_overrides_must_fit_the_policy_that_is_there():
+def test_overrides_are_validated_against_the_current_policy():
     row = make_endpoint(policy_overrides={"total_timeout": 10})
     with pytest.raises(InvalidRequest):
         update_endpoint(tenant(), row, {"policy_overrides": {"total_timeout": 4}})
     assert update_endpoint(tenant(), row, {"policy_overrides": None}).policy_overrides == {}
 
 
-def test_a_new_url_while_deliveries_are_open_needs_a_word():
+def test_url_change_with_pending_deliveries_needs_retarget_pending():
     row = make_endpoint()
     make_delivery(row)
     with pytest.raises(Conflict) as caught:
@@ -95,7 +95,7 @@ def test_a_new_url_while_deliveries_are_open_needs_a_word():
     assert update_endpoint(tenant(), row, {"url": OTHER, "retarget_pending": True}).url == OTHER
 
 
-def test_a_new_url_gets_what_waits_at_once():
+def test_url_change_makes_pending_deliveries_due():
     row = make_endpoint()
     later = timezone.now() + timedelta(hours=8)
     waiting = make_delivery(row, due_at=later, attempts=7)
@@ -106,13 +106,13 @@ def test_a_new_url_gets_what_waits_at_once():
     assert (waiting.due_at <= timezone.now(), waiting.attempts, sending.due_at) == (True, 7, later)
 
 
-def test_ended_deliveries_do_not_hold_a_url_up():
+def test_finished_deliveries_do_not_block_a_url_change():
     row = make_endpoint()
     make_delivery(row, state=DELIVERED)
     assert update_endpoint(tenant(), row, {"url": OTHER}).url == OTHER
 
 
-def test_a_new_url_begins_a_new_life(wakes, django_capture_on_commit_callbacks):
+def test_url_change_starts_a_new_generation(wakes, django_capture_on_commit_callbacks):
     row = make_endpoint()
     EndpointState.objects.update(consecutive_failures=99, window=1)
     with django_capture_on_commit_callbacks(execute=True):
@@ -149,7 +149,7 @@ def test_a_secret_header_cannot_be_made_readable(mark):
         update_endpoint(tenant(), row, {"headers": [{"name": "X-Key", **mark}]})
 
 
-def test_a_secret_header_gets_a_new_value_or_goes():
+def test_secret_header_can_be_replaced_or_removed():
     row = make_endpoint(headers=[SECRET_HEADER])
     changed = update_endpoint(tenant(), row, {"headers": [{**SECRET_HEADER, "value": "n3w"}]})
     assert open_header(row.public_id, "X-Key", changed.headers[0]["sealed"]) == "n3w"
@@ -165,7 +165,7 @@ def test_enabled_goes_through_enable_and_disable():
     assert EndpointState.objects.get().enabled
 
 
-def test_foreign_and_deleted_endpoints_do_not_exist():
+def test_out_of_scope_and_deleted_endpoints_are_not_found():
     row = make_endpoint()
     with pytest.raises(NotFound) as caught:
         update_endpoint(tenant("other"), row, {"description": "mine"})
@@ -177,7 +177,7 @@ def test_foreign_and_deleted_endpoints_do_not_exist():
         update_endpoint(tenant(), row, {"description": "late"})
 
 
-def test_without_the_permission_nothing_happens():
+def test_permission_is_required():
     row = make_endpoint()
     with pytest.raises(PermissionDenied):
         update_endpoint(tenant(permissions=frozenset({WEBHOOKS_READ})), row, {"description": "x"})
@@ -185,7 +185,7 @@ def test_without_the_permission_nothing_happens():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_edits_of_different_fields_all_last():
+def test_concurrent_edits_of_different_fields_are_all_kept():
     row = make_endpoint()
     changes = [{"description": "new"}, {"max_in_flight": 5}, {"events": ["a"]}, {"method": "PUT"}]
     together(*[lambda change=change: update_endpoint(tenant(), row, change) for change in changes])

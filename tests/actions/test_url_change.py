@@ -1,4 +1,4 @@
-"""With URL_CHANGE "disable" nothing leaves for a new URL before a test has reached it."""
+"""With URL_CHANGE set to "disable", a new URL receives no events until a test succeeds."""
 
 from datetime import timedelta
 from typing import Any
@@ -45,7 +45,7 @@ def audited() -> list[str]:
     return list(AuditEntry.objects.order_by("id").values_list("action", flat=True))[1:]
 
 
-def test_a_new_url_disables(moved: Endpoint) -> None:
+def test_url_change_disables_the_endpoint(moved: Endpoint) -> None:
     row = state()
     assert (row.enabled, row.disabled_reason, row.generation) == (False, "url_changed", 2)
     assert row.disabled_at is not None
@@ -55,7 +55,7 @@ def test_a_new_url_disables(moved: Endpoint) -> None:
     assert details["old"].startswith("hooks.customer.com")
 
 
-def test_other_changes_and_the_same_url_do_not(endpoint: Endpoint) -> None:
+def test_other_updates_do_not_disable_the_endpoint(endpoint: Endpoint) -> None:
     update_endpoint(tenant(), endpoint, {"url": endpoint.url, "description": "x", "method": "PUT"})
     assert state().enabled
 
@@ -80,7 +80,7 @@ def test_one_request_cannot_change_the_url_and_enable(endpoint: Endpoint) -> Non
     assert state().enabled
 
 
-def test_a_test_that_arrives_enables_wakes_and_is_audited(
+def test_successful_test_enables_the_endpoint_and_is_audited(
     moved: Endpoint, wakes: list[int], django_capture_on_commit_callbacks: Any
 ) -> None:
     EndpointState.objects.update(consecutive_failures=3)
@@ -108,7 +108,9 @@ def test_a_test_that_fails_enables_nothing(moved: Endpoint, receiver: Receiver, 
     assert state().enabled
 
 
-def test_a_test_of_the_url_before_confirms_nothing(moved: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_testing_the_previous_url_does_not_verify_the_new_one(
+    moved: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     send = https.send
 
     def meanwhile(config: Any, message: Any) -> Any:
@@ -120,7 +122,7 @@ def test_a_test_of_the_url_before_confirms_nothing(moved: Endpoint, monkeypatch:
     assert (state().enabled, state().disabled_reason) == (False, "url_changed")
 
 
-def test_deleted_while_the_test_was_under_way(moved: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endpoint_deleted_during_the_test(moved: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
     send = https.send
 
     def meanwhile(config: Any, message: Any) -> Any:
@@ -133,8 +135,8 @@ def test_deleted_while_the_test_was_under_way(moved: Endpoint, monkeypatch: pyte
     assert Attempt.objects.count() == 1
 
 
-def test_who_was_disabled_before_must_confirm_too(endpoint: Endpoint) -> None:
-    # Otherwise: disable, change the URL, enable.
+def test_already_disabled_endpoint_needs_verification_too(endpoint: Endpoint) -> None:
+    # Otherwise a user could skip the test by disabling, changing the URL and enabling.
     disable(tenant(), endpoint)
     since = state().disabled_at
     move(endpoint)
@@ -143,17 +145,17 @@ def test_who_was_disabled_before_must_confirm_too(endpoint: Endpoint) -> None:
         enable(tenant(), endpoint)
 
 
-def test_disabling_what_waits_does_not_help_either(moved: Endpoint) -> None:
+def test_manual_disable_does_not_bypass_verification(moved: Endpoint) -> None:
     update_endpoint(tenant(), moved, {"enabled": False})
     assert state().disabled_reason == "url_changed"
 
 
-def test_a_second_new_url_is_one_disabling(moved: Endpoint) -> None:
+def test_second_url_change_does_not_disable_again(moved: Endpoint) -> None:
     move(moved, "newer")
     assert audited() == ["webhook.disabled", "webhook.updated", "webhook.updated"]
 
 
-def test_the_operators_choice_may_change_meanwhile(moved: Endpoint, network: Any) -> None:
+def test_setting_can_change_while_verification_is_pending(moved: Endpoint, network: Any) -> None:
     network(URL_CHANGE="keep")
     with pytest.raises(InvalidRequest):
         enable(tenant(), moved)
@@ -161,7 +163,7 @@ def test_the_operators_choice_may_change_meanwhile(moved: Endpoint, network: Any
     assert state().enabled
 
 
-def test_open_deliveries_wait_for_the_test(endpoint: Endpoint) -> None:
+def test_pending_deliveries_wait_for_the_test(endpoint: Endpoint) -> None:
     later = timezone.now() + timedelta(hours=8)
     job = make_delivery(endpoint, due_at=later)
     with pytest.raises(Conflict):
@@ -176,7 +178,7 @@ def test_open_deliveries_wait_for_the_test(endpoint: Endpoint) -> None:
 
 @pytest.mark.once
 @pytest.mark.parametrize("reason", ["manual", "failing", "gone", "consumer"])
-def test_a_test_moves_nothing_on_those_disabled_for_another_reason(endpoint: Endpoint, reason: str) -> None:
+def test_endpoints_disabled_for_other_reasons_stay_disabled(endpoint: Endpoint, reason: str) -> None:
     disable(tenant(), endpoint, reason=reason)
     before = EndpointState.objects.values().get()
     assert sending.send_test(tenant(), endpoint).status == "succeeded"
@@ -185,7 +187,7 @@ def test_a_test_moves_nothing_on_those_disabled_for_another_reason(endpoint: End
     assert state().enabled
 
 
-def test_without_the_choice_a_new_url_is_used_at_once(endpoint: Endpoint, network: Any) -> None:
+def test_new_url_is_used_immediately_by_default(endpoint: Endpoint, network: Any) -> None:
     network(URL_CHANGE="keep")
     move(endpoint)
     assert state().enabled
@@ -193,7 +195,7 @@ def test_without_the_choice_a_new_url_is_used_at_once(endpoint: Endpoint, networ
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_several_tests_at_once_enable_once(moved: Endpoint) -> None:
+def test_concurrent_tests_enable_once(moved: Endpoint) -> None:
     results = together(*[lambda: sending.send_test(OPERATOR, moved)] * 4)
     assert [result.status for result in results] == ["succeeded"] * 4
     assert state().enabled

@@ -1,4 +1,4 @@
-"""How many requests may wait for somebody else's machine: in a process, and for whom."""
+"""Limits on slow operations, per process and per owner."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -28,12 +28,12 @@ PLATFORM = Actor("key", "key_9", scope="platform", permissions=tenant().permissi
 
 @pytest.fixture(autouse=True)
 def crowd(network: Callable[..., None]) -> None:
-    """Let the callers' own budgets be what counts."""
+    """Raise the process limit so that only the callers' budgets apply."""
     network(MAX_WAITING_REQUESTS=100)
 
 
 def left_for(actor: Actor, *, seconds: float = 10) -> int:
-    """Return how many more requests of a caller may wait at once, 20 at most."""
+    """Return how many more concurrent slow operations a caller can start, up to 20."""
     with ExitStack() as stack:
         for count in range(20):
             try:
@@ -46,11 +46,11 @@ def left_for(actor: Actor, *, seconds: float = 10) -> int:
 @pytest.mark.parametrize("actor", [tenant(), partner(), PLATFORM], ids=["tenant", "partner", "platform key"])
 def test_three_receivers_that_hang_use_up_a_budget(actor: Actor):
     assert left_for(actor) == 3
-    # Nobody has waited: all of it is back.
+    # No time was used, so the whole reservation is refunded.
     assert left_for(actor) == 3
 
 
-def test_whose_budget_it_is():
+def test_budget_is_shared_per_owner():
     other_key = Actor("key", "key_5", scope="tenant", scope_id="acme", permissions=tenant().permissions)
     same_name = partner("acme")
     other_platform = Actor("key", "key_8", scope="platform", permissions=tenant().permissions)
@@ -60,7 +60,7 @@ def test_whose_budget_it_is():
         assert left_for(OPERATOR) == 20
 
 
-def test_what_a_dead_process_took_flows_back():
+def test_budget_reserved_by_a_dead_process_refills():
     at_death = timezone.now() - timedelta(seconds=45)
     RateBucket.objects.create(key="waiting:tenant:acme", tokens=0, updated_at=at_death)
     assert left_for(tenant()) == 2
@@ -68,7 +68,7 @@ def test_what_a_dead_process_took_flows_back():
 
 @pytest.mark.parametrize("ask", [recoverable, retryable])
 def test_counting_millions_of_rows_is_charged_like_waiting(ask: Callable[..., int]):
-    """Thirty such requests a minute kept the database busy for as long."""
+    """Thirty such requests a minute would keep the database permanently busy."""
     row, since = make_endpoint(tenant_id="acme"), timezone.now() - timedelta(days=1)
     assert ask(tenant(), endpoint=row, since=since) == 0
     RateBucket.objects.filter(key="waiting:tenant:acme").update(tokens=0)
@@ -76,7 +76,7 @@ def test_counting_millions_of_rows_is_charged_like_waiting(ask: Callable[..., in
         ask(tenant(), endpoint=row, since=since)
 
 
-def test_time_that_was_waited_is_gone(monkeypatch: pytest.MonkeyPatch):
+def test_used_time_is_not_refunded(monkeypatch: pytest.MonkeyPatch):
     moments = iter([0.0, 25.0])
     monkeypatch.setattr(module, "monotonic", lambda: next(moments))
     with waiting(tenant(), BUDGET.burst):
@@ -87,7 +87,7 @@ def test_time_that_was_waited_is_gone(monkeypatch: pytest.MonkeyPatch):
     assert (caught.value.limit, caught.value.retry_after) == ("waiting", pytest.approx(20, abs=1))
 
 
-def test_a_process_lets_few_wait_whoever_they_are(network: Callable[..., None]):
+def test_process_limit_applies_to_all_callers(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=2)
     with waiting(OPERATOR, 1), waiting(tenant("a"), 1):
         with pytest.raises(TooManyRequests) as caught, waiting(tenant("b"), 1):
@@ -96,8 +96,8 @@ def test_a_process_lets_few_wait_whoever_they_are(network: Callable[..., None]):
     assert not RateBucket.objects.filter(key="waiting:tenant:b").exists()
 
 
-def test_one_member_of_the_staff_gets_half_of_a_processs_places(network: Callable[..., None]):
-    """Or somebody who may only change webhooks would stop all tests of the customers."""
+def test_one_staff_user_can_use_half_of_the_slots(network: Callable[..., None]):
+    """Otherwise one staff user could block the tests of all customers."""
     network(MAX_WAITING_REQUESTS=4)
     with waiting(OPERATOR, 1), waiting(OPERATOR, 1):
         with pytest.raises(TooManyRequests), waiting(OPERATOR, 1):
@@ -106,7 +106,7 @@ def test_one_member_of_the_staff_gets_half_of_a_processs_places(network: Callabl
             pass
 
 
-def test_one_tenant_gets_half_of_a_processs_places(network: Callable[..., None]):
+def test_one_tenant_can_use_half_of_the_slots(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=4)
     other_key = Actor("key", "key_5", scope="tenant", scope_id="acme", permissions=tenant().permissions)
     with waiting(tenant(), 1), waiting(other_key, 1):
@@ -118,7 +118,7 @@ def test_one_tenant_gets_half_of_a_processs_places(network: Callable[..., None])
 
 
 @pytest.mark.once
-def test_a_forked_process_has_all_its_places(network: Callable[..., None]):
+def test_forked_process_has_all_slots_free(network: Callable[..., None]):
     network(MAX_WAITING_REQUESTS=1)
     with waiting(OPERATOR, 1):
         child = os.fork()
@@ -133,7 +133,7 @@ def test_a_forked_process_has_all_its_places(network: Callable[..., None]):
 
 @pytest.fixture
 def silent(network: Callable[..., None]) -> Iterator[Endpoint]:
-    """An endpoint whose receiver says nothing, and whose policy would wait for a minute."""
+    """An endpoint whose receiver never responds and whose policy has a one-minute timeout."""
     server = Server(hangs)
     network(REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port])
     yield make_endpoint(
@@ -142,7 +142,7 @@ def silent(network: Callable[..., None]) -> Iterator[Endpoint]:
     server.close()
 
 
-def test_no_policy_makes_anybody_wait_longer(silent: Endpoint, monkeypatch: pytest.MonkeyPatch):
+def test_policy_cannot_extend_the_wait(silent: Endpoint, monkeypatch: pytest.MonkeyPatch):
     for each in (sending, manual):
         monkeypatch.setattr(each, "LONGEST_WAIT", 0.2)
     attempts = [sending.send_test(tenant(), silent), resend(tenant(), make_delivery(silent))]

@@ -1,4 +1,4 @@
-"""Empty databases to migrate, each for one test, reached by an alias of its own."""
+"""Empty databases for migration tests, each with its own alias."""
 
 import contextlib
 import secrets
@@ -58,7 +58,7 @@ class Database:
         return found
 
     def _description(self, cursor: Any, table: str) -> Any:
-        """Return columns and constraints; where Django parses SQLite's own text, once for each text."""
+        """Return columns and constraints. On SQLite, the result is cached by the table's SQL."""
         text = (table,)
         if self.connection.vendor == "sqlite":
             cursor.execute("SELECT name, sql FROM sqlite_master WHERE tbl_name = %s ORDER BY name", [table])
@@ -76,7 +76,7 @@ class Database:
 
 def _plain(name: str, constraint: dict[str, Any]) -> tuple[str, str]:
     kinds = ("columns", "primary_key", "unique", "check", "index")
-    # SQLite counts the unnamed ones.
+    # Unnamed constraints are numbered on SQLite.
     return name.rstrip("0123456789_"), str([constraint[kind] for kind in kinds])
 
 
@@ -87,7 +87,7 @@ def migrations() -> list[str]:
 
 @contextlib.contextmanager
 def reached(url: str, **options: Any) -> Iterator[Database]:
-    """Let ALIAS mean the database at `url`."""
+    """Point ALIAS to the database at `url`."""
     config = {**environ.Env.db_url_config(url), **options}
     connections.settings[ALIAS] = connections.configure_settings({"default": config})["default"]
     try:

@@ -1,30 +1,31 @@
-"""Which statements of a migration stop readers or writers of tables that may be large."""
+"""Detect migration statements that block reads or writes on large tables."""
 
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-# What holds a strong lock for a moment only: PostgreSQL documentation, "ALTER TABLE", "CREATE INDEX".
+# These statements hold a strong lock only briefly. See "ALTER TABLE" and "CREATE INDEX" in PostgreSQL's
+# manual.
 _CONSTANT = r"(?:'[^']*'(?:::\w+)?|-?[0-9.]+|true|false)"
 _COLUMN = r'ADD COLUMN "\w+" [a-z ]+(?:\([0-9, ]+\))?'
 _DEFAULT = rf"DEFAULT \(?{_CONSTANT}\)?"
 _NULL = "(?:NOT )?NULL"
 _ADDED = rf"{_COLUMN} ?(?:NULL|{_DEFAULT} {_NULL}|{_NULL} {_DEFAULT})?"
-# A check of a new column reads the table once; these have a row or a few for each endpoint or tenant.
+# Checking a new column scans the table. These tables have only a few rows per endpoint or tenant.
 _SMALL = r'"webhooks_app_(?:endpoint|endpointstate|endpointsecret|tenant|partner|apikey)"'
 _HARMLESS = [
     rf"ALTER TABLE \S+ {_ADDED}",
     rf"ALTER TABLE {_SMALL} {_ADDED} CHECK \([^;]*\)",
     r"ALTER TABLE \S+ SET \([^)]*\)",
-    # Of rows to come; those that are there stay as they are.
+    # This affects only new rows.
     r'ALTER TABLE \S+ ALTER COLUMN "\w+" SET DEFAULT [^;]*',
     r'ALTER TABLE \S+ (?:(?:, )?ALTER COLUMN "\w+" SET STATISTICS -?\d+)+',
     r"ALTER TABLE \S+ ADD CONSTRAINT .* NOT VALID",
     r"ALTER TABLE \S+ VALIDATE CONSTRAINT \S+",
     r"CREATE (?:UNIQUE )?INDEX CONCURRENTLY .*",
     r"DROP INDEX CONCURRENTLY .*",
-    # These were varchar, which is the same in the rows.
+    # These columns were varchar, which has the same storage format.
     r'ALTER TABLE \S+ ALTER COLUMN "(?:signature|scheme)" TYPE text USING "\w+"::text',
     r'DELETE FROM "django_migrations" .*',
 ]
@@ -35,7 +36,7 @@ _TABLE = re.compile(r'(?:TABLE|ON|UPDATE|FROM) (?:ONLY )?"?(\w+)"?')
 
 
 def harmful(statements: list[str]) -> list[str]:
-    """Return the statements that stop others, or rewrite rows, of tables that were there before."""
+    """Return the statements that block or rewrite existing tables."""
     own, found = set(), []
     for statement in statements:
         text = statement.strip().rstrip(";")

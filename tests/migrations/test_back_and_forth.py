@@ -1,4 +1,4 @@
-"""Migrations go forward and back: with rows in the tables, with writers at work, after interrupted builds."""
+"""Migrations apply and reverse with existing rows, concurrent writers and interrupted index builds."""
 
 import re
 import subprocess
@@ -24,7 +24,7 @@ from .databases import ALIAS, Database, migrations
 BEFORE_INDEXES, INDEXES = "0003_policies_and_recovery", "0004_indexes_without_locks"
 FIRST_RELEASE = "0007_test_events"
 VENDORS = [pytest.param("postgres", marks=pytest.mark.pg), "sqlite"]
-# What processes of the first release write while the tables are newer than they are.
+# The statements that version 0.1.0 runs against a newer schema.
 ROWS = {
     "webhooks_app_endpoint": """(id, public_id, kind, url, method, description, events, policy,
         policy_overrides, headers, max_in_flight, environment, revision, created_at, updated_at)
@@ -49,12 +49,12 @@ def database(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 
 
-# As PostgreSQL and SQLite call text, with and without a limit.
+# The names of limited and unlimited text types in PostgreSQL and SQLite.
 TEXTS = re.compile(r"25|1043|text|varchar.*", re.IGNORECASE)
 
 
 def without_defaults(schema: dict[str, Any]) -> dict[str, Any]:
-    """Return a schema but for what may stay on the way back: defaults, and texts without a limit."""
+    """Return the schema without defaults and text lengths, which reversing may leave in place."""
 
     def kept(name: str, kind: str, null: bool, _: object) -> tuple[Any, ...]:
         return name, "text" if TEXTS.fullmatch(kind) else kind, null
@@ -75,7 +75,7 @@ def test_every_migration_goes_back_and_forward_again(database: Database):
     assert database.schema() == after[names[-1]]
 
 
-def test_rows_survive_and_processes_of_the_first_release_go_on(database: Database):
+def test_rows_survive_and_the_first_release_keeps_working(database: Database):
     database.migrate(migrations()[0])
     for table in ROWS:
         database.run(insert(table, 1))
@@ -101,7 +101,7 @@ permissions, created_at) VALUES
 MOVED, HEADERS, OTHER = '{"fields": [], "host": {}}', '{"fields": ["headers"]}', '{"fields": ["events"]}'
 
 
-def test_the_audit_tells_which_partner_chose_where_webhooks_are(database: Database):
+def test_chosen_by_partner_is_backfilled_from_the_audit_log(database: Database):
     this = "0009_partners_and_digests"
     database.migrate(migrations()[migrations().index(this) - 1])
     histories: dict[int, list[tuple[str, str, str, str]]] = {
@@ -125,7 +125,7 @@ def test_the_audit_tells_which_partner_chose_where_webhooks_are(database: Databa
         database.migrate(this)
         found = database.run("SELECT id, chosen_by_partner FROM webhooks_app_endpoint ORDER BY id")
         assert found == [(1, "umbrella"), (2, None), (3, "umbrella"), (4, None), (5, None), (6, None)]
-        # As an interrupted run leaves it: nobody has noted how far it came.
+        # Simulate an interrupted run, which does not record the migration as applied.
         database.run("UPDATE webhooks_app_endpoint SET chosen_by_partner = NULL")
         database.run(f"DELETE FROM django_migrations WHERE name = '{this}'")
 
@@ -148,9 +148,7 @@ def unusable(database: Database) -> int:
     "table", [pytest.param("webhooks_app_endpointstate", marks=pytest.mark.chaos), "webhooks_app_outboxentry"]
 )
 @pytest.mark.parametrize(("start", "target"), [(BEFORE_INDEXES, INDEXES), (INDEXES, BEFORE_INDEXES)])
-def test_an_interrupted_build_is_made_good_by_the_next_run(
-    start: str, target: str, table: str, postgres: Database
-):
+def test_rerun_repairs_an_interrupted_index_build(start: str, target: str, table: str, postgres: Database):
     postgres.migrate(target)
     wanted = postgres.schema()
     postgres.migrate(start)
@@ -163,12 +161,12 @@ def test_an_interrupted_build_is_made_good_by_the_next_run(
     postgres.migrate(target)
     assert unusable(postgres) == 0
     assert postgres.schema() == wanted
-    # On the way back only one of the tables has an index built; the other's is dropped.
+    # Reversing builds an index on only one of the tables, and drops the other's.
     assert left or target == BEFORE_INDEXES
 
 
-def test_a_table_is_whole_or_not_there(database: Database, monkeypatch: pytest.MonkeyPatch):
-    """Its foreign keys and their indexes come with it: the next run does not look for them."""
+def test_table_creation_is_atomic(database: Database, monkeypatch: pytest.MonkeyPatch):
+    """Foreign keys and their indexes must be created with the table, because a rerun skips them."""
     names = migrations()
     this = names.index("0023_topics")
     database.migrate(names[this])
@@ -196,7 +194,7 @@ def wait_for(condition: Callable[[], object]) -> None:
 @pytest.mark.pg
 @pytest.mark.parametrize(("start", "target"), [(BEFORE_INDEXES, INDEXES), (INDEXES, BEFORE_INDEXES)])
 def test_events_are_written_while_an_index_is_built(start: str, target: str, postgres: Database):
-    """An index that locks waits for the transactions that run, and everybody who comes later waits for it."""
+    """A nonconcurrent index build would wait for open transactions and block all later ones."""
     postgres.migrate(start)
     done: list[bool] = []
 
@@ -226,8 +224,8 @@ AND wait_event_type = 'Lock' AND pid <> pg_backend_pid()"""
 
 @pytest.mark.pg
 @pytest.mark.parametrize("table", ["webhooks_app_outboxentry", "webhooks_app_endpoint"])
-def test_a_long_transaction_keeps_nobody_waiting_behind_a_migration(table: str, postgres: Database):
-    """A column waits for the table to itself, and whoever comes later waits behind it."""
+def test_migration_waiting_for_a_long_transaction_does_not_block_others(table: str, postgres: Database):
+    """Adding a column needs an exclusive lock, and other sessions queue behind the request for it."""
     postgres.migrate(FIRST_RELEASE)
     done: list[bool] = []
 
@@ -251,8 +249,8 @@ def test_a_long_transaction_keeps_nobody_waiting_behind_a_migration(table: str, 
 
 
 @pytest.mark.pg
-def test_no_upgrade_locks_two_tables_at_once_or_stops_half_way_for_good(postgres: Database):
-    """Workers have them locked in another order; and a run may be interrupted anywhere."""
+def test_migrations_lock_one_table_at_a_time_and_can_resume(postgres: Database):
+    """Workers lock tables in a different order, and a migration can be interrupted at any point."""
     names = migrations()
     postgres.migrate(FIRST_RELEASE)
     for name in names[names.index(FIRST_RELEASE) + 1 :]:
@@ -274,7 +272,7 @@ call_command("showmigrations", "webhooks_app", "--plan")
 """
 
 
-def test_they_need_no_driver_of_postgresql():
+def test_migrations_import_without_a_postgresql_driver():
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", BARE],
         cwd=ROOT,

@@ -21,7 +21,7 @@ def database(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 
 
-def test_what_is_left_of_them(database: Database):
+def test_upgrade_removes_payload_digests_and_keeps_fingerprints(database: Database):
     database.migrate("0007_test_events")
     for n in (1, 2):
         database.run(insert("webhooks_app_event", n)), database.run(insert("webhooks_app_delivery", n))

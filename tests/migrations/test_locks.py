@@ -1,4 +1,4 @@
-"""B135: migrations after the first one stop nobody, on PostgreSQL, however large the tables are."""
+"""On PostgreSQL, migrations after the first do not block other sessions, regardless of table size."""
 
 import re
 
@@ -14,7 +14,7 @@ EVENT = 'ALTER TABLE "webhooks_app_event"'
 
 
 @pytest.mark.pg
-def test_later_migrations_stop_nobody(postgres: Database):
+def test_later_migrations_do_not_block(postgres: Database):
     names = migrations()
     postgres.migrate(names[FIRST - 1])
     for name in names[FIRST:]:
@@ -25,13 +25,13 @@ def test_later_migrations_stop_nobody(postgres: Database):
 
 
 @pytest.mark.pg
-def test_the_way_back_stops_nobody_either_but_for_dropping_columns(postgres: Database):
+def test_reversing_does_not_block_except_to_drop_columns(postgres: Database):
     names = migrations()
     postgres.migrate()
     for name in reversed(names[FIRST - 1 : -1]):
         with collected(postgres.connection) as statements:
             postgres.migrate(name)
-        # Dropping is a change of the catalogue alone.
+        # Dropping a column changes only the catalog.
         others = [each for each in harmful(statements) if not DROPPED.search(each)]
         assert others == [], name
 
@@ -57,7 +57,7 @@ def test_the_way_back_stops_nobody_either_but_for_dropping_columns(postgres: Dat
         'VACUUM FULL "webhooks_app_event"',
     ],
 )
-def test_what_stops_others_is_told_apart(statement: str):
+def test_blocking_statements_are_detected(statement: str):
     assert harmful(["SELECT 1", statement]) == [statement]
 
 
@@ -75,7 +75,7 @@ def test_what_stops_others_is_told_apart(statement: str):
         'INSERT INTO "django_migrations" ("app") VALUES (%s)',
     ],
 )
-def test_what_stops_nobody_is_let_through(statement: str):
+def test_nonblocking_statements_are_allowed(statement: str):
     assert harmful([statement]) == []
 
 

@@ -1,4 +1,4 @@
-"""Payloads that are erased are not left in the samples that PostgreSQL keeps for its planner."""
+"""Erased payloads do not survive in PostgreSQL's planner statistics."""
 
 import psycopg
 import pytest
@@ -17,7 +17,7 @@ THIS = "0010_no_samples_of_payloads"
 
 
 def fill(database: Database) -> None:
-    """Write a payload, and replies that repeat it, and have them sampled."""
+    """Store a payload and responses that echo it, then analyze the tables."""
     database.run(ENTRIES, [CANARY.encode()])
     for n in range(1, 31):
         database.run(ATTEMPT, [f"{n:032x}", n, CANARY.encode(), CANARY.encode(), AT])
@@ -35,7 +35,7 @@ ALL = [
 ]
 
 
-def test_there_are_none_any_more_and_no_table_is_written_anew(postgres: Database):
+def test_samples_are_removed_without_rewriting_tables(postgres: Database):
     postgres.migrate(migrations()[migrations().index(THIS) - 1])
     fill(postgres)
     assert samples(postgres) == ALL
@@ -48,7 +48,7 @@ def test_there_are_none_any_more_and_no_table_is_written_anew(postgres: Database
 
 
 def test_busy_tables_are_not_waited_for(postgres: Database):
-    """A dump reads for hours; whoever came behind a change that waits for it would wait too."""
+    """A dump can run for hours, and other sessions would queue behind a migration that waits for it."""
     postgres.migrate(migrations()[migrations().index(THIS) - 1])
     fill(postgres)
     with psycopg.connect(postgres.url) as dump:

@@ -1,4 +1,4 @@
-"""The actions with the whole path behind them: what a receiver sees of them."""
+"""The effect of endpoint actions on a receiver, tested through the delivery pipeline."""
 
 import json
 from typing import Any
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 @pytest.fixture(autouse=True)
 def inline(network: Any) -> Any:
-    """Do the work of a wake at once."""
+    """Run the delivery pipeline synchronously."""
     network(QUEUE="inline")
     publisher.reset()
     yield
@@ -51,7 +51,7 @@ def test_a_replay_sends_the_same_bytes_and_id_in_a_new_attempt(endpoint: Endpoin
     assert Delivery.objects.get().state == "delivered"
 
 
-def test_disabled_sends_nothing_and_a_replay_makes_up_for_it(endpoint: Endpoint, receiver: Receiver):
+def test_events_missed_while_disabled_can_be_replayed(endpoint: Endpoint, receiver: Receiver):
     pause(tenant(), endpoint)
     waiting = send()
     disable(tenant(), endpoint)
@@ -68,7 +68,7 @@ def test_disabled_sends_nothing_and_a_replay_makes_up_for_it(endpoint: Endpoint,
     assert ids(receiver) == [waiting, unseen]
 
 
-def test_paused_holds_and_resume_lets_go(endpoint: Endpoint, receiver: Receiver):
+def test_pause_holds_deliveries_and_resume_sends_them(endpoint: Endpoint, receiver: Receiver):
     pause(tenant(), endpoint)
     event_id = send()
     assert (receiver.requests, Attempt.objects.count()) == ([], 0)

@@ -1,4 +1,4 @@
-"""A new life: who enables or resumes, or gives a new URL or policy, ends what the receiver did before."""
+"""Enabling, resuming and changing the URL or policy start a new generation of an endpoint's health."""
 
 from datetime import timedelta
 from typing import Any
@@ -84,8 +84,8 @@ def audited() -> list[tuple[str, dict[str, Any]]]:
     return list(AuditEntry.objects.order_by("id").values_list("action", "details"))[1:]
 
 
-def test_enabling_forgets_failures_warnings_and_breaker_and_keeps_the_counts():
-    # B025: one failure after enabling must not bring the old end about.
+def test_enabling_resets_health_and_keeps_counters():
+    # A single failure after enabling must not disable the endpoint again.
     row = troubled(enabled=False, disabled_reason="failing", disabled_at=AT)
     enable(tenant(), row)
     assert state(*CLOSED) == CLOSED
@@ -98,14 +98,14 @@ def test_enabling_forgets_failures_warnings_and_breaker_and_keeps_the_counts():
     ]
 
 
-def test_enabling_what_is_enabled_closes_no_breaker():
+def test_enabling_an_enabled_endpoint_keeps_the_breaker_open():
     row = troubled()
     enable(tenant(), row)
     assert state(*OPEN, *FAILING) == {**OPEN, **FAILING}
     assert audited() == []
 
 
-def test_disabling_leaves_the_breaker_to_whoever_enables():
+def test_disabling_does_not_change_the_breaker():
     row = troubled()
     disable(tenant(), row)
     assert state(*OPEN) == OPEN
@@ -113,11 +113,11 @@ def test_disabling_leaves_the_breaker_to_whoever_enables():
     assert state(*CLOSED) == CLOSED
 
 
-def test_a_new_url_forgets_all_of_it_and_how_fast_the_old_one_was():
+def test_url_change_resets_health_and_latency():
     row = troubled()
     update_endpoint(tenant(), row, {"url": "https://other.customer.com/"})
     assert state(*CLOSED, *HEALTHY) == {**CLOSED, **HEALTHY}
-    # It has never succeeded there.
+    # The new URL has never succeeded.
     assert state(*COUNTS) == {**COUNTS, "last_success_at": None}
     assert state("latency_ms", "generation") == {"latency_ms": None, "generation": 2}
     assert ("webhook.breaker_closed", {"reason": "timeout", "cause": "url_changed"}) in audited()
@@ -127,20 +127,20 @@ def test_a_new_url_forgets_all_of_it_and_how_fast_the_old_one_was():
     "change", [{"policy": "standard"}, {"policy_overrides": {"breaker": {"failures": 50}}}]
 )
 @pytest.mark.parametrize("breaker", ["open", "half_open"])
-def test_another_policy_closes_the_breaker_and_forgives_nothing_else(change, breaker):
+def test_policy_change_resets_only_the_breaker(change, breaker):
     row = troubled()
     EndpointState.objects.update(breaker=breaker)
     update_endpoint(tenant(), row, change)
     assert state(*CLOSED) == CLOSED
     assert state(*FAILING, *COUNTS) == {**FAILING, **COUNTS}
-    # The results of requests under the old policy move the new breaker no more.
+    # Results of requests under the old policy no longer affect the circuit breaker.
     assert state("generation") == {"generation": 2}
     closed, updated = audited()
     assert closed == ("webhook.breaker_closed", {"reason": "timeout", "cause": "policy_changed"})
     assert updated[0] == "webhook.updated"
 
 
-def test_another_policy_moves_no_breaker_that_is_closed():
+def test_policy_change_does_not_affect_a_closed_breaker():
     row = make_endpoint(policy="exponential")
     update_endpoint(tenant(), row, {"policy": "strict"})
     assert state("generation", "breaker_at") == {"generation": 1, "breaker_at": None}
@@ -150,20 +150,20 @@ def test_another_policy_moves_no_breaker_that_is_closed():
 @pytest.mark.parametrize(
     "change", [{"policy": "exponential"}, {"policy_overrides": {}}, {"description": "x"}]
 )
-def test_the_same_policy_and_other_fields_move_no_breaker(change):
+def test_other_updates_do_not_affect_the_breaker(change):
     row = troubled()
     update_endpoint(tenant(), row, change)
     assert state(*OPEN, "generation") == {**OPEN, "generation": 1}
 
 
-def test_policy_and_url_at_once_close_the_breaker_once():
+def test_changing_policy_and_url_closes_the_breaker_once():
     row = troubled()
     update_endpoint(tenant(), row, {"policy": "strict", "url": "https://other.customer.com/"})
     assert [action for action, _ in audited()] == ["webhook.breaker_closed", "webhook.updated"]
 
 
 @pytest.mark.parametrize("breaker", ["open", "half_open"])
-def test_resuming_closes_the_breaker_and_forgives_nothing_else(breaker):
+def test_resuming_closes_the_breaker_and_keeps_failure_counts(breaker):
     row = troubled()
     EndpointState.objects.update(breaker=breaker)
     resumed = resume(tenant(), row)
@@ -175,7 +175,7 @@ def test_resuming_closes_the_breaker_and_forgives_nothing_else(breaker):
     assert len(audited()) == 1
 
 
-def test_resuming_ends_pause_and_open_breaker_at_once():
+def test_resuming_ends_the_pause_and_closes_the_breaker():
     row = troubled()
     pause(tenant(), row)
     resume(tenant(), row)
@@ -191,7 +191,7 @@ def test_resuming_ends_pause_and_open_breaker_at_once():
     ]
 
 
-def test_resuming_what_is_merely_paused_begins_no_new_life():
+def test_resuming_a_pause_keeps_the_generation():
     row = make_endpoint(policy="exponential")
     EndpointState.objects.update(window=2)
     pause(tenant(), row)
@@ -199,7 +199,7 @@ def test_resuming_what_is_merely_paused_begins_no_new_life():
     assert state("generation", "window") == {"generation": 1, "window": 2}
 
 
-def test_a_breaker_that_is_closed_by_hand_wakes_the_path(wakes, django_capture_on_commit_callbacks):
+def test_closing_the_breaker_manually_wakes_workers(wakes, django_capture_on_commit_callbacks):
     row = troubled()
     with django_capture_on_commit_callbacks(execute=True):
         resume(tenant(), row)
@@ -207,7 +207,7 @@ def test_a_breaker_that_is_closed_by_hand_wakes_the_path(wakes, django_capture_o
 
 
 @pytest.mark.parametrize("act", [resume, lambda by, row: update_endpoint(by, row, {"policy": "strict"})])
-def test_whoever_listens_hears_of_it_after_the_commit(act, django_capture_on_commit_callbacks):
+def test_signal_is_sent_after_commit(act, django_capture_on_commit_callbacks):
     row, heard = troubled(), []
 
     def listen(*, endpoint_id, state, reason, **_):

@@ -1,4 +1,4 @@
-"""What is asked about an endpoint's open deliveries, under locks, is read along their index: a few rows."""
+"""Queries on pending deliveries that run under locks use an index and read few rows."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -45,38 +45,38 @@ DELIVERY = "webhooks_app_delivery"
 
 @pytest.fixture
 def endpoint(request: pytest.FixtureRequest) -> Endpoint:
-    """An endpoint where very many deliveries wait, behind those of another in the table.
+    """An endpoint with a large backlog, stored after another endpoint's deliveries.
 
-    With the parameter `young` the planner has statistics from before they were made.
+    With the `young` parameter, the planner's statistics predate the backlog.
     """
     other, row = make_endpoint(), make_endpoint()
     with connection.cursor() as cursor:
         cursor.execute(EVENTS, [MANY])
         cursor.execute(DELIVERIES, {"endpoint": other.pk, "state": "delivered"})
         cursor.execute(f"ANALYZE webhooks_app_event, {DELIVERY}")
-        # They wait for minutes, up to a day.
+        # The deliveries are due in minutes to a day.
         cursor.execute(DELIVERIES, {"endpoint": row.pk, "state": "pending"})
         if getattr(request, "param", None) != "young":
             cursor.execute(f"ANALYZE {DELIVERY}")
-        # What a server on SSDs is told.
+        # The usual setting for SSD storage.
         cursor.execute("SET LOCAL random_page_cost = 1.1")
     return row
 
 
 @pytest.mark.parametrize("endpoint", ["young"], indirect=True)
-def test_what_a_young_webhook_lacks(endpoint: Endpoint) -> None:
-    """Planners that expect one delivery there would compare each event with all of them."""
+def test_missed_events_plan_with_stale_statistics(endpoint: Endpoint) -> None:
+    """A planner that expects one delivery could compare each event with all deliveries."""
     Delivery.objects.filter(endpoint=endpoint).update(state="delivered", first_delivered_at=timezone.now())
     with explained(analyze=True) as plans:
         assert missed(OPERATOR, endpoint).rows == []
     assert plans.most_read(DELIVERY) <= 4 * STRETCH
 
 
-def test_a_batch_of_endings(endpoint: Endpoint) -> None:
+def test_plan_for_finishing_a_batch(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
         end_open("default", endpoint.pk, End(CANCELLED))
     assert Delivery.objects.filter(state=CANCELLED).count() == cancel.BATCH_SIZE
-    # What an UPDATE returns it has not read once more.
+    # The rows that an UPDATE returns are not additional reads.
     plans.statements = [
         (sql, [node for node in nodes if node["Node Type"] != "ModifyTable"])
         for sql, nodes in plans.statements
@@ -84,40 +84,40 @@ def test_a_batch_of_endings(endpoint: Endpoint) -> None:
     assert plans.most_read(DELIVERY) <= cancel.BATCH_SIZE
 
 
-def test_a_new_url(endpoint: Endpoint) -> None:
+def test_plan_for_a_url_change(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
         update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
     assert plans.most_read(DELIVERY) <= MAX_INLINE_DELIVERIES + 1
 
 
 @pytest.mark.parametrize("endpoint", ["known", "young"], indirect=True)
-def test_a_batch_of_what_a_new_url_is_to_have(endpoint: Endpoint) -> None:
+def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     update_endpoint(OPERATOR, endpoint, {"url": URL + "/new", "retarget_pending": True})
     job = Job.objects.get()
     for _ in range(2):
         with explained(analyze=True) as plans:
             portion = HastenSteps().look("default", job)
         assert len(portion.rows) == BATCH_SIZE
-        # Those of the other endpoint too, where the index of all is walked.
+        # A scan of the global index also reads the other endpoint's rows.
         assert plans.most_read(DELIVERY) <= 2 * BATCH_SIZE
         job.cursor = portion.reached
 
 
-def test_what_stands_back_is_found_among_what_is_due_soon(endpoint: Endpoint) -> None:
+def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) -> None:
     now, policy = timezone.now(), PRESETS["exponential"]
     assert policy.breaker is not None
     patient = replace(policy, breaker=replace(policy.breaker, open_seconds=4 * 3600.0))
     with connection.cursor() as cursor:
-        # In a table of this size a sort is cheap; in a large one a walk by key seems cheaper.
+        # At this size the planner prefers a sort. For a large table it prefers a primary key scan.
         cursor.execute("SET LOCAL enable_sort = off")
     with explained() as plans, reading("default") as tx:
         bring_back(tx, {endpoint.pk: patient}, now)
-    assert Delivery.objects.filter(due_at=now).count() == 3 * probes.AT_ONCE  # of each priority
+    assert Delivery.objects.filter(due_at=now).count() == 3 * probes.AT_ONCE  # Per priority.
     assert plans.indexes_read() == {"webhooks_delivery_due"}
 
 
-def test_among_many_ordinary_retries_few_are_asked_whether_they_stand_back(endpoint: Endpoint) -> None:
-    """A tenant's breaker that closes and opens again could keep everybody's record waiting."""
+def test_search_for_deferred_deliveries_reads_few_ordinary_retries(endpoint: Endpoint) -> None:
+    """A flapping circuit breaker could otherwise delay recording for all tenants."""
     Delivery.objects.update(attempts=1)
     policy = PRESETS["exponential"]
     assert policy.breaker is not None
@@ -127,8 +127,8 @@ def test_among_many_ordinary_retries_few_are_asked_whether_they_stand_back(endpo
     assert plans.most_read(DELIVERY) <= probes.AT_ONCE
 
 
-def test_the_tick_looks_at_the_first_of_many_retries(endpoint: Endpoint) -> None:
-    """With few webhooks PostgreSQL read the whole table for each, in the loop that also sends."""
+def test_periodic_sweep_reads_only_the_first_retry(endpoint: Endpoint) -> None:
+    """With few endpoints, PostgreSQL could scan the whole table for each one and stall the worker loop."""
     Delivery.objects.filter(state="delivered").delete()
     Delivery.objects.update(attempts=1, due_at=F("due_at") + timedelta(days=1))
     with connection.cursor() as cursor:

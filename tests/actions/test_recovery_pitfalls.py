@@ -1,4 +1,4 @@
-"""What went wrong for others when they recovered: floods, requests that hang, things no longer there."""
+"""Common recovery problems in webhook senders: floods, slow requests, missing data and deadlocks."""
 
 import time
 from collections.abc import Callable
@@ -27,7 +27,7 @@ DAY = timedelta(days=1)
 
 
 def many_events(number: int, **values: Any) -> list[Event]:
-    """Events with their bodies, made in a moment."""
+    """Bulk-create events with bodies."""
     moment = timezone.now() - timedelta(hours=1)
     common = {"type": "order.paid", "tenant_id": "acme", "environment": "live", "occurred_at": moment}
     common |= {"recorded_at": moment, "fanned_out_at": moment, "body": b"{}", **values}
@@ -44,7 +44,6 @@ def died(endpoint: Endpoint, events: list[Event]) -> None:
 
 
 def test_recovery_does_not_flood_the_receiver_that_just_came_back(endpoint, receiver):
-    """B117"""
     Endpoint.objects.filter(pk=endpoint.pk).update(
         rate_limit={"per_second": 20, "burst": 20}, policy="strict", created_at=timezone.now() - 20 * DAY
     )
@@ -67,13 +66,13 @@ def test_recovery_does_not_flood_the_receiver_that_just_came_back(endpoint, rece
 
 
 @pytest.mark.once
-def test_a_thousand_are_replayed_at_once_and_the_second_press_does_not_double():
-    """B118"""
+def test_replaying_a_thousand_events_twice_creates_no_duplicates():
+    """A large replay must not block the web request while it is being sent."""
     row = make_endpoint()
     many_events(1_000)
     started = time.monotonic()
     assert replay(OPERATOR, row, since=timezone.now() - DAY).queued == 1_000
-    assert time.monotonic() - started < 5  # a second on a machine that does nothing else
+    assert time.monotonic() - started < 5  # This takes about a second on an idle machine.
     assert replay(OPERATOR, row, since=timezone.now() - DAY).queued == 1_000
     assert Delivery.objects.count() == 1_000
     make_event()
@@ -98,8 +97,7 @@ def a_test(endpoint: Endpoint) -> Event:
 
 
 @pytest.mark.parametrize("make", [past_retention, expired, no_longer_wanted, a_test])
-def test_what_may_not_leave_any_more_is_skipped(make: Callable[[Endpoint], Event]):
-    """B121"""
+def test_unavailable_events_are_skipped(make: Callable[[Endpoint], Event]):
     row = make_endpoint(events=["order.*"])
     event = make(row)
     assert replay(OPERATOR, row, event_ids=[event.public_id]).queued == 0
@@ -109,7 +107,6 @@ def test_what_may_not_leave_any_more_is_skipped(make: Callable[[Endpoint], Event
 
 
 def test_an_erased_event_ends_as_unavailable_and_nothing_is_sent(endpoint, receiver):
-    """B121"""
     event = make_event()
     OutboxEntry.objects.all().delete()
     assert replay(OPERATOR, endpoint, event_ids=[event.public_id]).queued == 1
@@ -119,8 +116,7 @@ def test_an_erased_event_ends_as_unavailable_and_nothing_is_sent(endpoint, recei
     assert not receiver.requests
 
 
-def test_a_disabled_endpoint_refuses_every_way_back():
-    """B121"""
+def test_disabled_endpoint_rejects_every_recovery_action():
     row = make_endpoint()
     event = make_delivery(row, state=EXHAUSTED).event
     disable(OPERATOR, row)
@@ -135,7 +131,7 @@ def test_a_disabled_endpoint_refuses_every_way_back():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_an_endpoint_that_is_deleted_meanwhile_is_left_with_nothing_open():
+def test_concurrently_deleted_endpoint_has_no_pending_deliveries():
     for _ in range(5):
         row, events = make_endpoint(), [make_event() for _ in range(30)]
         for event in events[::2]:
@@ -155,8 +151,8 @@ def test_an_endpoint_that_is_deleted_meanwhile_is_left_with_nothing_open():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_everything_at_once_deadlocks_nobody():
-    """B133, B126"""
+def test_concurrent_actions_do_not_deadlock():
+    """Leasing, recording and pruning must not deadlock with each other."""
     rows = [make_endpoint() for _ in range(3)]
     for row in rows:
         Endpoint.objects.filter(pk=row.pk).update(created_at=timezone.now() - 50 * DAY)

@@ -1,4 +1,4 @@
-"""Counted beforehand: what a job would be about is told without beginning one, by the same rules."""
+"""Counting a job's rows in advance follows the same rules as starting the job."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -60,7 +60,9 @@ def test_events_to_recover() -> None:
         lambda actor, row, **values: recoverable(actor, row, **{"since": SINCE, **values}),
     ],
 )
-def test_what_a_job_refuses_is_refused(count: Callable[..., int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_rejects_the_same_requests_as_the_job(
+    count: Callable[..., int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     row = make_endpoint()
     with pytest.raises(NotFound):
         count(tenant("other"), row)

@@ -125,7 +125,8 @@ def test_a_delivery_that_is_being_resent_stays():
 
 @pytest.mark.pg
 @pytest.mark.usefixtures("tables_as_new")
-def test_health_entries_are_found_among_many_user_entries():
+def test_health_entries_are_found_among_many_user_entries(settings):
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     made = timezone.now() - 90 * DAY
     who = {"actor_kind": "staff", "target_type": "webhook", "action": "webhook.updated", "created_at": made}
     AuditEntry.objects.bulk_create(AuditEntry(public_id=f"aud_{place}", **who) for place in range(5_000))

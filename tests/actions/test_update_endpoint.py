@@ -80,8 +80,8 @@ def test_invalid_change_is_reported_and_not_written(changes, path):
 
 def test_overrides_are_validated_against_the_current_policy():
     row = make_endpoint(policy_overrides={"total_timeout": 10})
-    with pytest.raises(InvalidRequest):
-        update_endpoint(tenant(), row, {"policy_overrides": {"total_timeout": 4}})
+    with pytest.raises(InvalidRequest, match="must not exceed total_timeout"):
+        update_endpoint(tenant(), row, {"policy_overrides": {"connect_timeout": 60}})
     assert update_endpoint(tenant(), row, {"policy_overrides": None}).policy_overrides == {}
 
 

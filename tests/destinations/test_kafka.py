@@ -227,7 +227,7 @@ def gate(server: Kafka, **options: int) -> Iterator[Gate]:
         ("", {}, "must name a topic"),
         ("a/b", {}, "must name a topic"),
         ("orders.$key", {}, "must name a topic"),
-        ("orders", {"sasl_mechanism": "GSSAPI"}, "another sasl_mechanism"),
+        ("orders", {"sasl_mechanism": "GSSAPI"}, "unsupported sasl_mechanism"),
     ],
 )
 def test_invalid_url_is_rejected(path: str, options: dict[str, str], told: str):

@@ -12,7 +12,7 @@ from webhooks_app.destinations.network import check_endpoint_url, known_target, 
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.net import guard
 
-PAGE = Path(webhooks_app.__file__).parent.parent / "docs" / "howto" / "integrate.md"
+PAGE = Path(webhooks_app.__file__).parent.parent / "README.md"
 
 
 @pytest.fixture
@@ -56,8 +56,8 @@ def test_development_settings_have_no_effect_in_production(app):
     "url", ["http://localhost:9000/in", "http://shop.localhost/", "https://localhost:8443/"]
 )
 def test_documented_development_setting_allows_a_local_receiver(app, settings, monkeypatch, url):
-    [block] = re.findall(r"```python\n(if DEBUG:\n.*?)```", PAGE.read_text(), re.DOTALL)
-    settings.DEBUG, written = True, {"DEBUG": True, "WEBHOOKS": {}}
+    [block] = re.findall(r"```python\n([^`]*DEV_RECEIVERS[^`]*)```", PAGE.read_text())
+    settings.DEBUG, written = True, {"DEBUG": True, "INSTALLED_APPS": []}
     settings.ALLOWED_HOSTS = ["localhost"]
     app(ALLOW_NETWORKS=[], STATIC_HOSTS={}, DENY_HOSTS=[], TESTING=False)
     with pytest.raises(InvalidRequest, match="enable DEV_RECEIVERS to allow receivers on this machine"):
@@ -193,7 +193,7 @@ def test_error_does_not_reveal_a_private_address(app):
 
 @pytest.mark.parametrize(
     ("detail", "said"),
-    [("not_found", "does not resolve"), ("dns_timeout", "in time"), ("temporary", "moment")],
+    [("not_found", "does not resolve"), ("dns_timeout", "timed out"), ("temporary", "moment")],
 )
 def test_a_name_that_does_not_resolve_is_refused(app, monkeypatch, detail, said):
     def fail(host, timeout):

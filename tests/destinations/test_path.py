@@ -112,6 +112,6 @@ def test_the_admin_shows_an_event_in_the_form_that_was_sent(admin_client: Client
     emit_many(1)
     inline.run()
     page = admin_client.get(reverse("admin:webhooks_app_delivery_change", args=[Delivery.objects.get().pk]))
-    assert "specversion" in page.text.partition("What we sent")[2]
+    assert "specversion" in page.text.partition("<b>Request</b>")[2]
     OutboxEntry.objects.all().delete()
-    assert "webhook-signature" in admin_client.get(page.wsgi_request.path).text.partition("What we sent")[2]
+    assert "webhook-signature" in admin_client.get(page.wsgi_request.path).text.partition("<b>Request</b>")[2]

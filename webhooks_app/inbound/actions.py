@@ -1,21 +1,17 @@
 """Reprocess and erase inbound events."""
 
-from collections.abc import Mapping
-from typing import Final
-
 from django.db import transaction
-from django.db.models import QuerySet
 
 from .. import conf
 from ..actions.access import audit
 from ..actions.access.actor import CHANGE_INBOUND, Actor, require_django, require_operator
+from ..actions.retention.erase_inbound import ERASED, erase_inbound_events
 from ..db import transactions
 from ..exceptions import Conflict
 from ..models import InboundEvent
 from ..pipeline import publisher
 
 State = InboundEvent.State
-ERASED: Final = "erased"
 
 
 def process_again(actor: Actor, event: InboundEvent) -> None:
@@ -35,7 +31,7 @@ def process_again(actor: Actor, event: InboundEvent) -> None:
         )
         if not updated:
             raise Conflict(
-                "the event is still pending, or its body has been erased",
+                "the event is still pending, or its body is erased",
                 fix="Only finished events that still have a body can be processed again.",
             )
         _record_audit_entry(actor, event, "processed_again")
@@ -50,28 +46,8 @@ def erase_body(actor: Actor, event: InboundEvent) -> None:
     _require_permission(actor)
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
-        if _erase_rows(alias, InboundEvent.objects.using(alias).filter(pk=event.pk)):
+        if erase_inbound_events(alias, InboundEvent.objects.using(alias).filter(pk=event.pk)):
             _record_audit_entry(actor, event, ERASED)
-
-
-def events_with(alias: str, labels: Mapping[str, str]) -> QuerySet[InboundEvent]:
-    """Return the events that match an erasure's labels. The only label of an inbound event is its tenant."""
-    rows = InboundEvent.objects.using(alias)
-    return rows.filter(**labels, body__isnull=False) if labels.keys() == {"tenant_id"} else rows.none()
-
-
-def erase_some(alias: str, rows: QuerySet[InboundEvent], limit: int) -> int:
-    """Erase up to `limit` of the events, and return the number erased."""
-    ids = list(rows.order_by("pk").values_list("pk", flat=True)[:limit])
-    return _erase_rows(alias, InboundEvent.objects.using(alias).filter(pk__in=ids)) if ids else 0
-
-
-def _erase_rows(alias: str, rows: QuerySet[InboundEvent]) -> int:
-    now = transactions.db_now(alias)
-    rows.filter(state=State.PENDING).update(
-        state=State.FAILED, error=ERASED, claim=None, next_at=None, finished_at=now
-    )
-    return rows.filter(body__isnull=False).update(body=None, headers={})
 
 
 def _require_permission(actor: Actor) -> None:

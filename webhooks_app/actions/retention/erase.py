@@ -9,7 +9,6 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
 from ...db.transactions import Tx
-from ...inbound import actions
 from ...models import Delivery, Event, Job, RefusedRecord
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
@@ -18,6 +17,7 @@ from ..jobs import job as jobs
 from ..jobs.job import Portion, Written
 from ..jobs.rows import save_params, scan_key_ranges
 from .erase_events import ErasureResult, Target, erase_deliveries, erase_events
+from .erase_inbound import erase_inbound_batch, filter_inbound_events
 from .erase_outbox import (
     MAX_LABEL_LENGTHS,
     OutboxUnreachable,
@@ -85,7 +85,7 @@ def erasable(actor: Actor, **labels: str | None) -> int:
     faults.finish()
     alias = conf.current().DATABASE
     fanned_out = Event.objects.using(alias).filter(has_payload(), **criteria).count()
-    return fanned_out + count_undispatched(criteria) + actions.events_with(alias, criteria).count()
+    return fanned_out + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
 
 
 def _drop_unset(**labels: str | None) -> dict[str, str]:
@@ -121,8 +121,10 @@ class EraseSteps:
     def look(self, alias: str, job: Job) -> Portion:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
         progress = Progress.of(job)
-        inbound_events = actions.events_with(alias, progress.labels).filter(received_at__lte=progress.before)
-        if erased := actions.erase_some(alias, inbound_events, INBOUND_BATCH_SIZE):
+        inbound_events = filter_inbound_events(alias, progress.labels).filter(
+            received_at__lte=progress.before
+        )
+        if erased := erase_inbound_batch(alias, inbound_events, INBOUND_BATCH_SIZE):
             return _EraseBatch((), job.cursor, is_last=False, progress=progress, waiting=erased)
         waiting = erase_from_outboxes(progress)
         if progress.outboxes:

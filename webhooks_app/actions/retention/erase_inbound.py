@@ -1,0 +1,33 @@
+"""Erase the bodies and headers of inbound events."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from django.db.models import QuerySet
+
+from ...db import transactions
+from ...models import InboundEvent
+
+State = InboundEvent.State
+ERASED: Final = "erased"
+
+
+def filter_inbound_events(alias: str, labels: Mapping[str, str]) -> QuerySet[InboundEvent]:
+    """Return the events that match an erasure's labels. The only label of an inbound event is its tenant."""
+    rows = InboundEvent.objects.using(alias)
+    return rows.filter(**labels, body__isnull=False) if labels.keys() == {"tenant_id"} else rows.none()
+
+
+def erase_inbound_batch(alias: str, rows: QuerySet[InboundEvent], limit: int) -> int:
+    """Erase up to `limit` of the events, and return the number erased."""
+    ids = list(rows.order_by("pk").values_list("pk", flat=True)[:limit])
+    return erase_inbound_events(alias, InboundEvent.objects.using(alias).filter(pk__in=ids)) if ids else 0
+
+
+def erase_inbound_events(alias: str, rows: QuerySet[InboundEvent]) -> int:
+    """Erase the events and mark the pending ones as failed. Return the number erased."""
+    now = transactions.db_now(alias)
+    rows.filter(state=State.PENDING).update(
+        state=State.FAILED, error=ERASED, claim=None, next_at=None, finished_at=now
+    )
+    return rows.filter(body__isnull=False).update(body=None, headers={})

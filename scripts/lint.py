@@ -38,7 +38,7 @@ STEPS = (
     Step("ruff format", ["ruff", "format", "--check", "."]),
     Step("mypy", ["mypy"]),
     Step("import contracts", ["lint-imports"]),
-    Step("translations complete", ["python", "-m", "scripts.messages", "--check"]),
+    Step("translations complete", ["python", "-m", "scripts.translations", "--check"]),
     Step("documentation", ["python", "-m", "sphinx", "-q", "-E", "-W", "-c", "docs", ".", "build/docs"]),
     Step(
         "migrations complete",

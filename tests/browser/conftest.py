@@ -1,4 +1,4 @@
-"""A real browser, a server with the admin, and somebody who is logged in."""
+"""Fixtures for testing the admin and the portal in Chromium."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from django.core.servers.basehttp import WSGIRequestHandler
 from playwright.sync_api import Browser, sync_playwright
 
 from scripts import packages
-from tests.browser.eyes import Eyes
+from tests.browser.inspector import AXE, Inspector
 from tests.browser.operator import NAME, PASSWORD, Operator
 from tests.browser.scene import Scene
 from tests.e2e.receiver import Receiver
@@ -23,25 +23,31 @@ PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark what is in this folder."""
+    """Add the `browser` marker to the tests in this directory."""
     for item in items:
         if Path(__file__).parent in item.path.parents:
             item.add_marker(pytest.mark.browser)
 
 
-def find() -> str | None:
-    """Return the path of the browser, None when there is none."""
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """Report when accessibility cannot be checked."""
+    if not AXE.exists():
+        terminalreporter.write_line("Accessibility checks were not run: axe-core requires Node.js and npm.")
+
+
+def find_browser() -> str | None:
+    """Return the path of the browser, or None if it is not installed."""
     return next(filter(None, map(shutil.which, PROGRAMS)), None)
 
 
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Browser]:
-    """Debian's Chromium, installed when we may."""
-    program = find() or (packages.install(["chromium"]) and find())
+    """Launch the system's Chromium, installing it first if that is allowed."""
+    program = find_browser() or (packages.install(["chromium"]) and find_browser())
     if not program:
         pytest.skip("not run, optional: the admin in a real browser (package chromium)")
     with pytest.MonkeyPatch.context() as patch, sync_playwright() as playwright:
-        # Playwright runs a loop in this thread, by which Django takes it for asynchronous code.
+        # Playwright runs an event loop in this thread, so Django treats the test as asynchronous code.
         patch.setenv("DJANGO_ALLOW_ASYNC_UNSAFE", "1")
         # Chromium's sandbox refuses to start as root.
         yield playwright.chromium.launch(executable_path=program, chromium_sandbox=os.geteuid() != 0)
@@ -49,7 +55,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def scene(settings: Any, transactional_db: None) -> Iterator[Scene]:
-    """Customers with servers on loopback; nothing is sent but by `scene.work`."""
+    """A receiver on loopback. Deliveries are sent only when `scene.work()` runs."""
     with Receiver() as receiver:
         settings.WEBHOOKS = {
             **settings.WEBHOOKS,
@@ -65,18 +71,18 @@ def scene(settings: Any, transactional_db: None) -> Iterator[Scene]:
 
 
 @pytest.fixture
-def eyes(browser: Browser, live_server: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Eyes]:
-    """A window, and the faults of its pages, which fail the test at its end."""
+def inspector(browser: Browser, live_server: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Inspector]:
+    """A page inspector. Any problems that it collects fail the test at teardown."""
     monkeypatch.setattr(WSGIRequestHandler, "disable_nagle_algorithm", True)
     with browser.new_context(base_url=live_server.url) as context:
         context.set_default_timeout(PATIENCE * 1000)
-        eyes = Eyes(context.new_page(), live_server.url)
-        yield eyes
-    assert not eyes.faults, "\n".join(eyes.faults)
+        inspector = Inspector(context.new_page(), live_server.url)
+        yield inspector
+    assert not inspector.problems, "\n".join(inspector.problems)
 
 
 @pytest.fixture
-def operator(eyes: Eyes) -> Operator:
-    """Somebody who may do everything, and sits before the window."""
+def operator(inspector: Inspector) -> Operator:
+    """An admin page object with a superuser account."""
     get_user_model().objects.create_superuser(NAME, "", PASSWORD)
-    return Operator(eyes.page)
+    return Operator(inspector.page)

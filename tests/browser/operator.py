@@ -1,4 +1,4 @@
-"""What an operator does in the admin, by the words on its pages; the only place that knows them."""
+"""A page object for the admin."""
 
 import re
 
@@ -10,31 +10,31 @@ NAME, PASSWORD = "jo", "secret"
 
 
 class Operator:
-    """Somebody who reads, and presses what is there."""
+    """Operates the admin through its visible labels."""
 
     def __init__(self, page: Page) -> None:
         self._page = page
 
     @property
     def main(self) -> Locator:
-        """What the page is about, without the menus around it."""
+        """The main content, without the navigation."""
         return self._page.get_by_role("main")
 
     def reads(self, *texts: str) -> None:
-        """Fail unless the page says all of this."""
+        """Assert that the page contains each text."""
         for text in texts:
             expect(self.main).to_contain_text(text, timeout=PATIENCE * 1000)
 
     def goes_to(self, url: str) -> None:
-        """Type an address."""
+        """Open a URL."""
         self._page.goto(url)
 
     def opens_the_overview(self) -> None:
-        """Go where the admin tells of webhooks; whoever is not logged in is asked to."""
+        """Open the overview, which redirects anonymous users to the login page."""
         self._page.goto("/admin/webhooks_app/")
 
     def logs_in(self) -> None:
-        """Fill in the form."""
+        """Submit the login form."""
         self._page.get_by_label("Username").fill(NAME)
         self._page.get_by_label("Password").fill(PASSWORD)
         self._page.get_by_role("button", name="Log in").click()
@@ -44,26 +44,26 @@ class Operator:
         self.main.get_by_role("link", name=name).first.click()
 
     def opens_the_newest_failure(self) -> None:
-        """Follow the first line of a webhook's page that says so."""
+        """Open the first failed delivery on an endpoint's page."""
         self.main.get_by_role("row").filter(has_text="Failed").first.get_by_role("link").click()
 
     def copies_the_note(self) -> None:
-        """Press the button below what is written for the customer."""
+        """Copy the message for the customer."""
         self.main.get_by_role("button", name="Copy").click()
         self.reads("Copied")
 
     def sends_a_test(self) -> None:
-        """Press the button of a webhook's page."""
-        self.main.get_by_role("button", name="Send a test").click()
+        """Send a test event from an endpoint's page."""
+        self.main.get_by_role("button", name="Send test event").click()
 
     def asks_to_recover(self) -> None:
-        """Press what says how many events are missing."""
+        """Open the recovery form."""
         self.main.get_by_role("link", name=re.compile(r"^Recover \d")).click()
 
     def recovers(self, what: str) -> None:
-        """Press one of the offers; the page of its progress follows."""
+        """Start a recovery with a preset time range."""
         self.main.get_by_role("button", name=what).click()
 
-    def looks_again(self) -> None:
-        """Have the progress brought up to date."""
-        self.main.get_by_role("link", name="Update").click()
+    def refreshes(self) -> None:
+        """Refresh the progress page."""
+        self.main.get_by_role("link", name="Refresh").click()

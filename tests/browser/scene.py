@@ -1,4 +1,4 @@
-"""What the operator finds: customers whose webhooks fail, work again, are paused, or are well."""
+"""Test data: tenants with failing, recovered, paused and healthy endpoints."""
 
 from datetime import timedelta
 from typing import Any
@@ -17,17 +17,17 @@ from webhooks_app.worker.tick import tick
 
 OPERATOR = operator("command", "tests")
 BROKEN = Reply(500, headers={"Content-Type": "application/json"}, body=b'{"error": "database is locked"}')
-WELL = Reply(200, body=b"ok")
+HEALTHY = Reply(200, body=b"ok")
 
 
 class Scene:
-    """Customers, each with one webhook at a path of the receiver; `work` does what a worker would."""
+    """Creates endpoints on a local receiver and delivers events to them."""
 
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
 
     def webhook(self, tenant: str, description: str) -> Endpoint:
-        """Register a webhook that tries each event once, so that a failure is final at once."""
+        """Register an endpoint without retries, so that the first failure is permanent."""
         return register_endpoint(
             OPERATOR,
             url=self.receiver.url(tenant),
@@ -37,12 +37,12 @@ class Scene:
             policy_overrides={"waits": []},
         ).endpoint
 
-    def answer(self, tenant: str, reply: Reply) -> None:
-        """Let a customer's server answer so from now on."""
+    def set_response(self, tenant: str, reply: Reply) -> None:
+        """Set the response of a tenant's server."""
         self.receiver.on(tenant, reply)
 
     def orders(self, tenant: str, *numbers: int, **fields: Any) -> None:
-        """Let a customer's orders be paid, and the worker send what is due."""
+        """Emit an `order.paid` event for each number and deliver it."""
         for number in numbers:
             with transaction.atomic():
                 values = {"subject": f"order {number}", "data": {"order": number, "total": "129.90"}}
@@ -50,33 +50,33 @@ class Scene:
         self.work()
 
     def work(self) -> None:
-        """Do all that there is to do."""
+        """Run the periodic sweep, pending jobs and due deliveries."""
         tick(conf.current().DATABASE)
         inline.run_jobs()
         inline.run()
 
 
 def usual_day(scene: Scene) -> None:
-    """Set the scene: acme fails, elm works again and lacks events, birch is well, cedar is paused."""
+    """Create four tenants: acme is failing, elm has missed events, birch is healthy and cedar is paused."""
     scene.webhook("acme", "Order sync")
     scene.webhook("elm", "Orders")
     birch = scene.webhook("birch", "Warehouse")
     cedar = scene.webhook("cedar", "Invoices")
     scene.orders("acme", *range(4601, 4611))
     scene.orders("birch", *range(101, 121))
-    scene.answer("acme", BROKEN)
-    scene.answer("elm", BROKEN)
+    scene.set_response("acme", BROKEN)
+    scene.set_response("elm", BROKEN)
     scene.orders("acme", *range(4711, 4717))
     scene.orders("elm", 11, 12, 13)
-    scene.answer("elm", WELL)
+    scene.set_response("elm", HEALTHY)
     scene.orders("elm", 14)
     pause(OPERATOR, cedar)
     scene.orders("cedar", 31, 32)
-    _the_day_before(birch)
+    _add_past_statistics(birch)
 
 
-def _the_day_before(endpoint: Endpoint) -> None:
-    """Add the hours of the charts that no test can wait for."""
+def _add_past_statistics(endpoint: Endpoint) -> None:
+    """Add statistics for the previous 23 hours to fill the charts."""
     hour = timezone.now().replace(minute=0, second=0, microsecond=0)
     common = {
         "event_type": "order.paid",

@@ -1,40 +1,40 @@
-"""What strangers answer and write stays text on every page that shows it, and breaks no page."""
+"""Untrusted responses and names are escaped and do not break the layout."""
 
 from tests.admin.pages import list_url, page_url
-from tests.browser.eyes import Eyes
+from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import Scene
 from tests.e2e.receiver import Post, Reply
 from webhooks_app.models import Attempt
 
 SCRIPT = "<script>alert(1)</script>"
-# What a receiver answers, and how a page shows it.
-ANSWERS = {
+# Response bodies and the text that pages show for them.
+RESPONSES = {
     SCRIPT: SCRIPT,
     "\x1b[31mred\x00 \u202eevil": r"\u001b[31mred\u0000 \u202eevil",
     '{"' + SCRIPT + r'": "\u0000\u202e"}': f'"{SCRIPT}": "\\u0000\\u202e"',
     "😀" * 1024: "😀" * 100,
-    "W" * 4096: "W" * 400,  # the widest comes last
+    "W" * 4096: "W" * 400,  # The layout check uses the last, widest body.
 }
 
 
-def test_answers_and_names_stay_text(scene: Scene, eyes: Eyes, operator: Operator) -> None:
-    answers = iter(ANSWERS)
+def test_responses_and_names_are_escaped(scene: Scene, inspector: Inspector, operator: Operator) -> None:
+    bodies = iter(RESPONSES)
 
-    def answer(_: Post) -> Reply:
-        return Reply(500, headers={"X-Note": SCRIPT}, body=next(answers).encode())
+    def respond(_: Post) -> Reply:
+        return Reply(500, headers={"X-Note": SCRIPT}, body=next(bodies).encode())
 
-    scene.receiver.on("mallory", answer)
+    scene.receiver.on("mallory", respond)
     name = f"{SCRIPT} {'W' * 200} \u202e"
     webhook = scene.webhook("mallory", name)
-    for _ in ANSWERS:
+    for _ in RESPONSES:
         scene.orders("mallory", 1, subject=name)
     operator.opens_the_overview()
     operator.logs_in()
     operator.reads(SCRIPT)
-    eyes.look("hostile-overview")
+    inspector.check("hostile-overview")
     attempts = list(Attempt.objects.order_by("created_at"))
-    for attempt, shown in zip(attempts, ANSWERS.values(), strict=True):
+    for attempt, shown in zip(attempts, RESPONSES.values(), strict=True):
         for url in (page_url("delivery", attempt.delivery_id), page_url("attempt", attempt.pk)):
             operator.goes_to(url)
             operator.reads(shown, f"X-Note: {SCRIPT}")
@@ -48,4 +48,4 @@ def test_answers_and_names_stay_text(scene: Scene, eyes: Eyes, operator: Operato
     }
     for page, url in pages.items():
         operator.goes_to(url)
-        eyes.look(f"hostile-{page}")
+        inspector.check(f"hostile-{page}")

@@ -6,51 +6,51 @@ from typing import Any
 from django.utils import timezone
 
 from tests.api.rows import subscription
-from tests.browser.eyes import Eyes
+from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
-from tests.browser.scene import BROKEN, OPERATOR, WELL, Scene
+from tests.browser.scene import BROKEN, OPERATOR, HEALTHY, Scene
 from tests.browser.test_portal import Customer
 from tests.e2e.receiver import Reply
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.models import EndpointState, TopicSubscription
 
 
-def test_overview_shows_every_kind_of_outage(scene: Scene, eyes: Eyes, operator: Operator) -> None:
-    replies = {"acme": Reply(410), "birch": WELL, **{f"shop{number}": BROKEN for number in range(6)}}
+def test_overview_shows_every_kind_of_outage(scene: Scene, inspector: Inspector, operator: Operator) -> None:
+    replies = {"acme": Reply(410), "birch": HEALTHY, **{f"shop{number}": BROKEN for number in range(6)}}
     for tenant, reply in replies.items():
         scene.webhook(tenant, "Orders")
-        scene.answer(tenant, reply)
+        scene.set_response(tenant, reply)
         scene.orders(tenant, 1, 2, 3)
     subscription()
     TopicSubscription.objects.update(error="connect")
     operator.opens_the_overview()
     operator.logs_in()
-    operator.reads("6 of 8 webhooks are failing", "the address is gone", "The topic cannot be read")
-    eyes.look("outage-overview")
+    operator.reads("6 of 8 webhooks are failing", "returned 410 Gone", "The topic cannot be read")
+    inspector.check("outage-overview")
     operator.opens("Show all 7")
     operator.reads("Needs attention 7")
-    eyes.look("outage-list")
+    inspector.check("outage-list")
 
 
 def test_portal_shows_disabled_recovered_and_waiting(
-    scene: Scene, eyes: Eyes, live_server: Any, settings: Any
+    scene: Scene, inspector: Inspector, live_server: Any, settings: Any
 ) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "ACTOR_RESOLVER": "tests.portal.conftest.actor_of"}
-    endpoint, customer = scene.webhook("acme", "Orders"), Customer(eyes.page, live_server.url)
-    scene.answer("acme", Reply(410))
+    endpoint, customer = scene.webhook("acme", "Orders"), Customer(inspector.page, live_server.url)
+    scene.set_response("acme", Reply(410))
     scene.orders("acme", 1, 2, 3)
-    eyes.page.goto("/portal/")
+    inspector.page.goto("/portal/")
     customer.reads("Orders was disabled automatically", "3 events failed.")
-    eyes.look("outage-portal")
+    inspector.check("outage-portal")
     customer.presses("View webhook")
-    customer.reads("Its events are not sent.")
-    customer.presses("Turn on")
-    customer.reads("Turned on.")
-    scene.answer("acme", WELL)
+    customer.reads("No events are being sent.")
+    customer.presses("Enable")
+    customer.reads("Webhook enabled.")
+    scene.set_response("acme", HEALTHY)
     recover(OPERATOR, endpoint, since=endpoint.created_at)
     scene.work()
     EndpointState.objects.update(hold_until=timezone.now() + timedelta(hours=1))
     scene.orders("acme", 4, 5)
-    eyes.page.reload()
+    inspector.page.reload()
     customer.reads("including 3 recovered", "2 events are waiting")
-    eyes.look("outage-recovered")
+    inspector.check("outage-recovered")

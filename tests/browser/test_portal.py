@@ -1,4 +1,4 @@
-"""A customer adds a webhook, mends what is wrong with it, and gets back what was missed."""
+"""A customer adds an endpoint, fixes its failures and recovers missed events in the portal."""
 
 import json
 import queue
@@ -15,8 +15,8 @@ from django.test import Client
 from django.utils import timezone
 from playwright.sync_api import Browser, Page, expect
 
-from tests.browser.eyes import ROOT, Eyes
-from tests.browser.scene import BROKEN, OPERATOR, WELL, Scene
+from tests.browser.inspector import ROOT, Inspector
+from tests.browser.scene import BROKEN, OPERATOR, HEALTHY, Scene
 from tests.e2e.receiver import Reply
 from tests.patience import PATIENCE
 from webhooks_app import event_types
@@ -31,7 +31,7 @@ ESBUILD = NODE / "node_modules" / ".bin" / "esbuild"
 
 
 class Customer:
-    """Somebody of acme, who knows nothing of webhooks."""
+    """A page object for the portal, logged in as a user of the tenant acme."""
 
     def __init__(self, page: Page, site: str) -> None:
         self.page = page
@@ -42,7 +42,7 @@ class Customer:
         )
 
     def reads(self, *texts: str) -> None:
-        """See these texts on the page."""
+        """Assert that the page contains each text."""
         for text in texts:
             expect(self.page.get_by_role("main")).to_contain_text(text)
 
@@ -64,80 +64,87 @@ def _catalogue(settings: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     }
 
 
-def journey(customer: Customer, scene: Scene, look: Any) -> None:
-    """From nothing to a webhook that works, fails, and has all its events in the end."""
+def journey(customer: Customer, scene: Scene, check: Any) -> None:
+    """Create and test an endpoint, let deliveries fail, and open the recovery form."""
     scene.work()
     customer.page.goto(HOME)
-    customer.reads("No webhook yet")
-    look("empty")
+    customer.reads("No webhooks yet")
+    check("empty")
     customer.presses("Add webhook")
-    look("add")
-    customer.page.get_by_label("Address of your server").fill("http://localhost:8000/hooks")
+    check("add")
+    customer.page.get_by_label("Endpoint URL").fill("http://localhost:8000/hooks")
     customer.presses("Add webhook")
     customer.reads("The webhook was not added")
-    look("add-error")
-    customer.page.get_by_label("Address of your server").fill(scene.receiver.url("acme"))
-    customer.page.get_by_label("Name").fill("Order sync")
+    check("add-error")
+    customer.page.get_by_label("Endpoint URL").fill(scene.receiver.url("acme"))
+    customer.page.get_by_label("Description").fill("Order sync")
     customer.page.get_by_label("order.paid").check()
     customer.presses("Add webhook")
     customer.reads("Copy the secret", "whsec_")
-    look("secret")
-    scene.answer("acme", BROKEN)
-    customer.presses("Send a test")
-    customer.reads("Your server answers 500", "database is locked")
-    look("test-failed")
-    scene.answer("acme", WELL)
+    check("secret")
+    scene.set_response("acme", BROKEN)
+    customer.presses("Send test event")
+    customer.reads("Your server returned 500", "database is locked")
+    check("test-failed")
+    scene.set_response("acme", HEALTHY)
     customer.presses("Test again")
     customer.reads("Order sync is ready")
-    look("tested")
-    customer.presses("Send a forged test")
-    customer.reads("Your server took an event that is not from us")
-    look("forged")
-    scene.answer("acme", Reply(401))
+    check("tested")
+    customer.presses("Test signature verification")
+    customer.reads("Your server accepted an invalid signature")
+    check("forged")
+    scene.set_response("acme", Reply(401))
     customer.presses("Test again")
-    customer.reads("Your server refused it, as it should")
-    scene.answer("acme", WELL)
+    customer.reads("Your server correctly rejected the invalid signature")
+    scene.set_response("acme", HEALTHY)
     customer.page.goto(f"{HOME}events/")
     customer.page.get_by_text("order.paid").first.click()
-    customer.presses("Send me this example")
-    customer.reads("The example of order.paid arrived")
+    customer.presses("Send example event")
+    customer.reads("Example order.paid event delivered")
 
-    update_endpoint(OPERATOR, Endpoint.objects.get(), {"policy_overrides": {"waits": []}})  # fails at once
-    scene.answer("acme", BROKEN)
+    update_endpoint(OPERATOR, Endpoint.objects.get(), {"policy_overrides": {"waits": []}})  # No retries.
+    scene.set_response("acme", BROKEN)
     scene.orders("acme", 1, 2, 3)
     customer.presses("Go to Order sync")
     customer.reads("Failing since", "order 3")
-    look("webhook")
-    customer.presses("All that is missing")
-    customer.reads("Missed events", "order 3", "Your server answers 500")
-    look("missed")
+    check("webhook")
+    customer.presses("View missed events")
+    customer.reads("Missed events", "order 3", "Your server returned 500")
+    check("missed")
     customer.presses("Order sync")
     customer.presses("Settings")
-    look("settings")
-    scene.answer("acme", WELL)
-    customer.presses("Send a test")
+    check("settings")
+    scene.set_response("acme", HEALTHY)
+    customer.presses("Send test event")
     customer.presses("Go to Order sync")
     customer.presses("Recover events")
-    customer.reads("How far back?")
-    look("recover")
+    customer.reads("Time range")
+    check("recover")
 
 
-def test_a_customer_does_it_all_alone(scene: Scene, eyes: Eyes, live_server: Any) -> None:
-    customer = Customer(eyes.page, live_server.url)
-    journey(customer, scene, lambda name: eyes.look(f"portal-{name}"))
+def test_customer_sets_up_and_troubleshoots_an_endpoint(scene: Scene, inspector: Inspector, live_server: Any) -> None:
+    customer = Customer(inspector.page, live_server.url)
+    journey(customer, scene, lambda name: inspector.check(f"portal-{name}"))
     for page in ("deliveries/", "events/", "security/"):
-        eyes.page.goto(HOME + page)
-        eyes.look(f"portal-{page.rstrip('/')}")
+        inspector.page.goto(HOME + page)
+        inspector.check(f"portal-{page.rstrip('/')}")
     customer.page.get_by_role("link", name="Deliveries").click()
     customer.page.get_by_role("link", name="order.paid").first.click()
-    customer.reads("Tries", "order.paid")
-    eyes.look("portal-delivery")
+    customer.reads("Attempts", "order.paid")
+    inspector.check("portal-delivery")
+    inspector.save_docs_screenshot("portal-delivery")
+    scene.webhook("acme", "Warehouse")
+    scene.orders("acme", 4, 5, 6)
+    inspector.page.goto(HOME)
+    inspector.save_docs_screenshot("portal-webhooks")
+    inspector.page.goto(f"{HOME}add/")
+    inspector.save_docs_screenshot("portal-add", height=800)
 
 
-def test_it_takes_no_mouse(scene: Scene, eyes: Eyes, live_server: Any) -> None:
-    """The keyboard reaches what the journey begins with; the address is checked when one leaves its field."""
+def test_setup_works_with_keyboard_only(scene: Scene, inspector: Inspector, live_server: Any) -> None:
+    """Setup works with the keyboard, and the URL is validated when its field loses focus."""
     scene.work()
-    page = Customer(eyes.page, live_server.url).page
+    page = Customer(inspector.page, live_server.url).page
     focused = "document.activeElement.labels?.[0]?.innerText ?? document.activeElement.innerText"
 
     def go_to(name: str) -> None:
@@ -153,65 +160,65 @@ def test_it_takes_no_mouse(scene: Scene, eyes: Eyes, live_server: Any) -> None:
     go_to("Add webhook")
     page.keyboard.press("Enter")
     page.wait_for_url("**/add/")
-    go_to("Address of your server")
+    go_to("Endpoint URL")
     page.keyboard.type("http://localhost:8000/hooks")
-    go_to("Name")
+    go_to("Description")
     expect(page.locator("#url-note")).to_have_class(re.compile("wh-bad"))
     page.keyboard.type("Order sync")
-    page.get_by_label("Address of your server").fill(scene.receiver.url("acme"))
+    page.get_by_label("Endpoint URL").fill(scene.receiver.url("acme"))
     go_to("order.paid")
-    expect(page.locator("#url-note")).to_have_text("This address can be used.")
+    expect(page.locator("#url-note")).to_have_text("This URL is valid.")
     page.keyboard.press("Space")
     go_to("Add webhook")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", level=1)).to_have_text("Copy the secret")
     page.wait_for_load_state()
-    go_to("Send a test")
+    go_to("Send test event")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", level=1)).to_have_text("Order sync is ready")
 
 
 @pytest.mark.parametrize("code", ["ar", "de", "tr"])
-def test_every_language_fits(scene: Scene, eyes: Eyes, live_server: Any, settings: Any, code: str) -> None:
+def test_every_language_fits(scene: Scene, inspector: Inspector, live_server: Any, settings: Any, code: str) -> None:
     settings.LANGUAGE_CODE = code
     webhook = scene.webhook("acme", "Order sync")
-    scene.answer("acme", BROKEN)
+    scene.set_response("acme", BROKEN)
     scene.orders("acme", 1, 2)
-    customer = Customer(eyes.page, live_server.url)
-    place = f"{webhook.public_id}/"
+    customer = Customer(inspector.page, live_server.url)
+    prefix = f"{webhook.public_id}/"
     for name, path in {
         "webhooks": "",
-        "webhook": place,
-        "missed": f"{place}missed/",
-        "recover": f"{place}recover/",
-        "settings": f"{place}settings/",
+        "webhook": prefix,
+        "missed": f"{prefix}missed/",
+        "recover": f"{prefix}recover/",
+        "settings": f"{prefix}settings/",
         "deliveries": "deliveries/",
         "security": "security/",
     }.items():
         customer.page.goto(HOME + path)
         assert customer.page.locator("html").get_attribute("lang") == code
-        eyes.look(f"portal-{name}-{code}")
+        inspector.check(f"portal-{name}-{code}")
 
 
-def test_it_takes_no_script(scene: Scene, browser: Browser, live_server: Any) -> None:
+def test_portal_works_without_javascript(scene: Scene, browser: Browser, live_server: Any) -> None:
     with browser.new_context(base_url=live_server.url, java_script_enabled=False) as context:
         context.set_default_timeout(PATIENCE * 1000)
         journey(Customer(context.new_page(), live_server.url), scene, lambda name: None)
 
 
 class OtherSite(ThreadingHTTPServer):
-    """A site of another origin: `page` is its only page, and whoever POSTs gets a new link to the portal."""
+    """A site on another origin. GET returns `page`, and POST returns a new portal link."""
 
     page = ""
     new_link: Callable[[], str]
 
     @property
     def origin(self) -> str:
-        """Where it is."""
+        """The origin of the site."""
         return f"http://localhost:{self.server_port}"
 
 
-class _Answers(BaseHTTPRequestHandler):
+class _Handler(BaseHTTPRequestHandler):
     server: OtherSite
 
     def do_GET(self) -> None:
@@ -227,18 +234,18 @@ class _Answers(BaseHTTPRequestHandler):
         self.wfile.write(text.encode())
 
     def log_message(self, *_: Any) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
 def other_site(live_server: Any, settings: Any) -> Iterator[OtherSite]:
-    """A site that may show the portal of acme."""
+    """A site that is allowed to embed acme's portal."""
     links: queue.Queue[str] = queue.Queue()
-    with OtherSite(("127.0.0.1", 0), _Answers) as server:
+    with OtherSite(("127.0.0.1", 0), _Handler) as server:
         settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_ORIGINS": [server.origin]}
         for _ in range(4):
-            made = create_link(OPERATOR, tenant_id="acme", permissions=["webhooks:manage"])
-            links.put(f"{live_server.url}{HOME}enter/{made.token}/")
+            result = create_link(OPERATOR, tenant_id="acme", permissions=["webhooks:manage"])
+            links.put(f"{live_server.url}{HOME}enter/{result.token}/")
         server.new_link = links.get_nowait
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
@@ -248,12 +255,12 @@ def other_site(live_server: Any, settings: Any) -> Iterator[OtherSite]:
 
 
 def script(live_server: Any) -> str:
-    """What any page loads to show the portal."""
+    """Return the HTML that loads the embedding script."""
     source = f"{live_server.url}/static/webhooks_app/portal.js"
     return f'<!doctype html><title>App</title><script src="{source}"></script>'
 
 
-def test_it_stands_in_a_page_of_another_site(
+def test_portal_can_be_embedded_in_another_site(
     scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite, settings: Any
 ) -> None:
     for number in range(12):
@@ -272,8 +279,8 @@ def test_it_stands_in_a_page_of_another_site(
         page.goto("/")
         portal = page.frame_locator("iframe")
         portal.get_by_role("link", name="Number 3").click()
-        portal.get_by_role("button", name="Anhalten").click()
-        expect(portal.get_by_role("main")).to_contain_text("Angehalten.")
+        portal.get_by_role("button", name="Pausieren").click()
+        expect(portal.get_by_role("main")).to_contain_text("Webhook pausiert.")
         root = portal.locator("html")
         expect(root).to_have_attribute("data-theme", "dark")
         expect(root).to_have_attribute("style", re.compile("--wh-accent: ?#aa0000"))
@@ -285,7 +292,7 @@ def test_it_stands_in_a_page_of_another_site(
 def test_the_react_component_of_the_guide(
     scene: Scene, browser: Browser, live_server: Any, other_site: OtherSite
 ) -> None:
-    """As it stands there; when its session has ended, it asks for another link."""
+    """The documented component works unchanged and requests a new link when its session ends."""
     scene.webhook("acme", "Order sync")
     guide = (NODE.parents[1] / "docs" / "howto" / "portal.md").read_text()
     component = re.search(r"```jsx\n(.*?)```", guide, re.DOTALL)
@@ -300,10 +307,10 @@ def test_the_react_component_of_the_guide(
         "--jsx=automatic",
         '--define:process.env.NODE_ENV="production"',
     ]
-    made = subprocess.run(
+    result = subprocess.run(
         build, input=component[1] + start, cwd=NODE, capture_output=True, text=True, check=True, timeout=60
     )
-    other_site.page = f'{script(live_server)}<div id="app"></div><script>{made.stdout}</script>'
+    other_site.page = f'{script(live_server)}<div id="app"></div><script>{result.stdout}</script>'
     with browser.new_context(base_url=other_site.origin) as context:
         context.set_default_timeout(PATIENCE * 1000)
         page = context.new_page()

@@ -1,1 +1,1 @@
-"""The customers' own page."""
+"""Tests for the customer portal."""

@@ -1,4 +1,4 @@
-"""Visitors: a user's name says whose webhooks he sees, and whether he may change them."""
+"""Portal fixtures. A username encodes the user's tenant and permissions."""
 
 import time
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from webhooks_app.models import PipelineLock
 
 
 def actor_of(request: HttpRequest) -> Actor | None:
-    """`jo@acme` manages the webhooks of acme, `jo@acme!` only looks; `pat@partner:p` is the partner p."""
+    """Resolve `jo@acme` to a manager of acme, `jo@acme!` to a reader, and `pat@partner:p` to partner p."""
     if not request.user.is_authenticated:
         return None
     _, _, tenant = request.user.get_username().partition("@")
@@ -35,13 +35,13 @@ def _resolver(settings: Any) -> None:
 
 @pytest.fixture(autouse=True)
 def _worker(db: None) -> None:
-    """A worker was seen."""
+    """Record a recent scheduler run, so that pages show no delay warning."""
     PipelineLock.objects.update_or_create(name=TICK, defaults={"value": int(time.time())})
 
 
 @pytest.fixture
 def visitor(db: None) -> Callable[[str], Client]:
-    """Return a function that logs somebody in."""
+    """Return a function that creates a logged-in client for a username."""
 
     def enter(name: str) -> Client:
         client = Client()

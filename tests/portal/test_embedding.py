@@ -1,4 +1,4 @@
-"""Links to the portal for pages that have a login of their own."""
+"""Portal links and embedding in other sites."""
 
 import re
 from collections.abc import Callable
@@ -19,15 +19,15 @@ MANAGE = ["webhooks:manage"]
 
 @pytest.fixture
 def service() -> Api:
-    """The host's own program."""
-    made = create_api_key(rows.OPERATOR, scope="platform", permissions=MANAGE, environment="live")
-    return Api(made.key)
+    """An API client with a platform key."""
+    created = create_api_key(rows.OPERATOR, scope="platform", permissions=MANAGE, environment="live")
+    return Api(created.key)
 
 
 def link(service: Api, **given: Any) -> str:
-    answer = service.post("/portal-links", {"tenant_id": "acme", **given})
-    assert answer.status_code == 201, answer.content
-    return str(answer.json()["link"])
+    response = service.post("/portal-links", {"tenant_id": "acme", **given})
+    assert response.status_code == 201, response.content
+    return str(response.json()["link"])
 
 
 def enter(url: str, client: Client | None = None) -> tuple[Client, Any]:
@@ -45,7 +45,7 @@ def test_a_link_opens_one_customers_pages_once(service: Api) -> None:
     assert all(
         word in cookie for word in ("HttpOnly", "Secure", "SameSite=None; Partitioned", "Path=/portal/")
     )
-    assert enter(url)[1].status_code == 403, "it is used up"
+    assert enter(url)[1].status_code == 403, "a link works only once"
     fresh = link(service).rstrip("/")
     for altered in (f"{fresh}x/", f"{fresh[:-1]}/", f"{fresh.swapcase()}/", f"{fresh}%00/"):
         assert enter(altered)[1].status_code in (403, 404), altered
@@ -62,7 +62,7 @@ def test_a_link_opens_one_customers_pages_once(service: Api) -> None:
     assert AuditEntry.objects.filter(actor_kind="portal", action="webhook.paused").exists()
 
 
-def test_it_opens_nothing_else(service: Api) -> None:
+def test_default_link_grants_no_api_or_write_access(service: Api) -> None:
     url = link(service)
     token = url.rstrip("/").rpartition("/")[2]
     client, _ = enter(url)
@@ -73,12 +73,12 @@ def test_it_opens_nothing_else(service: Api) -> None:
             == 401
         )
     endpoint = rows.endpoint(tenant_id="acme")
-    assert "Add webhook" not in client.get("/portal/", secure=True).content.decode(), "it may only look"
+    assert "Add webhook" not in client.get("/portal/", secure=True).content.decode(), "the link is read-only"
     assert client.get("/portal/add/", secure=True).status_code == 403
     assert Endpoint.objects.get() == endpoint
 
 
-def test_it_ends_by_itself_and_when_somebody_ends_it(service: Api) -> None:
+def test_session_ends_when_link_expires_or_is_revoked(service: Api) -> None:
     for end in ("revoked", "expired"):
         client, page = enter(link(service))
         assert page.status_code == 200
@@ -101,17 +101,17 @@ def test_it_ends_by_itself_and_when_somebody_ends_it(service: Api) -> None:
         ({"partner_id": "p"}, "partner_id"),
     ],
 )
-def test_what_no_link_can_be(service: Api, given: dict[str, Any], path: str) -> None:
+def test_invalid_link_options_are_rejected(service: Api, given: dict[str, Any], path: str) -> None:
     body = {name: value for name, value in {"tenant_id": "acme", **given}.items() if value is not None}
-    answer = service.post("/portal-links", body)
-    assert answer.status_code == 400
-    assert [each["path"] for each in answer.json()["errors"]] == [path]
+    response = service.post("/portal-links", body)
+    assert response.status_code == 400
+    assert [each["path"] for each in response.json()["errors"]] == [path]
     assert not ApiKey.objects.filter(public_id__startswith="ptl_").exists()
 
 
-def test_a_tenants_key_makes_links_for_itself_alone(service: Api) -> None:
-    made = create_api_key(rows.OPERATOR, scope="tenant", scope_id="b", permissions=MANAGE, environment="live")
-    mine = Api(made.key)
+def test_tenant_key_manages_only_its_own_links(service: Api) -> None:
+    created = create_api_key(rows.OPERATOR, scope="tenant", scope_id="b", permissions=MANAGE, environment="live")
+    mine = Api(created.key)
     assert mine.post("/portal-links", {"tenant_id": "acme"}).status_code == 404
     assert mine.post("/portal-links", {}).status_code == 201
     link(service)
@@ -120,15 +120,15 @@ def test_a_tenants_key_makes_links_for_itself_alone(service: Api) -> None:
     assert ApiKey.objects.get(public_id=other).revoked_at is None
 
 
-def test_only_these_sites_may_frame_it(settings: Any, service: Api) -> None:
+def test_only_configured_origins_can_embed_the_portal(settings: Any, service: Api) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "PORTAL_ORIGINS": ["https://app.example.com"]}
     _, page = enter(link(service))
     assert "frame-ancestors 'self' https://app.example.com" in page["Content-Security-Policy"]
     assert "X-Frame-Options" not in page
 
 
-def test_a_login_goes_before_a_link(service: Api, visitor: Callable[[str], Client]) -> None:
-    """Who is made to open a stranger's link would add webhooks to the stranger's account."""
+def test_login_takes_precedence_over_link(service: Api, visitor: Callable[[str], Client]) -> None:
+    """Otherwise, a user who opens an attacker's link would add endpoints to the attacker's account."""
     rows.endpoint(tenant_id="acme", description="Stranger")
     rows.endpoint(tenant_id="b", description="Mine")
     _, page = enter(link(service, permissions=MANAGE), visitor("jo@b"))
@@ -136,15 +136,15 @@ def test_a_login_goes_before_a_link(service: Api, visitor: Callable[[str], Clien
     assert "Stranger" not in page.content.decode()
 
 
-def test_it_has_the_language_of_the_page_around_it(service: Api) -> None:
+def test_link_sets_the_session_language(service: Api) -> None:
     client, page = enter(f"{link(service)}?lang=ar-EG")
     assert '<html lang="ar" dir="rtl">' in page.content.decode()
     assert 'dir="rtl"' in client.get("/portal/security/", secure=True).content.decode()
     assert 'lang="en"' in enter(f"{link(service)}?lang=../x")[1].content.decode()
 
 
-def test_in_a_frame_nothing_typed_is_lost(service: Api) -> None:
-    """There is no login within a frame."""
+def test_expired_iframe_session_shows_unsaved_input(service: Api) -> None:
+    """An iframe cannot redirect to the login page."""
     framed = {"HTTP_SEC_FETCH_DEST": "iframe", "HTTP_SEC_FETCH_SITE": "same-origin"}
     typed = {"url": "https://x.hooks.test/<b>new</b>", "description": "", "once": "a mark"}
     page = Client().post("/portal/add/", typed, **framed)
@@ -152,4 +152,4 @@ def test_in_a_frame_nothing_typed_is_lost(service: Api) -> None:
     assert "https://x.hooks.test/&lt;b&gt;new&lt;/b&gt;" in page.content.decode()
     assert "a mark" not in page.content.decode()
     foreign = Client().post("/portal/add/", typed, **{**framed, "HTTP_SEC_FETCH_SITE": "cross-site"})
-    assert "x.hooks.test" not in foreign.content.decode(), "others cannot put words into our mouth"
+    assert "x.hooks.test" not in foreign.content.decode(), "cross-site input is not displayed"

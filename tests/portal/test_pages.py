@@ -1,4 +1,4 @@
-"""What customers see and do: their own webhooks alone, by plain links and forms."""
+"""The portal's pages, forms, permissions and tenant isolation."""
 
 import gzip
 import re
@@ -41,45 +41,45 @@ def jo(visitor: Enter) -> Client:
 
 @pytest.fixture
 def answers(monkeypatch: pytest.MonkeyPatch) -> list[AttemptResult]:
-    """What the customer's server answers to tests and resends."""
-    found: list[AttemptResult] = []
-    monkeypatch.setattr(attempt_module.batches, "send", lambda *_: Sent(found.pop(0)))
-    return found
+    """A queue of results for test events and resends."""
+    results: list[AttemptResult] = []
+    monkeypatch.setattr(attempt_module.batches, "send", lambda *_: Sent(results.pop(0)))
+    return results
 
 
 def text_of(response: Any) -> str:
-    """What a page says."""
+    """Return the visible text of a page."""
     page = re.sub(r"(?s)<(script|style|svg).*?</\1>|<[^>]+>", " ", response.content.decode())
     return re.sub(r"\s+", " ", page)
 
 
 def form(client: Client, path: str, **changes: Any) -> dict[str, Any]:
-    """What a browser sends from a page, with some fields changed."""
+    """Return the form data that a browser would submit from a page, with `changes` applied."""
     return fields_of(client.get(path).content.decode(), **changes)
 
 
-def test_from_nothing_to_a_first_test(
+def test_create_endpoint_and_send_test_event(
     jo: Client, answers: list[AttemptResult], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_types, "_types", {})
     event_type("order.paid", title="Order paid")
-    assert "No webhook yet" in text_of(jo.get(ROOT))
+    assert "No webhooks yet" in text_of(jo.get(ROOT))
     wrong = jo.post(f"{ROOT}add/", {"url": "http://localhost/hooks", "events": ["order.paid"]})
     assert "The webhook was not added" in text_of(wrong)
     assert 'value="http://localhost/hooks"' in wrong.content.decode(), "nothing typed is lost"
     assert re.search('value="order.paid" checked', wrong.content.decode())
-    given = {"url": "https://new.hooks.test/in", "description": "Order sync", "events": ["order.paid"]}
-    assert "This address can be used" in text_of(jo.post(f"{ROOT}add/", {**given, "check": "1"}))
+    data = {"url": "https://new.hooks.test/in", "description": "Order sync", "events": ["order.paid"]}
+    assert "This URL is valid" in text_of(jo.post(f"{ROOT}add/", {**data, "check": "1"}))
     assert not Endpoint.objects.exists()
-    made = jo.post(f"{ROOT}add/", given)
-    assert "whsec_" in text_of(made)
-    assert "no-store" in made["Cache-Control"]
+    created = jo.post(f"{ROOT}add/", data)
+    assert "whsec_" in text_of(created)
+    assert "no-store" in created["Cache-Control"]
     endpoint = Endpoint.objects.get()
     assert (endpoint.tenant_id, endpoint.events) == ("acme", ["order.paid"])
     answers += [AttemptResult(error="status_5xx", http_status=500, body=b'{"error": "locked"}')]
     answers += [AttemptResult(http_status=204, duration_ms=84)]
     failed = jo.post(f"{ROOT}{endpoint.public_id}/test/", follow=True)
-    assert "Your server answers 500 Internal Server Error" in text_of(failed)
+    assert "Your server returned 500 Internal Server Error" in text_of(failed)
     assert "“locked”" in text_of(failed)
     assert "Order sync is ready" in text_of(jo.post(f"{ROOT}{endpoint.public_id}/test/", follow=True))
     assert "whsec_" not in text_of(jo.get(f"{ROOT}{endpoint.public_id}/"))
@@ -87,44 +87,44 @@ def test_from_nothing_to_a_first_test(
 
 def test_a_failing_webhook_comes_first_and_says_why(jo: Client) -> None:
     rows.endpoint(tenant_id="acme", description="Fine")
-    sad = rows.endpoint(tenant_id="acme", description="Sad")
+    failing = rows.endpoint(tenant_id="acme", description="Sad")
     for _ in range(2):
         rows.endpoint(tenant_id="acme")
-    EndpointState.objects.filter(pk=sad.pk).update(
+    EndpointState.objects.filter(pk=failing.pk).update(
         consecutive_failures=3, first_failure_at=rows.NOW, last_failure_at=rows.NOW, last_error="tls"
     )
     page = text_of(jo.get(ROOT))
     assert page.index("Sad has been failing") < page.index("Fine")
-    assert "Your certificate or encryption is faulty" in page
+    assert "Your server has a TLS or certificate error" in page
 
 
-def test_switches_settings_and_the_secret(jo: Client) -> None:
+def test_pause_disable_edit_rotate_and_delete(jo: Client) -> None:
     endpoint = rows.endpoint(tenant_id="acme", events=["order.paid"])
-    place = f"{ROOT}{endpoint.public_id}/"
+    url = f"{ROOT}{endpoint.public_id}/"
 
     def state() -> EndpointState:
         return EndpointState.objects.get(pk=endpoint.pk)
 
-    assert "Paused." in text_of(jo.post(f"{place}pause/", follow=True))
+    assert "Webhook paused." in text_of(jo.post(f"{url}pause/", follow=True))
     assert state().paused
-    jo.post(f"{place}resume/")
-    jo.post(f"{place}turn-off/")
+    jo.post(f"{url}resume/")
+    jo.post(f"{url}turn-off/")
     assert (state().paused, state().enabled) == (False, False)
-    jo.post(f"{place}turn-on/")
+    jo.post(f"{url}turn-on/")
     assert state().enabled
-    sent = form(jo, f"{place}settings/", description="Named", events_typed="invoice.*")
-    assert "Saved." in text_of(jo.post(f"{place}settings/", sent, follow=True))
+    sent = form(jo, f"{url}settings/", description="Named", events_typed="invoice.*")
+    assert "Saved." in text_of(jo.post(f"{url}settings/", sent, follow=True))
     fresh = Endpoint.objects.get()
     assert (fresh.description, fresh.events) == ("Named", ["order.paid", "invoice.*"])
-    assert "whsec_" in text_of(jo.post(f"{place}secret/", {"overlap": "24"}))
+    assert "whsec_" in text_of(jo.post(f"{url}secret/", {"overlap": "24"}))
     assert endpoint.secrets.count() == 2
-    assert "was deleted" in text_of(jo.post(f"{place}delete/", follow=True))
+    assert "was deleted" in text_of(jo.post(f"{url}delete/", follow=True))
 
 
 def test_deliveries_are_found_resent_and_replayed(jo: Client, answers: list[AttemptResult]) -> None:
     endpoint = rows.endpoint(tenant_id="acme")
-    found = [rows.delivery(endpoint) for _ in range(30)]
-    Delivery.objects.filter(pk=found[3].pk).update(
+    results = [rows.delivery(endpoint) for _ in range(30)]
+    Delivery.objects.filter(pk=results[3].pk).update(
         state="exhausted", last_error="timeout", finished_at=rows.NOW
     )
     first = jo.get(f"{ROOT}deliveries/").content.decode()
@@ -134,22 +134,22 @@ def test_deliveries_are_found_resent_and_replayed(jo: Client, answers: list[Atte
     ids = [re.findall(r'name="id" value="(dlv_\w+)"', page) for page in (first, second)]
     assert (len(ids[0]), len(ids[1]), len({*ids[0], *ids[1]})) == (25, 5, 30)
     failed = jo.get(f"{ROOT}deliveries/?state=failed&webhook={endpoint.public_id}").content.decode()
-    assert re.findall(r'name="id" value="(dlv_\w+)"', failed) == [found[3].public_id]
-    assert "Your server does not answer in time" in text_of(jo.get(f"{ROOT}deliveries/{found[3].public_id}/"))
+    assert re.findall(r'name="id" value="(dlv_\w+)"', failed) == [results[3].public_id]
+    assert "Your server did not respond in time" in text_of(jo.get(f"{ROOT}deliveries/{results[3].public_id}/"))
     assert jo.post(f"{ROOT}deliveries/", {"id": ids[1]}).status_code == 302
-    assert "Tick the deliveries" in text_of(jo.post(f"{ROOT}deliveries/"))
+    assert "Select the deliveries" in text_of(jo.post(f"{ROOT}deliveries/"))
 
 
-def test_what_was_missed_is_counted_and_recovered(jo: Client) -> None:
+def test_missed_events_are_counted_and_recovered(jo: Client) -> None:
     endpoint, now = rows.endpoint(tenant_id="acme"), timezone.now()
     lost = rows.delivery(endpoint, rows.event("acme", occurred_at=now), occurred_at=now)
     Delivery.objects.filter(pk=lost.pk).update(state="exhausted", last_error="timeout", finished_at=rows.NOW)
-    place = f"{ROOT}{endpoint.public_id}/recover/"
-    assert jo.get(place).status_code == 200
+    url = f"{ROOT}{endpoint.public_id}/recover/"
+    assert jo.get(url).status_code == 200
     since = "2020-01-01T00:00:00"
-    assert "Recover 1 event?" in text_of(jo.post(place, {"since": since}))
+    assert "Recover 1 event?" in text_of(jo.post(url, {"since": since}))
     assert not Job.objects.exists()
-    page = jo.post(place, {"since": since, "confirmed": "1"}, follow=True)
+    page = jo.post(url, {"since": since, "confirmed": "1"}, follow=True)
     assert "Recovering 1 event" in text_of(page)
     assert "Stop" in text_of(page)
     jo.post(page.redirect_chain[-1][0])
@@ -157,22 +157,22 @@ def test_what_was_missed_is_counted_and_recovered(jo: Client) -> None:
 
 
 def paths(endpoint: Endpoint) -> dict[str, str]:
-    """Every page, about somebody's webhook."""
+    """Return the path of every portal page for an endpoint, keyed by URL name."""
     ids = {
         "delivery": rows.delivery(endpoint).public_id,
         "resend": rows.delivery(endpoint).public_id,
         "tested": rows.attempt(endpoint).public_id,
         "recovery": rows.job(endpoint).public_id,
     }
-    found = {}
-    for pattern in (each for each in urlpatterns if each.name != "enter"):  # which takes no login
+    results = {}
+    for pattern in (each for each in urlpatterns if each.name != "enter"):  # It needs no login.
         path = str(pattern.pattern).replace("<str:id>", ids.get(pattern.name or "", endpoint.public_id))
-        found[pattern.name or ""] = ROOT + path.replace("<slug:verb>", "test")
-    return found
+        results[pattern.name or ""] = ROOT + path.replace("<slug:verb>", "test")
+    return results
 
 
 def all_states() -> tuple[Endpoint, Endpoint, Endpoint]:
-    """A webhook that fails, one that is paused and one that is off; each lacks an event."""
+    """Create a failing, a paused and a disabled endpoint, each with one failed delivery."""
     failing, paused, off = (rows.endpoint(tenant_id="acme", description="yours") for _ in range(3))
     for endpoint in (failing, paused, off):
         lost = rows.delivery(endpoint)
@@ -190,8 +190,8 @@ def all_states() -> tuple[Endpoint, Endpoint, Endpoint]:
 
 
 @pytest.mark.pg
-def test_pages_ask_little_and_weigh_little(jo: Client, settings: Any) -> None:
-    """At most fifteen queries, those of session and limits included, and 60 kB as servers compress it."""
+def test_pages_stay_within_query_and_size_budgets(jo: Client, settings: Any) -> None:
+    """A page uses at most 15 queries, including sessions and rate limits, and 60 kB after gzip."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MAX_ENDPOINTS": 100}
     for number in range(60):
         rows.endpoint(tenant_id="acme", description=f"Number {number}")
@@ -211,7 +211,7 @@ def test_pages_ask_little_and_weigh_little(jo: Client, settings: Any) -> None:
 OPEN = {"webhooks", "add", "deliveries", "events", "security", "addresses"}
 
 
-def test_others_do_not_exist(visitor: Enter) -> None:
+def test_objects_of_other_tenants_return_404(visitor: Enter) -> None:
     mine, other = rows.endpoint(tenant_id="acme"), visitor("eve@other")
     owner = visitor("jo@acme")
     for name, path in paths(mine).items():
@@ -225,7 +225,7 @@ def test_others_do_not_exist(visitor: Enter) -> None:
     assert other.get(f"{ROOT}deliveries/?webhook={mine.public_id}").status_code == 404
 
 
-def test_who_may_only_look_changes_nothing(visitor: Enter) -> None:
+def test_read_only_user_cannot_make_changes(visitor: Enter) -> None:
     endpoint, reader = rows.endpoint(tenant_id="acme"), visitor("ann@acme!")
     for name, path in paths(endpoint).items():
         page = reader.get(path)
@@ -246,15 +246,15 @@ def test_who_may_only_look_changes_nothing(visitor: Enter) -> None:
     assert Endpoint.objects.get().deleted_at is None
 
 
-def test_strangers_log_in_and_forms_need_their_token(visitor: Enter) -> None:
+def test_login_and_csrf_token_are_required(visitor: Enter) -> None:
     endpoint = rows.endpoint(tenant_id="acme")
     assert Client().get(ROOT)["Location"].startswith("/accounts/login/?next=/portal/")
-    careful = Client(enforce_csrf_checks=True)
-    careful.cookies = visitor("jo@acme").cookies
-    assert careful.post(f"{ROOT}{endpoint.public_id}/pause/").status_code == 403
+    csrf_client = Client(enforce_csrf_checks=True)
+    csrf_client.cookies = visitor("jo@acme").cookies
+    assert csrf_client.post(f"{ROOT}{endpoint.public_id}/pause/").status_code == 403
 
 
-def test_hostile_texts_stay_texts(jo: Client) -> None:
+def test_untrusted_text_is_escaped(jo: Client) -> None:
     evil = "<script>alert(1)</script>"
     endpoint = rows.endpoint(tenant_id="acme", description=evil)
     attempt = rows.attempt(
@@ -272,19 +272,19 @@ def test_hostile_texts_stay_texts(jo: Client) -> None:
         assert "frame-ancestors 'self'" in page["Content-Security-Policy"]
 
 
-def test_a_partner_reads_no_events_from_before_its_time(visitor: Enter) -> None:
+def test_partner_cannot_read_events_from_before_the_tenant_joined(visitor: Enter) -> None:
     Tenant.objects.create(id="acme", partner=Partner.objects.create(id="p"))
     endpoint, pat = rows.endpoint(tenant_id="acme"), visitor("pat@partner:p")
     for partner, is_shown in ((None, False), ("p", True)):
         event = rows.event("acme", partner_id=partner, subject="S3CRET", body=b'{"data":{"name":"S3CRET"}}')
-        found = rows.delivery(endpoint, event)
-        pages = [pat.get(f"{ROOT}{path}") for path in ("deliveries/", f"deliveries/{found.public_id}/")]
+        results = rows.delivery(endpoint, event)
+        pages = [pat.get(f"{ROOT}{path}") for path in ("deliveries/", f"deliveries/{results.public_id}/")]
         assert [("S3CRET" in page.content.decode()) for page in pages] == [is_shown] * 2
         assert all(page.status_code == 200 for page in pages)
 
 
-def test_what_was_emitted_is_shown(jo: Client) -> None:
-    """Its body is in the outbox."""
+def test_delivery_page_shows_emitted_payload(jo: Client) -> None:
+    """The body of an emitted event is read from the outbox."""
     pause(rows.OPERATOR, rows.endpoint(tenant_id="acme"))
     with transaction.atomic():
         emit("order.paid", {"total": "129.90"}, tenant="acme")
@@ -306,41 +306,41 @@ def test_what_was_emitted_is_shown(jo: Client) -> None:
         "period=x",
     ],
 )
-def test_odd_addresses_are_harmless(jo: Client, query: str) -> None:
+def test_invalid_query_parameters_are_tolerated(jo: Client, query: str) -> None:
     endpoint = rows.endpoint(tenant_id="acme")
     for path in ("", "deliveries/", f"{endpoint.public_id}/"):
         page = jo.get(f"{ROOT}{path}?{query}")
         assert page.status_code == 200
-        assert "No webhook yet" not in text_of(page)
+        assert "No webhooks yet" not in text_of(page)
 
 
-def test_a_stale_page_undoes_nothing(jo: Client) -> None:
+def test_stale_form_does_not_overwrite_newer_changes(jo: Client) -> None:
     endpoint = rows.endpoint(tenant_id="acme", events=["order.paid"])
-    place = f"{ROOT}{endpoint.public_id}/settings/"
-    stale = form(jo, place, description="Mine")
+    url = f"{ROOT}{endpoint.public_id}/settings/"
+    stale = form(jo, url, description="Mine")
     update_endpoint(rows.OPERATOR, endpoint, {"events": ["order.sent"]})
-    assert "Something else has changed it meanwhile" in text_of(jo.post(place, stale))
+    assert "This item has changed since you opened the page" in text_of(jo.post(url, stale))
     assert Endpoint.objects.get().events == ["order.sent"]
-    jo.post(place, form(jo, place, description="Mine"))
+    jo.post(url, form(jo, url, description="Mine"))
     assert Endpoint.objects.get().description == "Mine"
 
 
 def test_a_double_click_acts_once(jo: Client) -> None:
     sent = form(jo, f"{ROOT}add/", url="https://new.hooks.test/in", events_typed="order.paid")
     assert "whsec_" in text_of(jo.post(f"{ROOT}add/", sent))
-    assert "sent already" in text_of(jo.post(f"{ROOT}add/", sent)).lower()
-    place = f"{ROOT}{Endpoint.objects.get().public_id}/secret/"
-    sent = form(jo, place, overlap="0")
-    assert ["whsec_" in text_of(jo.post(place, sent)) for _ in range(2)] == [True, False]
+    assert "already been submitted" in text_of(jo.post(f"{ROOT}add/", sent)).lower()
+    url = f"{ROOT}{Endpoint.objects.get().public_id}/secret/"
+    sent = form(jo, url, overlap="0")
+    assert ["whsec_" in text_of(jo.post(url, sent)) for _ in range(2)] == [True, False]
 
 
-def test_a_form_that_is_refused_may_be_sent_again(jo: Client) -> None:
+def test_rejected_form_can_be_resubmitted(jo: Client) -> None:
     sent = form(jo, f"{ROOT}add/", url="http://localhost/", events_typed="order.paid")
     jo.post(f"{ROOT}add/", sent)
     assert "whsec_" in text_of(jo.post(f"{ROOT}add/", {**sent, "url": "https://new.hooks.test/in"}))
 
 
-def test_requests_count_as_those_of_the_api(jo: Client, settings: Any) -> None:
+def test_api_rate_limits_apply(jo: Client, settings: Any) -> None:
     cache.clear()
     endpoint = rows.endpoint(tenant_id="acme")
     settings.WEBHOOKS = {**settings.WEBHOOKS, "API_RATE_LIMITS": {"operation": 2}}
@@ -350,19 +350,19 @@ def test_requests_count_as_those_of_the_api(jo: Client, settings: Any) -> None:
 
 
 @pytest.mark.parametrize("since", ["", "yesterday", "0001-01-01T00:00:00", "9999-12-31T23:59:59"])
-def test_no_time_is_an_error_of_the_server(jo: Client, since: str) -> None:
-    place = f"{ROOT}{rows.endpoint(tenant_id='acme').public_id}/recover/"
-    assert jo.post(place, {"since": since}).status_code == 200
+def test_invalid_recovery_time_causes_no_server_error(jo: Client, since: str) -> None:
+    url = f"{ROOT}{rows.endpoint(tenant_id='acme').public_id}/recover/"
+    assert jo.post(url, {"since": since}).status_code == 200
 
 
-def test_who_has_no_webhooks_is_told(visitor: Enter) -> None:
-    """Another login would change nothing."""
+def test_user_without_a_tenant_gets_403(visitor: Enter) -> None:
+    """The user is already logged in, so a redirect to the login page would not help."""
     assert visitor("staff").get(ROOT).status_code == 403
     assert Client().get(f"{ROOT}addresses.json").json() == {"addresses": []}
 
 
-def test_what_was_typed_is_there_after_the_login(visitor: Enter) -> None:
-    """The session has ended while the form was open."""
+def test_form_input_is_restored_after_login(visitor: Enter) -> None:
+    """The session expires while the form is open."""
     client = Client(enforce_csrf_checks=True)
     client.force_login(User.objects.create(username="jo@acme"))
     fields = form(
@@ -378,10 +378,10 @@ def test_what_was_typed_is_there_after_the_login(visitor: Enter) -> None:
     assert "https://x.hooks.test/new" not in client.get(f"{ROOT}add/").content.decode(), "once"
 
 
-def test_customers_are_told_when_the_fault_is_ours(jo: Client) -> None:
-    assert "The fault is ours" not in text_of(jo.get(ROOT))
+def test_stalled_scheduler_shows_delay_warning(jo: Client) -> None:
+    assert "a problem on our side" not in text_of(jo.get(ROOT))
     PipelineLock.objects.update(value=0)
-    assert "Events are late at the moment. The fault is ours" in text_of(jo.get(ROOT))
+    assert "Deliveries are delayed because of a problem on our side" in text_of(jo.get(ROOT))
 
 
 def test_missed_events_say_why(jo: Client) -> None:
@@ -390,20 +390,20 @@ def test_missed_events_say_why(jo: Client) -> None:
     Delivery.objects.filter(pk=lost.pk).update(state="exhausted", last_error="timeout", finished_at=now)
     never = rows.event("acme", occurred_at=now, fanned_out_at=now)
     page = text_of(jo.get(f"{ROOT}{endpoint.public_id}/missed/"))
-    assert "Your server does not answer in time" in page
+    assert "Your server did not respond in time" in page
     assert never.public_id in page
-    assert "Never sent: the webhook was off, or not there yet." in page
+    assert "Not sent because the webhook was disabled or did not exist yet." in page
 
 
-def test_every_refusal_has_words_for_customers() -> None:
-    """Whatever an action may refuse, but what no page asks for."""
+def test_every_error_code_has_a_portal_message() -> None:
+    """Errors from actions that the portal never calls are exempt."""
     sources = [path.read_text() for path in (ROOT_OF_APP / "actions").rglob("*.py")]
     codes = {code for source in sources for code in re.findall(r'code="(\w+)"', source)}
     elsewhere = {"invalid_receipt", "receipt_late", "receipt_mismatch", "delivery_ended", "invalid_event"}
     assert {code for code in codes if not code.endswith("_not_found")} - elsewhere <= set(WORDS)
 
 
-def test_a_queue_with_a_login(jo: Client, settings: Any) -> None:
+def test_broker_password_is_saved_but_never_shown(jo: Client, settings: Any) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "DEV_RECEIVERS": True, "DESTINATIONS": ["memory"]}
     sent = form(jo, f"{ROOT}add/", url="memory://localhost/orders", events_typed="order.paid")
     jo.post(f"{ROOT}add/", {**sent, "username": "shop", "password": "hunter2"})

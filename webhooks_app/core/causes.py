@@ -1,6 +1,7 @@
-"""Why a webhook fails: what happens there, who can mend it, and how. The same words for everybody who asks.
+"""Explanations of failed attempts: what went wrong, who can fix it, and how.
 
-What a receiver says is only recognised, never quoted: not all who see a cause may read replies.
+The API, admin, portal and alerts share these messages. They never quote the receiver's response, because a
+user who can see a cause may not have permission to read responses.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,7 +15,7 @@ from .texts import Text, say
 
 
 class FixedBy(StrEnum):
-    """Who can mend it."""
+    """The party that can fix a failure."""
 
     RECEIVER = "receiver"
     SENDER = "sender"
@@ -23,7 +24,7 @@ class FixedBy(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """One cause. `code` groups failures of the same kind; `message` and `fix` are whole sentences."""
+    """The cause of a failure. `code` groups similar failures. `message` and `fix` are full sentences."""
 
     code: str
     message: str
@@ -31,18 +32,18 @@ class Cause:
     fixed_by: FixedBy = FixedBy.RECEIVER
 
 
-# Headers that firewalls and networks before a server add when they turn a request away themselves.
-_BLOCKING: Final = {
+# Response headers that firewalls and CDNs add when they block a request.
+_FIREWALL_HEADERS: Final = {
     "cf-mitigated": "Cloudflare",
     "x-amzn-waf-action": "AWS WAF",
     "x-sucuri-block": "Sucuri",
     "x-datadome": "DataDome",
 }
-# What their own error pages say in `Server`.
-_GUARDS: Final = {"cloudflare": "Cloudflare", "akamaighost": "Akamai", "awselb": "AWS", "sucuri": "Sucuri"}
-_BLOCKED: Final = frozenset({403, 406, 429, 503})
+# Prefixes of the `Server` header on their error pages.
+_FIREWALL_SERVERS: Final = {"cloudflare": "Cloudflare", "akamaighost": "Akamai", "awselb": "AWS", "sucuri": "Sucuri"}
+_FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
 
-_STATUSES: Final[Mapping[int, tuple[Text, Text]]] = {
+_STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
     400: (
         say("{whose} server rejected the request as invalid ({status})."),
         say("Check the server logs, and update the webhook handler to accept the payload."),
@@ -81,7 +82,7 @@ _STATUSES: Final[Mapping[int, tuple[Text, Text]]] = {
         say("Increase the server's rate limit, or set a lower rate limit on the webhook."),
     ),
 }
-_REFUSES: Final = (
+_DEFAULT_STATUS_MESSAGE: Final = (
     say("{whose} server rejected the request ({status})."),
     say("Check the server logs for the cause."),
 )
@@ -108,16 +109,16 @@ _CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 
 
 def cause_of(result: AttemptResult, *, whose: str = "The receiver's", host: str = "") -> Cause | None:
-    """Return why a request failed; None when it succeeded.
+    """Return the cause of a failed attempt, or None if the attempt succeeded.
 
     Args:
-        whose: begins the sentence, such as `Your` or `Acme's`.
-        host: of the URL.
+        whose: The possessive that starts the message, such as `Your` or `Acme's`.
+        host: The host name of the endpoint URL.
     """
     if result.ok:
         return None
-    told = _KINDS.get(result.error, _unknown)
-    return told(result, whose, host)
+    explain = _EXPLAINERS.get(result.error, _explain_unknown)
+    return explain(result, whose, host)
 
 
 _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
@@ -136,27 +137,27 @@ _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 }
 
 
-def _client_certificate(result: AttemptResult, whose: str) -> Cause:
+def _explain_client_certificate(result: AttemptResult, whose: str) -> Cause:
     message, fix = _CLIENT_CERTIFICATES[result.detail]
     return Cause(result.detail, message.of(whose=whose), fix)
 
 
-def _status(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _client_certificate(result, whose)
+        return _explain_client_certificate(result, whose)
     status = result.http_status
-    if status is None:  # only the error code is known
+    if status is None:  # Only the error code is known.
         message = say("{whose} server returned an error.", whose=whose)
         return Cause(result.error, message, say("See the latest attempt for details."))
     name = status_name(status)
-    guard = _guard(result) if status in _BLOCKED else None
-    if guard:
+    firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
+    if firewall:
         return Cause(
             "blocked",
             say(
                 "{whose} firewall ({guard}) blocked the request with {status}.",
                 whose=whose,
-                guard=guard,
+                guard=firewall,
                 status=name,
             ),
             say("Allow our IP addresses in the firewall, and disable bot protection for this URL."),
@@ -167,27 +168,27 @@ def _status(result: AttemptResult, whose: str, host: str) -> Cause:
             say("{whose} server returned {status}.", whose=whose, status=name),
             say("Check the server logs at the time of the attempt."),
         )
-    message, fix = _STATUSES.get(status, _REFUSES)
+    message, fix = _STATUS_MESSAGES.get(status, _DEFAULT_STATUS_MESSAGE)
     return Cause(f"status_{status}", message.of(whose=whose, status=name), fix)
 
 
-def _guard(result: AttemptResult) -> str | None:
-    """Return the name of what stands before the server, if that has answered."""
-    names = {name.lower(): value.lower() for name, value in result.headers}
-    server = names.get("server", "")
-    by_server = (guard for start, guard in _GUARDS.items() if server.startswith(start))
-    return next((guard for name, guard in _BLOCKING.items() if name in names), next(by_server, None))
+def _detect_firewall(result: AttemptResult) -> str | None:
+    """Return the name of the firewall or CDN that sent the response, if it is recognized."""
+    headers = {name.lower(): value.lower() for name, value in result.headers}
+    server = headers.get("server", "")
+    by_server = (firewall for prefix, firewall in _FIREWALL_SERVERS.items() if server.startswith(prefix))
+    return next((firewall for name, firewall in _FIREWALL_HEADERS.items() if name in headers), next(by_server, None))
 
 
 def status_name(status: int) -> str:
-    """Return an HTTP status with its phrase."""
+    """Return an HTTP status code with its reason phrase."""
     try:
         return f"{status} {HTTPStatus(status).phrase}"
     except ValueError:
         return str(status)
 
 
-def _redirect(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_redirect(result: AttemptResult, whose: str, host: str) -> Cause:
     status = status_name(result.http_status) if result.http_status else "3xx"
     message = say(
         "{whose} server returned a redirect ({status}). Redirects are not followed.",
@@ -204,14 +205,14 @@ def _redirect(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("redirect", message, fix)
 
 
-def _timeout(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_timeout(result: AttemptResult, whose: str, host: str) -> Cause:
     message = say("{whose} server did not respond in time.", whose=whose)
     if seconds := round(result.duration_ms / 1000):
         message = say("{whose} server did not respond within {seconds} s.", whose=whose, seconds=seconds)
     return Cause("timeout", message, say("Respond immediately, and process the event in the background."))
 
 
-def _token(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_token(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail == "invalid_client":
         message = say("{whose} OAuth server rejected the webhook's client ID or secret.", whose=whose)
         return Cause("token_client", message, say("Update the OAuth credentials."))
@@ -224,9 +225,9 @@ def _token(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("token", message, fix)
 
 
-def _tls(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_tls(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _client_certificate(result, whose)
+        return _explain_client_certificate(result, whose)
     if result.detail in _CERTIFICATES:
         message, fix = _CERTIFICATES[result.detail]
         return Cause(f"certificate_{result.detail}", message.of(whose=whose), fix)
@@ -237,7 +238,7 @@ def _tls(result: AttemptResult, whose: str, host: str) -> Cause:
     )
 
 
-def _dns(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_dns(result: AttemptResult, whose: str, host: str) -> Cause:
     name = host or say("The host name")
     if result.detail == "not_found":
         fix = say("Correct the webhook's URL or the host's DNS records.")
@@ -246,7 +247,7 @@ def _dns(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("dns", say("{host} could not be resolved.", host=name), fix)
 
 
-def _connect(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_connect(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail == "refused":
         message = say("{whose} server refused the connection.", whose=whose)
         return Cause("connect_refused", message, say("Start the server, or correct the port in the URL."))
@@ -254,43 +255,43 @@ def _connect(result: AttemptResult, whose: str, host: str) -> Cause:
     return Cause("connect", message, say("Make sure that the server is reachable from the internet."))
 
 
-def _reset(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_reset(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail in _CLIENT_CERTIFICATES:
-        return _client_certificate(result, whose)
+        return _explain_client_certificate(result, whose)
     message = say("{whose} server closed the connection before responding.", whose=whose)
     return Cause("reset", message, say("Check the server logs for the cause."))
 
 
-# The detail of what a broker answered, or of a slip in the code that speaks to it.
+# The attempt detail for an unexpected broker response or an error in the broker client.
 NOT_UNDERSTOOD: Final = "not_understood"
 
 
-def _senseless(result: AttemptResult, whose: str, host: str) -> Cause:
+def _explain_invalid_response(result: AttemptResult, whose: str, host: str) -> Cause:
     message = say("{whose} server returned an invalid HTTP response.", whose=whose)
     if result.detail == NOT_UNDERSTOOD:
         message = say("{whose} broker returned an unexpected response.", whose=whose)
     return Cause("invalid_response", message, say("Check that the URL points to the right service."))
 
 
-def _always(code: str, message: Text, fix: Text, by: FixedBy = FixedBy.RECEIVER) -> Callable[..., Cause]:
-    return lambda result, whose, host: Cause(code, message.of(whose=whose), fix, by)
+def _make_explainer(code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER) -> Callable[..., Cause]:
+    return lambda result, whose, host: Cause(code, message.of(whose=whose), fix, fixed_by)
 
 
-_unknown = _always("other", say("The request failed."), say("See the latest attempt for details."))
+_explain_unknown = _make_explainer("other", say("The request failed."), say("See the latest attempt for details."))
 
-_KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
-    **dict.fromkeys(("status_4xx", "status_410", "status_5xx"), _status),
-    "redirect": _redirect,
-    "timeout": _timeout,
-    "tls": _tls,
-    "dns": _dns,
-    "token_unavailable": _token,
-    "connect": _connect,
-    "reset": _reset,
-    "invalid_response": _senseless,
+_EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
+    **dict.fromkeys(("status_4xx", "status_410", "status_5xx"), _explain_status),
+    "redirect": _explain_redirect,
+    "timeout": _explain_timeout,
+    "tls": _explain_tls,
+    "dns": _explain_dns,
+    "token_unavailable": _explain_token,
+    "connect": _explain_connect,
+    "reset": _explain_reset,
+    "invalid_response": _explain_invalid_response,
     **dict.fromkeys(
         ("ssrf_blocked", "invalid_url"),
-        _always(
+        _make_explainer(
             "not_public",
             say("The webhook's URL is not public."),
             say("Use a URL on the public internet."),
@@ -298,58 +299,58 @@ _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
     ),
     **dict.fromkeys(
         ("receipt_missing", "receipt_mismatch"),
-        _always(
+        _make_explainer(
             "no_receipt",
             say("{whose} server did not return the receipt that the webhook's policy requires."),
             say("Return the receipt, or choose another policy."),
         ),
     ),
-    "unauthorized": _always(
+    "unauthorized": _make_explainer(
         "unauthorized",
         say("{whose} broker rejected the webhook's credentials or denied write access."),
         say("Correct the credentials, or grant write permission."),
     ),
-    "target_missing": _always(
+    "target_missing": _make_explainer(
         "target_missing",
         say("{whose} broker has no such queue, topic or stream."),
         say("Create it, or correct the webhook's URL."),
     ),
-    "throttled": _always(
+    "throttled": _make_explainer(
         "throttled",
         say("{whose} broker is throttling events or is full."),
         say("Increase the broker's limits, or free up space."),
     ),
-    "unavailable": _always(
+    "unavailable": _make_explainer(
         "unavailable",
         say("{whose} broker cannot store events at the moment."),
         say("Check the broker logs for the cause."),
     ),
     **dict.fromkeys(
         ("refused", "aborted_by_consumer"),
-        _always(
+        _make_explainer(
             "refused",
             say("{whose} server permanently rejected this event."),
             say("No action is required."),
             FixedBy.NOBODY,
         ),
     ),
-    # Not of requests, but of deliveries that ended without one.
-    "expired": _always(
+    # These codes describe deliveries that finished without a request.
+    "expired": _make_explainer(
         "expired",
         say("The events expired before they could be sent."),
         say("Check why the deliveries were delayed."),
         FixedBy.SENDER,
     ),
-    "window_exceeded": _always(
+    "window_exceeded": _make_explainer(
         "window_exceeded",
         say("The events were not sent within the webhook's retry window."),
         say("Check for a rate limit, a backlog or an open circuit breaker."),
         FixedBy.SENDER,
     ),
-    "payload_too_large": _always(
+    "payload_too_large": _make_explainer(
         "too_large", say("The event is too large."), say("Send smaller events."), FixedBy.SENDER
     ),
-    "event_unavailable": _always(
+    "event_unavailable": _make_explainer(
         "event_unavailable",
         say("The event is no longer stored."),
         say("No action is required."),
@@ -357,11 +358,11 @@ _KINDS: Final[Mapping[str, Callable[..., Cause]]] = {
     ),
     **dict.fromkeys(
         ("endpoint_disabled", "endpoint_deleted"),
-        _always("disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER),
+        _make_explainer("disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER),
     ),
     **dict.fromkeys(
         ("secret_unavailable", "worker_lost"),
-        _always(
+        _make_explainer(
             "our_fault",
             say("The delivery failed because of an internal error on our side."),
             say("We need to fix this. No change to the receiver is required."),

@@ -1,10 +1,17 @@
-"""May this URL, with these addresses, be contacted? Pure decisions.
+"""SSRF protection: pure functions that decide whether a URL and its IP addresses are allowed.
 
-    check_url        grammar and name rules      R1-R7, R12
-    check_addresses  what a resolver answered    R8-R11
+`check_url()` validates the syntax and host name. `check_addresses()` validates the DNS results. URLs that RFC
+3986 parsers could interpret differently are rejected instead of corrected, and the request URL is rebuilt
+from the validated parts.
 
-There is one strict grammar and no repair: whatever RFC 3986 parsers disagree about is refused, and
-the URL that is requested is rebuilt from the parts checked here.
+Each error names the rule that was violated:
+
+    R1   scheme                       R7   URL or host length
+    R2   characters                   R8   IPv4 address, or no valid address
+    R3   credentials or fragment      R9   IPv4-mapped IPv6 address
+    R4   port                         R10  IPv6 address
+    R5   host syntax or IP literal    R11  IPv6 zone ID
+    R6   local or reserved name       R12  denied host
 """
 
 import re
@@ -24,11 +31,15 @@ _GUARD_RULES = frozenset({"R6", "R8", "R9", "R10", "R11", "R12"})
 
 
 class Refused(Exception):
-    """The guard says no. Not an OSError: HTTP libraries must neither swallow nor wrap it.
+    """A URL or IP address is not allowed.
 
-    `rule` is the id of the broken rule ("R1" … "R12"), `message` is fit for the endpoint's owner,
-    `code` is the attempt's error code: "ssrf_blocked" or "invalid_url"; `setting` is the one that could
-    admit the URL ("" for none).
+    This is not an OSError, so that HTTP libraries do not catch or wrap it.
+
+    Attributes:
+        rule: The violated rule, "R1" to "R12".
+        message: An explanation for the endpoint's owner.
+        code: The attempt's error code, "ssrf_blocked" or "invalid_url".
+        setting: The setting that could allow the URL, or "" if there is none.
     """
 
     def __init__(self, rule: str, message: str, *, code: str | None = None, setting: str = "") -> None:
@@ -44,11 +55,11 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What the operator admits and refuses. Networks are CIDR texts; ValueError for a bad one.
+    """The configured allow and deny lists. Networks use CIDR notation, and invalid ones raise ValueError.
 
-    Hosts are exact names, or ".example.com" for a name and everything under it. Those of `allow_hosts` may
-    be reserved names and have private addresses. Of `nat64_prefixes` only /96 ones count: under any other
-    length the embedded address is ambiguous.
+    A host is an exact name, or ".example.com" for a domain and its subdomains. Hosts in `allow_hosts` may be
+    reserved names and may resolve to private addresses. Only /96 entries of `nat64_prefixes` are used,
+    because the embedded IPv4 address is ambiguous for other lengths.
     """
 
     schemes: tuple[str, ...] = ("https",)
@@ -66,7 +77,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Networks:
-    """The networks of `Rules`, parsed."""
+    """The parsed networks of a `Rules` object."""
 
     allow: tuple[Network, ...]
     deny: tuple[Network, ...]
@@ -75,17 +86,17 @@ class Networks:
 
 @lru_cache(maxsize=64)
 def networks_of(rules: Rules) -> Networks:
-    """Parse the networks of the rules once. Raises ValueError for a text that is no network."""
+    """Parse and cache the networks in `rules`. Raise ValueError for an invalid network."""
     nat64 = (ip_network(text) for text in rules.nat64_prefixes)
     return Networks(
-        allow=tuple(map(_network, rules.allow_networks)),
-        deny=tuple(map(_network, rules.deny_networks)),
+        allow=tuple(map(_parse_network, rules.allow_networks)),
+        deny=tuple(map(_parse_network, rules.deny_networks)),
         nat64=tuple(net for net in nat64 if net.version == 6 and net.prefixlen == 96),
     )
 
 
-def _network(text: str) -> Network:
-    """Parse a CIDR text; a network of IPv4-mapped addresses becomes the IPv4 network it means."""
+def _parse_network(text: str) -> Network:
+    """Parse CIDR notation, converting an IPv4-mapped network to the equivalent IPv4 network."""
     network = ip_network(text)
     mapped = network.network_address.ipv4_mapped if isinstance(network, IPv6Network) else None
     return IPv4Network((mapped, network.prefixlen - 96)) if mapped and network.prefixlen >= 96 else network
@@ -97,8 +108,8 @@ CREDENTIALS_IN_URL = say(
     "the URL must not contain a username or password; for Basic authentication, add an Authorization header "
     'with the value "Basic", a space, and username:password encoded in Base64'
 )
-_DEFAULT_PORTS = {"http": 80, "https": 443}  # which a rebuilt URL leaves out
-_NEVER = re.compile(r"[\x00-\x1f\x7f\\]|[^\x00-\x7f]|\A | \Z")
+_DEFAULT_PORTS = {"http": 80, "https": 443}  # Omitted from rebuilt URLs.
+_FORBIDDEN_CHARACTER = re.compile(r"[\x00-\x1f\x7f\\]|[^\x00-\x7f]|\A | \Z")
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*)://(?=[^/])")
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*)://[^/?#]*")
 _END_OF_AUTHORITY = re.compile(r"[/?]")
@@ -110,12 +121,12 @@ _PATH = re.compile(
 _ENCODED_CONTROL = re.compile(r"%(?:[01][0-9A-Fa-f]|7[Ff])")
 _NOT_IN_HOST = re.compile(r"[^a-z0-9.-]")
 _LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
-_LITERAL = re.compile(r"\[.*|(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)\.?")
+_IP_LITERAL = re.compile(r"\[.*|(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)\.?")
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An accepted URL in parts: lower-case scheme and host, path with its query exactly as given."""
+    """A validated URL. The scheme and host are lowercase. `path` includes the query and is unchanged."""
 
     scheme: str
     host: str
@@ -124,7 +135,7 @@ class Target:
 
     @property
     def origin(self) -> tuple[str, str, int]:
-        """Whose server it is: scheme, host and port (RFC 6454)."""
+        """The scheme, host and port (RFC 6454)."""
         return self.scheme, self.host, self.port
 
     @property
@@ -135,17 +146,17 @@ class Target:
 
 
 def check_url(url: str, rules: Rules) -> Target:
-    """Apply rules R1-R7 and R12 to a URL as the customer typed it. Raises Refused."""
+    """Validate the syntax and host name of a URL. Raise Refused if it is not allowed."""
     target = parse_url(url, rules)
     check_name(target.host, rules)
     return target
 
 
 def parse_url(url: str, rules: Rules) -> Target:
-    """Apply the grammar and port rules (R1-R5, R7) but not the rules about names. Raises Refused."""
+    """Parse a URL without applying `check_name()`. Raise Refused if its syntax or port is not allowed."""
     if len(url) > MAX_URL:
         raise Refused("R7", say("the URL is longer than {most} characters", most=MAX_URL))
-    if invalid := _NEVER.search(url):
+    if invalid := _FORBIDDEN_CHARACTER.search(url):
         raise Refused("R2", _explain_character(url, invalid.start()))
     scheme, rest = _split_scheme(url, rules)
     if "#" in rest:
@@ -154,7 +165,7 @@ def parse_url(url: str, rules: Rules) -> Target:
     if "@" in authority:
         raise Refused("R3", _explain_credentials(scheme))
     host, port = _split_authority(authority.lower(), scheme, rules)
-    return Target(scheme, host, port, _checked_path(rest[len(authority) :]))
+    return Target(scheme, host, port, _validate_path(rest[len(authority) :]))
 
 
 def _explain_credentials(scheme: str) -> str:
@@ -198,12 +209,12 @@ def _character_name(character: str) -> str:
 def _split_scheme(url: str, rules: Rules) -> tuple[str, str]:
     match = _SCHEME.match(url)
     if match is None or match[1].lower() not in rules.schemes:
-        told = say(
+        message = say(
             "the URL must start with {schemes} and a host",
             schemes=" or ".join(f"{each}://" for each in rules.schemes),
         )
-        deciding = {"http": "DEV_RECEIVERS", "": ""}.get(match[1].lower() if match else "", "DESTINATIONS")
-        raise Refused("R1", told, setting=deciding)
+        setting = {"http": "DEV_RECEIVERS", "": ""}.get(match[1].lower() if match else "", "DESTINATIONS")
+        raise Refused("R1", message, setting=setting)
     return match[1].lower(), url[match.end() :]
 
 
@@ -217,7 +228,7 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
         raise Refused(
             "R4",
             say("port {number} is not allowed", number=str(number)),
-            setting=_unless_local(host, "EXTRA_PORTS"),
+            setting=_suggest_setting(host, "EXTRA_PORTS"),
         )
     return host, number
 
@@ -225,7 +236,7 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
 def _check_host(host: str) -> None:
     if len(host) > MAX_HOST:
         raise Refused("R7", say("the host name is longer than {most} characters", most=MAX_HOST))
-    if _LITERAL.fullmatch(host):
+    if _IP_LITERAL.fullmatch(host):
         raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
     if invalid := _NOT_IN_HOST.search(host):
         name = _character_name(invalid[0])
@@ -237,7 +248,7 @@ def _check_host(host: str) -> None:
         raise Refused("R5", say("the host must be a DNS name: labels of letters, digits and inner hyphens"))
 
 
-def _checked_path(path: str) -> str:
+def _validate_path(path: str) -> str:
     valid = _PATH.match(path)
     if rest := path[valid.end() if valid else 0 :]:
         raise Refused("R2", _explain_path_character(rest[0]))
@@ -248,28 +259,28 @@ def _checked_path(path: str) -> str:
 
 
 def check_name(host: str, rules: Rules) -> None:
-    """Apply R6 and R12 to a lower-case host name. Raises Refused."""
-    if _listed(host, rules.deny_hosts):
+    """Raise Refused if a lowercase host name is denied, local or reserved."""
+    if _is_listed(host, rules.deny_hosts):
         raise Refused("R12", "the host is one of our own", setting="DENY_HOSTS")
     labels = host.split(".")
-    if (len(labels) < 2 or labels[-1] in RESERVED_NAMES) and not _listed(host, rules.allow_hosts):
-        setting = _unless_local(host, "ALLOW_HOSTS")
+    if (len(labels) < 2 or labels[-1] in RESERVED_NAMES) and not _is_listed(host, rules.allow_hosts):
+        setting = _suggest_setting(host, "ALLOW_HOSTS")
         raise Refused("R6", say("the host is a local or reserved name"), setting=setting)
 
 
 def rules_for(host: str, rules: Rules) -> Rules:
-    """Return the rules for the addresses of a name: those of `allow_hosts` may be private."""
-    if not _listed(host, rules.allow_hosts):
+    """Return the rules for a host's addresses. Hosts in `allow_hosts` may use private addresses."""
+    if not _is_listed(host, rules.allow_hosts):
         return rules
     return replace(rules, allow_networks=(*rules.allow_networks, *PRIVATE))
 
 
-def _unless_local(host: str, setting: str) -> str:
-    """Name the setting that admits this machine's own receivers all at once, if it is one."""
+def _suggest_setting(host: str, setting: str) -> str:
+    """Return the setting that would allow `host`: DEV_RECEIVERS for localhost, otherwise `setting`."""
     return "DEV_RECEIVERS" if host.rpartition(".")[2] == "localhost" else setting
 
 
-def _listed(host: str, entries: tuple[str, ...]) -> bool:
+def _is_listed(host: str, entries: tuple[str, ...]) -> bool:
     for entry in entries:
         name = entry.lower().rstrip(".")
         if host == name.lstrip(".") or (name.startswith(".") and host.endswith(name)):
@@ -281,13 +292,13 @@ Table = tuple[tuple[int, int, str], ...]
 
 
 def _table(rows: Iterable[Row]) -> Table:
-    parsed = ((ip_network(text), why) for text, why in rows)
-    return tuple((int(net.network_address), int(net.netmask), why) for net, why in parsed)
+    parsed = ((ip_network(text), reason) for text, reason in rows)
+    return tuple((int(net.network_address), int(net.netmask), reason) for net, reason in parsed)
 
 
 MAX_DIALLED = 4
-# No ALLOW_NETWORKS admits these.
-_METADATA_SAID, _DENIED = "cloud metadata", "denied by the operator"
+# ALLOW_NETWORKS cannot override these reasons for blocking an address.
+_METADATA_REASON, _DENIED_REASON = "cloud metadata", "denied by the operator"
 _V4 = _table(BLOCKED_V4)
 _V6 = _table(BLOCKED_V6)
 _GLOBAL_V6 = IPv6Network(GLOBAL_V6)
@@ -295,86 +306,86 @@ _METADATA = frozenset(ip_address(text) for text, _ in METADATA)
 
 
 def check_addresses(addresses: Iterable[str], rules: Rules) -> list[str]:
-    """Check every address of a name; one bad answer refuses the name (R8-R11).
+    """Validate all resolved addresses of a host, and return the first few to connect to.
 
-    Returns the canonical addresses that may be dialled, at most MAX_DIALLED, the two families taking
-    turns (RFC 8305 4). Raises Refused, also when there is none.
+    The result is in canonical form and alternates between IPv4 and IPv6 (RFC 8305, section 4). Raise Refused
+    if any address is blocked or there are no addresses.
     """
     networks = networks_of(rules)
-    checked = list(dict.fromkeys(_checked(text, networks) for text in addresses))
+    checked = list(dict.fromkeys(_parse_and_check_address(text, networks) for text in addresses))
     if not checked:
         raise Refused("R8", "the name has no address")
-    return [str(address) for address in _in_turns(checked)[:MAX_DIALLED]]
+    return [str(address) for address in _interleave_families(checked)[:MAX_DIALLED]]
 
 
 def is_admitted(address: str, rules: Rules) -> bool:
-    """True when `allow_networks` names the address: it may then even be one of our own."""
-    return _within(ip_address(address), networks_of(rules).allow)
+    """Return whether the address is in `allow_networks`, which can also allow this machine's addresses."""
+    return _is_in_networks(ip_address(address), networks_of(rules).allow)
 
 
-def _checked(text: str, networks: Networks) -> Address:
+def _parse_and_check_address(text: str, networks: Networks) -> Address:
     if "%" in text:
-        raise Refused("R11", "the name resolves to an address with a zone id")
+        raise Refused("R11", "the name resolves to an address with a zone ID")
     try:
         address = ip_address(text)
     except ValueError:
-        raise Refused("R8", "the resolver's answer is not an address") from None
+        raise Refused("R8", "the DNS result is not a valid IP address") from None
     if address.version == 4:
-        return _decided(address, networks, "R8")
+        return _check_address(address, networks, "R8")
     mapped = address.ipv4_mapped
-    return _decided(mapped, networks, "R9") if mapped else _decided(address, networks, "R10")
+    return _check_address(mapped, networks, "R9") if mapped else _check_address(address, networks, "R10")
 
 
-def _decided(address: Address, networks: Networks, rule: str) -> Address:
-    if why := _why_refused(address, networks):
-        setting = "" if why in (_METADATA_SAID, _DENIED) else "ALLOW_NETWORKS"
-        raise Refused(rule, f"the name resolves to a refused address ({why})", setting=setting)
-    if _within(address, networks.nat64):
-        _decided(IPv4Address(int(address) & 0xFFFFFFFF), networks, rule)
+def _check_address(address: Address, networks: Networks, rule: str) -> Address:
+    if reason := _find_block_reason(address, networks):
+        setting = "" if reason in (_METADATA_REASON, _DENIED_REASON) else "ALLOW_NETWORKS"
+        raise Refused(rule, f"the name resolves to a refused address ({reason})", setting=setting)
+    if _is_in_networks(address, networks.nat64):
+        _check_address(IPv4Address(int(address) & 0xFFFFFFFF), networks, rule)
     return address
 
 
-def _why_refused(address: Address, networks: Networks) -> str | None:
+def _find_block_reason(address: Address, networks: Networks) -> str | None:
     if address in _METADATA:
-        return _METADATA_SAID
-    if _within(address, networks.deny):
-        return _DENIED
-    if _within(address, networks.nat64):
+        return _METADATA_REASON
+    if _is_in_networks(address, networks.deny):
+        return _DENIED_REASON
+    if _is_in_networks(address, networks.nat64):
         return None
-    if _within(address, networks.allow):
-        return _hidden_metadata(address)
-    return _first(int(address), _V4) if address.version == 4 else _blocked_v6(int(address))
+    if _is_in_networks(address, networks.allow):
+        return _find_embedded_metadata(address)
+    return _find_in_table(int(address), _V4) if address.version == 4 else _find_ipv6_block_reason(int(address))
 
 
-def _blocked_v6(value: int) -> str | None:
+def _find_ipv6_block_reason(value: int) -> str | None:
     if IPv6Address(value) not in _GLOBAL_V6:
         return "not global unicast"
-    return "ISATAP" if (value >> 32) & 0xFFFFFFFF in ISATAP else _first(value, _V6)
+    return "ISATAP" if (value >> 32) & 0xFFFFFFFF in ISATAP else _find_in_table(value, _V6)
 
 
-def _first(value: int, table: Table) -> str | None:
-    return next((why for network, mask, why in table if value & mask == network), None)
+def _find_in_table(value: int, table: Table) -> str | None:
+    return next((reason for network, mask, reason in table if value & mask == network), None)
 
 
-def _hidden_metadata(address: Address) -> str | None:
-    """An allowed IPv6 network must not lead to a metadata address through a translator or tunnel."""
-    hidden = address.version == 6 and any(IPv4Address(v) in _METADATA for v in _embedded(int(address)))
-    return _METADATA_SAID if hidden else None
+def _find_embedded_metadata(address: Address) -> str | None:
+    """Return a reason to block an IPv6 address that reaches cloud metadata through NAT64 or a tunnel."""
+    hidden = address.version == 6 and any(IPv4Address(v) in _METADATA for v in _extract_ipv4_addresses(int(address)))
+    return _METADATA_REASON if hidden else None
 
 
-def _embedded(value: int) -> tuple[int, ...]:
-    """Every place where IPv6 carries IPv4: low bits, Teredo client (RFC 4380), 6to4, RFC 6052 /48."""
+def _extract_ipv4_addresses(value: int) -> tuple[int, ...]:
+    """Return the possible embedded IPv4 addresses: low bits, Teredo (RFC 4380), 6to4 and RFC 6052 /48."""
     low = value & 0xFFFFFFFF
     six_to_four = (value >> 80) & 0xFFFFFFFF
     nat64_48 = ((value >> 64) & 0xFFFF) << 16 | (value >> 40) & 0xFFFF
     return low, low ^ 0xFFFFFFFF, six_to_four, nat64_48
 
 
-def _within(address: Address, networks: tuple[Network, ...]) -> bool:
+def _is_in_networks(address: Address, networks: tuple[Network, ...]) -> bool:
     return any(address.version == network.version and address in network for network in networks)
 
 
-def _in_turns(addresses: list[Address]) -> list[Address]:
+def _interleave_families(addresses: list[Address]) -> list[Address]:
     rank: dict[int, int] = {}
     order = []
     for index, address in enumerate(addresses):

@@ -1,22 +1,25 @@
-"""Sentences that know their parts, so that a page can say them in its visitor's language."""
+"""Messages that keep their template and parameters, so that a page can translate them later."""
 
 from collections.abc import Mapping
 
 
 class Text(str):
-    """An English sentence. `form` has names in place of its `parts`; both are empty where it has none."""
+    """An English message.
+
+    `form` is its format string and `parts` holds the parameters. Both are empty until it is formatted.
+    """
 
     form = ""
     parts: Mapping[str, object] = {}
 
     def of(self, **parts: object) -> "Text":
-        """Return the sentence with its parts put in."""
+        """Return a copy of the message, formatted with these parameters."""
         form = self.form or str(self)
-        made = Text(form.format(**parts))
-        made.form, made.parts = form, parts
-        return made
+        message = Text(form.format(**parts))
+        message.form, message.parts = form, parts
+        return message
 
 
 def say(form: str, **parts: object) -> Text:
-    """Return a sentence that customers read, and that catalogues translate: `say("{n} left", n=5)`."""
+    """Mark a message for translation and format it in English, as in `say("{n} left", n=5)`."""
     return Text(form).of(**parts) if parts else Text(form)

@@ -1,1 +1,1 @@
-"""What the admin and the portal have in common: how values, deliveries and figures appear to people."""
+"""Presentation code shared by the admin, the portal and the API documentation."""

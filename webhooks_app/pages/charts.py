@@ -1,4 +1,4 @@
-"""Charts as shapes: the template draws them as SVG, and everything in words stands beside them in HTML.
+"""Chart geometry. Templates render the shapes as SVG and the labels as HTML.
 
 Successes are drawn above the axis and failures below it. Rare failures are magnified so that they stay
 visible, and failures are never drawn on a smaller scale than successes.
@@ -13,15 +13,16 @@ from django.utils.translation import gettext
 
 from .texts import amount
 
-# The height above the line and below it, the gap between, and the least height of a bar that is not zero.
-ABOVE, BELOW, GAP, LEAST = 56.0, 28.0, 2.0, 4.0
+# Dimensions in SVG units.
+ABOVE, BELOW = 56.0, 28.0
+GAP, LEAST = 2.0, 4.0
 LINE, HEIGHT = 60.0, 90.0
-_ROUND: Final = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10)
+_SCALE_STEPS: Final = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10)
 
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """One part of a bar; `kind` is its class in the style sheet."""
+    """A segment of a column. `kind` is its CSS class."""
 
     kind: str
     top: float
@@ -30,7 +31,7 @@ class Bar:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """What is drawn for one span of time, and what it says when one points at it."""
+    """The bars for one time interval, with its delivered, retried and failed counts."""
 
     name: str
     counts: tuple[int, int, int]
@@ -38,13 +39,17 @@ class Column:
 
     @property
     def title(self) -> str:
-        """The span, and what became of its requests."""
+        """The tooltip text."""
         return f"{self.name}: {outcomes(*self.counts)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """Columns, the ends of the two scales (`down` is None when nothing failed), and the words below."""
+    """A bar chart.
+
+    `up` and `down` are the maximums of the scales above and below the axis. `down` is None if nothing failed.
+    `names` holds the x-axis labels.
+    """
 
     columns: Sequence[Column]
     up: int
@@ -58,18 +63,18 @@ class Chart:
 
     @property
     def paths(self) -> dict[str, str]:
-        """All bars of a kind as one SVG path: a list has many charts, and nobody points at their bars."""
+        """One SVG path per CSS class. This keeps sparklines, which have no tooltips, small."""
         paths: dict[str, str] = {}
-        for place, column in enumerate(self.columns):
+        for index, column in enumerate(self.columns):
             for bar in column.bars:
-                shape = f"M{place}.12 {bar.top}h.76v{bar.height}h-.76z"
+                shape = f"M{index}.12 {bar.top}h.76v{bar.height}h-.76z"
                 paths[bar.kind] = paths.get(bar.kind, "") + shape
         return paths
 
 
 @dataclass(frozen=True, slots=True)
 class Curves:
-    """How long answers took, typically and at most for 95 %, as SVG paths; `up` ends the scale, in ms."""
+    """SVG paths of the median (`typical`) and p95 (`most`) latency. `up` is the scale's maximum in ms."""
 
     typical: str
     most: str
@@ -82,43 +87,44 @@ class Curves:
 
 
 def curves(spans: Sequence[tuple[int | None, int | None]]) -> Curves:
-    """Return the lines of spans: (typical, 95 % within) in ms, None where nothing was sent."""
-    up = _end(max([most or 0 for _, most in spans], default=0))
-    typical, most = (_path([each[kind] for each in spans], up) for kind in (0, 1))
-    return Curves(typical, most, up)
+    """Build the curves from (median, p95) pairs in ms. Intervals without requests have None values."""
+    up = _round_up_scale(max([p95 or 0 for _, p95 in spans], default=0))
+    median_path = _build_path([median for median, _ in spans], up)
+    p95_path = _build_path([p95 for _, p95 in spans], up)
+    return Curves(median_path, p95_path, up)
 
 
-def _path(times: Sequence[int | None], up: int) -> str:
-    """Return a line that has a level for each time, and a gap where there is none."""
-    path, before = "", None
-    for place, time in enumerate(times):
+def _build_path(times: Sequence[int | None], up: int) -> str:
+    """Return an SVG path with a horizontal segment for each value and a gap for each None."""
+    path, previous = "", None
+    for index, time in enumerate(times):
         if time is not None:
             height = round(HEIGHT * (1 - time / up), 2)
-            path += f"{'M' if before is None else 'L'}{place}.12 {height}h.76"
-        before = time
+            path += f"{'M' if previous is None else 'L'}{index}.12 {height}h.76"
+        previous = time
     return path
 
 
 def chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
-    """Return the chart of spans: (name, delivered, retried, failed)."""
-    delivered = max([each[1] for each in spans], default=0)
-    failures = max([each[2] + each[3] for each in spans], default=0)
+    """Build a chart from (label, delivered, retried, failed) tuples."""
+    delivered = max([count for _, count, _, _ in spans], default=0)
+    failures = max([retried + failed for _, _, retried, failed in spans], default=0)
     # The lower scale leaves space for a bar of the minimum height below the tallest one.
     needed = ceil(failures * BELOW / (BELOW - LEAST))
-    down = _end(max(needed, _end(delivered) // 100)) if failures else None
-    up = _end(max(delivered, ceil((down or 0) * ABOVE / BELOW)))
-    return Chart([_column(*each, up=up, down=down or 1) for each in spans], up, down)
+    down = _round_up_scale(max(needed, _round_up_scale(delivered) // 100)) if failures else None
+    up = _round_up_scale(max(delivered, ceil((down or 0) * ABOVE / BELOW)))
+    return Chart([_build_column(*each, up=up, down=down or 1) for each in spans], up, down)
 
 
-def _end(most: int) -> int:
-    """Return the round number at which a scale ends."""
-    if most < 4:
+def _round_up_scale(value: int) -> int:
+    """Round a value up to a convenient maximum for a scale."""
+    if value < 4:
         return 4
-    power = 10 ** floor(log10(most))
-    return int(next(step * power for step in _ROUND if step * power >= most))
+    power = 10 ** floor(log10(value))
+    return int(next(step * power for step in _SCALE_STEPS if step * power >= value))
 
 
-def _column(name: str, delivered: int, retried: int, failed: int, *, up: int, down: int) -> Column:
+def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: int, down: int) -> Column:
     bars, depth = [], LINE + GAP
     if delivered:
         height = max(LEAST / 4, ABOVE * delivered / up)
@@ -132,11 +138,11 @@ def _column(name: str, delivered: int, retried: int, failed: int, *, up: int, do
 
 
 def outcomes(delivered: int, retried: int, failed: int) -> str:
-    """Return what became of requests, in words."""
-    told = {
+    """Return a summary such as "12 delivered, 3 failed"."""
+    counts = {
         gettext("{count} delivered"): delivered,
         gettext("{count} retried"): retried,
         gettext("{count} failed"): failed,
     }
-    words = [form.format(count=amount(count)) for form, count in told.items() if count]
-    return ", ".join(words) or gettext("no deliveries")
+    phrases = [template.format(count=amount(count)) for template, count in counts.items() if count]
+    return ", ".join(phrases) or gettext("no deliveries")

@@ -1,4 +1,4 @@
-"""What became of a delivery, in words: its state, what keeps it, and what came back last."""
+"""Display statuses and response summaries for deliveries."""
 
 from collections.abc import Collection, Mapping
 
@@ -12,7 +12,7 @@ from ..core.states import CANCELLED, DEAD, DELIVERED, EXPIRED, PENDING, AttemptR
 from ..models import Attempt, Delivery, EndpointState
 from .texts import amount, translated
 
-# How the pill of a delivery looks, by its state, in the order of interest.
+# The CSS style of each display status, most important first.
 LOOKS = {
     "failed": "bad",
     "retrying": "warn",
@@ -21,7 +21,6 @@ LOOKS = {
     "delivered": "good",
     "cancelled": "off",
 }
-# What a delivery is called.
 STATES = {
     "failed": _("Failed"),
     "retrying": _("Retrying"),
@@ -30,7 +29,7 @@ STATES = {
     "delivered": _("Delivered"),
     "cancelled": _("Canceled"),
 }
-# Error codes as people choose them; what they read of one delivery is its cause.
+# Short labels for error codes. `core.causes` has the full explanations.
 ANSWERS = {
     "status_5xx": _("Server error (5xx)"),
     "status_4xx": _("Client error (4xx)"),
@@ -63,7 +62,7 @@ ANSWERS = {
 
 
 def state_of(delivery: Delivery) -> str:
-    """Return what became of a delivery, as LOOKS names it."""
+    """Return the display status of a delivery, such as "retrying" or "held"."""
     if delivery.state == PENDING:
         if hasattr(delivery, "endpoint") and why_held(delivery.endpoint.state):
             return "held"
@@ -72,29 +71,29 @@ def state_of(delivery: Delivery) -> str:
 
 
 def why_held(state: EndpointState) -> str:
-    """Return why nothing leaves for a webhook; "" when something does."""
+    """Return why an endpoint's deliveries are on hold, or "" if they are not."""
     reasons = {
         _("The webhook is disabled."): not state.enabled,
         _("The webhook is paused."): state.paused_at,
         _("The customer is suspended."): state.held_from,
         _("Deliveries are on hold after repeated failures."): state.breaker != EndpointState.Breaker.CLOSED,
     }
-    return next((str(reason) for reason, is_so in reasons.items() if is_so), "")
+    return next((str(reason) for reason, applies in reasons.items() if applies), "")
 
 
 def last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None, Attempt]:
-    """Return the last attempt of each, in one query that reads no answers."""
+    """Return the latest attempt by delivery ID, in one query that does not load response bodies."""
     numbers = {row.pk: row.attempts for row in deliveries if row.attempts}
     rows = Attempt.objects.using(conf.current().DATABASE)
-    found = rows.filter(delivery__in=list(numbers), number__in=set(numbers.values()))
+    attempts = rows.filter(delivery__in=list(numbers), number__in=set(numbers.values()))
     columns = ("delivery_id", "number", "error", "http_status", "detail", "duration_ms")
     return {
-        row.delivery_id: row for row in found.only(*columns) if numbers[row.delivery_id or 0] == row.number
+        row.delivery_id: row for row in attempts.only(*columns) if numbers[row.delivery_id or 0] == row.number
     }
 
 
 def answer_of(delivery: Delivery, last: Attempt | None, *, whose: str = "Their") -> str:
-    """Return what came back last, in words; `whose` server it is."""
+    """Summarize the latest response. `whose` is the possessive that starts a failure message."""
     if delivery.state == DELIVERED:
         if last is None or not last.http_status:
             return ""
@@ -110,7 +109,7 @@ def answer_of(delivery: Delivery, last: Attempt | None, *, whose: str = "Their")
     return translated(cause.message) if cause else ""
 
 
-_HOLDING = (
+_ON_HOLD = (
     Q(enabled=False)
     | Q(paused_at__isnull=False)
     | Q(held_from__isnull=False)
@@ -119,15 +118,15 @@ _HOLDING = (
 
 
 def condition_of(state: str) -> Q:
-    """Return what deliveries of a state have in common, as `state_of` tells them apart; "" for all."""
-    holding = EndpointState.objects.using(conf.current().DATABASE).filter(_HOLDING)
-    held = Q(endpoint__in=holding.values("pk"))
-    is_open, is_untried = Q(state=PENDING), Q(last_error="")
+    """Return the filter for deliveries with a display status. An empty status matches all deliveries."""
+    held_endpoints = EndpointState.objects.using(conf.current().DATABASE).filter(_ON_HOLD)
+    held = Q(endpoint__in=held_endpoints.values("pk"))
+    is_pending, is_untried = Q(state=PENDING), Q(last_error="")
     conditions = {
         "failed": Q(state__in=sorted(DEAD - {CANCELLED})),
-        "retrying": is_open & ~is_untried & ~held,
-        "held": is_open & held,
-        "waiting": is_open & is_untried & ~held,
+        "retrying": is_pending & ~is_untried & ~held,
+        "held": is_pending & held,
+        "waiting": is_pending & is_untried & ~held,
         "delivered": Q(state=DELIVERED),
         "cancelled": Q(state=CANCELLED),
     }

@@ -1,4 +1,4 @@
-"""Forms whose values go to an action, which validates them and names the fields that it refuses."""
+"""Form fields and error handling for forms that pass their values to an action."""
 
 from contextlib import suppress
 from copy import copy
@@ -19,10 +19,10 @@ from .texts import translated
 _MONTHS_PER_YEAR = 12
 
 
-def refuse(form: forms.BaseForm, error: ActionError, *, told: str = "") -> None:
-    """Show an action's refusal at the fields that it names; where it names none, `told` may say it better."""
+def refuse(form: forms.BaseForm, error: ActionError, *, summary: str = "") -> None:
+    """Add an action's errors to the form. `summary` replaces the text of an error that names no field."""
     if not isinstance(error, InvalidRequest):
-        form.add_error(None, told or error.told)
+        form.add_error(None, summary or error.told)
         return
     for path, message in error.errors:
         name, _, rest = path.partition("/")
@@ -50,9 +50,9 @@ class TrimMixin(forms.BaseForm):
 def _parse_time(text: str, now: datetime | None = None) -> datetime:
     try:
         return parse_time(text, now=now, default_zone=timezone.get_current_timezone())
-    except Fault as fault:
+    except Fault as error:
         summary = forms.DateTimeField.default_error_messages["invalid"]
-        raise ValidationError(f"{summary} {capfirst(translated(fault.message))}.", code="invalid") from None
+        raise ValidationError(f"{summary} {capfirst(translated(error.message))}.", code="invalid") from None
 
 
 class MomentField(forms.DateTimeField):

@@ -1,10 +1,10 @@
-"""How values appear: text of strangers escaped and harmless, URLs without their paths."""
+"""Formatting and escaping of values for display."""
 
 import json
 import re
 from datetime import datetime
 from itertools import accumulate
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from django.utils.formats import number_format
@@ -22,9 +22,9 @@ NOTHING = "-"
 
 
 def translated(text: str) -> str:
-    """Return one of our sentences in the visitor's language, and any other text as it is.
+    """Translate a `Text` message into the active language. Other strings are returned unchanged.
 
-    What is said of somebody else's server stays English: catalogues have such sentences for its owner alone.
+    Messages about another party's server stay in English, because the translations say "your server".
     """
     if not text or not isinstance(text, Text) or text.parts.get("whose", "Your") != "Your":
         return text
@@ -34,39 +34,39 @@ def translated(text: str) -> str:
         else amount(part)
         for name, part in text.parts.items()
     }
-    form = gettext(text.form or str(text))
-    return form.format(**parts) if parts else form
+    template = gettext(text.form or str(text))
+    return template.format(**parts) if parts else template
 
 
 def isolated(text: str) -> str:
-    """Return a text of others so that it keeps its order within a page that is read from the right."""
+    """Wrap text in Unicode isolates on right-to-left pages, so that it keeps its own direction."""
     return f"\u2068{text}\u2069" if get_language_bidi() else text
 
 
 def amount(number: Any) -> str:
-    """Return a number as the visitor's language writes it, its thousands apart."""
+    """Format a number with the thousands separator of the active language."""
     return number_format(number, force_grouping=True)
 
 
-MAX_TEXT, MAX_SAID, MAX_DEPTH = 20_000, 160, 20
+MAX_BLOCK_LENGTH, MAX_ERROR_LENGTH, MAX_JSON_DEPTH = 20_000, 160, 20
 
 
 def pre(text: str | bytes | memoryview | None) -> SafeString | str:
-    """Return text or stored bytes as an escaped block, cut at MAX_TEXT characters."""
+    """Render text or bytes as an escaped <pre> block, truncating long content."""
     if not text:
         return NOTHING
     if not isinstance(text, str):
         text = bytes(text).decode("utf-8", "replace")
-    cut = " …" if len(text) > MAX_TEXT else ""
-    # A long one scrolls; the keyboard must get there.
+    suffix = " …" if len(text) > MAX_BLOCK_LENGTH else ""
+    # tabindex lets keyboard users scroll a long block.
     return format_html(
-        '<pre class="wh-text" tabindex="0">{}{}</pre>', printable(text[:MAX_TEXT], keep="\n\t"), cut
+        '<pre class="wh-text" tabindex="0">{}{}</pre>', printable(text[:MAX_BLOCK_LENGTH], keep="\n\t"), suffix
     )
 
 
 def pretty(text: bytes | memoryview | None) -> SafeString | str:
-    """Return stored bytes as an escaped block, JSON indented unless it is long or deep: that takes time."""
-    if text and (len(text) > MAX_TEXT or _depth(bytes(text)) > MAX_DEPTH):
+    """Render a body as an escaped block. JSON is indented unless its size or depth would make that slow."""
+    if text and (len(text) > MAX_BLOCK_LENGTH or _measure_depth(bytes(text)) > MAX_JSON_DEPTH):
         return pre(text)
     try:
         return pre_json(loads_exact(bytes(text or b"")))
@@ -74,27 +74,27 @@ def pretty(text: bytes | memoryview | None) -> SafeString | str:
         return pre(text)
 
 
-def _depth(text: bytes) -> int:
-    """Return how deep brackets are nested, those within texts included."""
+def _measure_depth(text: bytes) -> int:
+    """Return the maximum bracket nesting depth, including brackets inside strings."""
     steps = (1 if each in b"[{" else -1 for each in re.findall(rb"[\[\]{}]", text))
     return max(accumulate(steps), default=0)
 
 
-# Where servers put what went wrong.
-_SAYING = ("message", "error", "detail", "error_description", "title")
+# JSON fields that commonly hold an error message.
+_ERROR_FIELDS = ("message", "error", "detail", "error_description", "title")
 
 
 def said(body: bytes | memoryview | None) -> str:
-    """Return what an answer says went wrong, if it says so in a sentence: no page, and nothing long."""
+    """Extract a short error message from a response body. Return "" for HTML or long text."""
     try:
-        found = json.loads(bytes(body or b"null"))
+        value = json.loads(bytes(body or b"null"))
     except (ValueError, RecursionError):
-        found = bytes(body or b"").decode("utf-8", "replace").strip()
+        value = bytes(body or b"").decode("utf-8", "replace").strip()
     for _ in range(2):
-        if isinstance(found, dict):
-            found = next((found[name] for name in _SAYING if found.get(name)), None)
-    text = printable(found) if isinstance(found, str) and "<" not in found else ""
-    return text if len(text) <= MAX_SAID else ""
+        if isinstance(value, dict):
+            value = next((value[name] for name in _ERROR_FIELDS if value.get(name)), None)
+    text = printable(value) if isinstance(value, str) and "<" not in value else ""
+    return text if len(text) <= MAX_ERROR_LENGTH else ""
 
 
 def pre_json(value: Any) -> SafeString | str:
@@ -103,26 +103,37 @@ def pre_json(value: Any) -> SafeString | str:
 
 
 def moment(at: datetime | None, *, seconds: bool = False) -> str:
-    """Return a time in the time zone that the page names, which is also that of its forms."""
-    form = "%Y-%m-%d %H:%M:%S" if seconds else "%Y-%m-%d %H:%M"
-    return localtime(at).strftime(form) if at else NOTHING
+    """Format a timestamp in the current time zone, which forms also use."""
+    template = "%Y-%m-%d %H:%M:%S" if seconds else "%Y-%m-%d %H:%M"
+    return localtime(at).strftime(template) if at else NOTHING
 
 
 def called(row: Any) -> str:
-    """Return what people call a webhook: whose it is, and its description or host; others have an id."""
+    """Return "owner · label" for an endpoint, or the string form of any other object."""
     return " · ".join(filter(None, names(row))) if isinstance(row, Endpoint) else str(row)
 
 
-def names(endpoint: Endpoint) -> tuple[str, str]:
-    """Return whose a webhook is, "" for the platform's, and its description, host, or place at a broker."""
+class EndpointNames(NamedTuple):
+    """The display names of an endpoint."""
+
+    owner: str
+    label: str
+
+
+def names(endpoint: Endpoint) -> EndpointNames:
+    """Return the owner and label of an endpoint.
+
+    The owner is "" for a platform endpoint. The label is the description, falling back to the host name or
+    the broker destination.
+    """
     owner = endpoint.owner_name or endpoint.tenant_id or endpoint.partner_id or ""
     is_http = endpoint.kind == "https"
-    place = urlsplit(endpoint.url).hostname if is_http else endpoint.url.partition("://")[2]
-    return printable(owner), printable(endpoint.description or place or "")
+    destination = urlsplit(endpoint.url).hostname if is_http else endpoint.url.partition("://")[2]
+    return EndpointNames(printable(owner), printable(endpoint.description or destination or ""))
 
 
 def host(url: str) -> str:
-    """Return scheme and host of a URL: path and query often hold the consumer's secret."""
+    """Return only the scheme and host of a URL, because the path and query often contain secrets."""
     try:
         parts = urlsplit(url)
     except ValueError:

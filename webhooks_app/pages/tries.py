@@ -1,4 +1,4 @@
-"""What is shown of one request and its answer."""
+"""Formatting of an attempt's request and response for display."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,8 +24,12 @@ from .deliveries import ANSWERS
 
 
 @dataclass(frozen=True, slots=True)
-class Try:
-    """One request; `cause` is None when it succeeded. What was said is for those who may read events."""
+class AttemptDetails:
+    """An attempt prepared for display.
+
+    `cause` is None if the attempt succeeded. `headers`, `body` and `request` are empty unless the user may
+    read the event.
+    """
 
     attempt: Attempt
     cause: Cause | None
@@ -35,8 +39,8 @@ class Try:
     request: str = ""
 
 
-def try_of(attempt: Attempt, begins: str, *, may_read: bool) -> Try:
-    """Return what a page shows of an attempt; `begins` says whose server it was, such as `Your`."""
+def try_of(attempt: Attempt, whose: str, *, may_read: bool) -> AttemptDetails:
+    """Prepare an attempt for display. `whose` is the possessive in failure messages, such as `Your`."""
     headers = tuple((name, value) for name, value in attempt.reply_headers)
     result = AttemptResult(
         error=attempt.error,
@@ -45,61 +49,61 @@ def try_of(attempt: Attempt, begins: str, *, may_read: bool) -> Try:
         duration_ms=attempt.duration_ms,
         headers=headers,
     )
-    cause = cause_of(result, whose=begins)
+    cause = cause_of(result, whose=whose)
     answer = str(ANSWERS.get(attempt.error, attempt.error))
     if not attempt.error and attempt.http_status is None:
         answer = gettext("Stored")
     if attempt.http_status:
         answer = texts.isolated(status_name(attempt.http_status))
     if not may_read:
-        return Try(attempt, cause, answer)
-    shown = "\n".join(printable(f"{name}: {value}") for name, value in headers)
-    sent = [texts.host(attempt.url), f"{names.ID}: {_webhook_id(attempt)}"]
-    sent += signature_headers(attempt.signature)
+        return AttemptDetails(attempt, cause, answer)
+    response_headers = "\n".join(printable(f"{name}: {value}") for name, value in headers)
+    request_lines = [texts.host(attempt.url), f"{names.ID}: {_get_webhook_id(attempt)}"]
+    request_lines += signature_headers(attempt.signature)
     body = texts.pretty(attempt.reply_body) if attempt.reply_body else ""
-    return Try(attempt, cause, answer, shown, body, printable("\n".join(sent), keep="\n"))
+    return AttemptDetails(attempt, cause, answer, response_headers, body, printable("\n".join(request_lines), keep="\n"))
 
 
-def _webhook_id(attempt: Attempt) -> str:
+def _get_webhook_id(attempt: Attempt) -> str:
     if attempt.delivery_id is None or attempt.endpoint.format != MCP:
         return attempt.event_id
     return message_id(attempt.endpoint.public_id, attempt.delivery_id, attempt.event_type)
 
 
-# Longer bodies are no use on a command line.
-MOST_TYPED: Final = 20_000
+# Larger bodies are impractical on a command line.
+MAX_CURL_BODY_BYTES: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
-    """What a delivery sends: its body, and a command that does the same by hand, "" for a long one."""
+class RequestPreview:
+    """A delivery's request body and the equivalent curl command, which is "" if none can be offered."""
 
     body: SafeString | str
     command: str
 
 
-def request_of(alias: str, delivery: Delivery, attempts: Sequence[Attempt]) -> Request | None:
-    """Return what a delivery sends; None once the event is not kept any more."""
+def request_of(alias: str, delivery: Delivery, attempts: Sequence[Attempt]) -> RequestPreview | None:
+    """Return a preview of a delivery's request, or None if the event is no longer stored."""
     payload = read_payloads(alias, [delivery.event_id]).get(delivery.event_id)
     if payload is None or payload.body is None:
         return None
     try:
         content = payload.content(shape_of(delivery.endpoint, delivery.created_at.timestamp()))
-    except ValueError:  # nobody but a hand in the table makes such a body
+    except ValueError:  # The stored body is invalid, which only happens after a manual edit.
         return None
     signed = next((each for each in attempts if each.signature), None)
-    is_short = len(content.body) <= MOST_TYPED
-    can_type = signed is not None and is_short and signed.url.startswith("http")
-    return Request(texts.pretty(content.body), _command(signed, content) if signed and can_type else "")
+    is_short = len(content.body) <= MAX_CURL_BODY_BYTES
+    supports_curl = signed is not None and is_short and signed.url.startswith("http")
+    return RequestPreview(texts.pretty(content.body), _build_curl_command(signed, content) if signed and supports_curl else "")
 
 
-def _command(attempt: Attempt, content: Content) -> str:
-    """Return an attempt's request for a shell, without custom headers, which may hold secrets."""
-    began = attempt.created_at - timedelta(milliseconds=attempt.duration_ms)
+def _build_curl_command(attempt: Attempt, content: Content) -> str:
+    """Return a curl command for an attempt, without custom headers, which may contain secrets."""
+    started_at = attempt.created_at - timedelta(milliseconds=attempt.duration_ms)
     headers = [
         f"Content-Type: {content.media_type}",
-        f"{names.ID}: {_webhook_id(attempt)}",
-        f"{names.TIMESTAMP}: {int(began.timestamp())}",
+        f"{names.ID}: {_get_webhook_id(attempt)}",
+        f"{names.TIMESTAMP}: {int(started_at.timestamp())}",
         *(line for line in signature_headers(attempt.signature) if not line.endswith("…")),
         *(f"{name}: {value}" for name, value in content.headers),
     ]

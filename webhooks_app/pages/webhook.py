@@ -1,4 +1,4 @@
-"""How one webhook did: figures and charts of a period, the most frequent answers, and what it is set to."""
+"""Metrics, charts and configuration summaries for endpoint pages and lists."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -31,13 +31,12 @@ from .charts import Chart, chart, curves
 from .deliveries import why_held
 from .texts import isolated, translated
 
-# Of more event types than one reads at a glance, the first are shown.
-MOST_TYPES: Final = 3
+MAX_LISTED_TYPES: Final = 3
 OUTCOMES: Final = (Statistic.Outcome.DELIVERED, Statistic.Outcome.RETRIED, Statistic.Outcome.FAILED)
 _HOUR: Final = timedelta(hours=1)
 
 _REASON: Final = EndpointState.DisabledReason
-# How the sentence goes on that says since when a webhook is off.
+# Phrases that follow "Disabled" or "Disabled <time>".
 WHY_OFF: Final[Mapping[str, str | Promise]] = {
     _REASON.FAILING: _("after days of failures"),
     _REASON.GONE: _("because the server returned 410 Gone"),
@@ -55,13 +54,13 @@ _RATE_LIMITS: Final = {
 }
 
 
-def why_waiting(endpoint: Endpoint, found: Report) -> str:
+def why_waiting(endpoint: Endpoint, metrics: Report) -> str:
     """Return why pending deliveries are held back, or "" if they are not or another banner says so."""
-    if not found.waiting or not endpoint.state.enabled or endpoint.state.paused:
+    if not metrics.waiting or not endpoint.state.enabled or endpoint.state.paused:
         return ""
     if held := why_held(endpoint.state):
         return held
-    health = Health(conf.current().DATABASE, endpoint, found.now)
+    health = Health(conf.current().DATABASE, endpoint, metrics.now)
     if health.hold_until:
         until = texts.moment(health.hold_until, seconds=True)
         return gettext("The receiving server asked for a pause until {time}.").format(time=isolated(until))
@@ -71,19 +70,19 @@ def why_waiting(endpoint: Endpoint, found: Report) -> str:
     return ""
 
 
-def figures(found: Report, period: Period) -> dict[str, Any]:
-    """Return the sums of a period, and its charts."""
-    whole = total(found.spans)
-    delivered, retried, failed = _counts(whole)
-    times = [each.latency for each in found.spans]
+def figures(metrics: Report, period: Period) -> dict[str, Any]:
+    """Return the template context with the totals and charts of a period."""
+    totals = total(metrics.spans)
+    delivered, retried, failed = _count_outcomes(totals)
+    times = [each.latency for each in metrics.spans]
     return {
         "delivered": delivered,
         "retried": retried,
         "failed": failed,
-        "recovered": found.recovered,
+        "recovered": metrics.recovered,
         "share": delivered_percentage(delivered, failed),
-        "latency": whole.latency,
-        "chart": _chart(found, period),
+        "latency": totals.latency,
+        "chart": _build_period_chart(metrics, period),
         "curves": curves([(each.p50_ms, each.p95_ms) for each in times]),
     }
 
@@ -95,29 +94,29 @@ def delivered_percentage(delivered: int, failed: int) -> float | None:
     return min(99.9, 100 * delivered / (delivered + failed))
 
 
-def _counts(figures: Figures) -> tuple[int, int, int]:
+def _count_outcomes(figures: Figures) -> tuple[int, int, int]:
     delivered, retried, failed = (figures.outcomes[each] for each in OUTCOMES)
     return delivered, retried, failed
 
 
-def _chart(found: Report, period: Period) -> Chart:
-    # As the clock goes now: days had other ends before daylight saving began.
-    present = localtime(found.now)
-    moments = [*(present - (found.now - each) for each in period.moments(found.now)), present]
-    names = [date_format(each, period.clock) for each in moments]
+def _build_period_chart(metrics: Report, period: Period) -> Chart:
+    # Use the current UTC offset for all labels, so that a daylight saving change does not shift them.
+    local_now = localtime(metrics.now)
+    timestamps = [*(local_now - (metrics.now - each) for each in period.moments(metrics.now)), local_now]
+    names = [date_format(each, period.clock) for each in timestamps]
     spans = [
-        (begin if period.length == DAY else f"{begin}–{end}", *_counts(each))
-        for (begin, end), each in zip(pairwise(names), found.spans, strict=True)
+        (begin if period.length == DAY else f"{begin}–{end}", *_count_outcomes(each))
+        for (begin, end), each in zip(pairwise(names), metrics.spans, strict=True)
     ]
-    # Four or five marks fit below the chart, and the present moment at its end.
+    # The x-axis has space for four or five labels, followed by the current time.
     step = period.spans // (5 if period.spans % 4 else 4)
-    marks = (*moments[:-1:step], moments[-1])
+    marks = (*timestamps[:-1:step], timestamps[-1])
     return replace(chart(spans), names=[date_format(each, period.mark) for each in marks])
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """What a receiver has answered so often; `share` is in hundredths of the most frequent answer."""
+class ResponseCount:
+    """The count of one kind of response. `share` is a percentage of the highest count."""
 
     name: str
     count: int
@@ -125,21 +124,21 @@ class Answer:
     is_bad: bool
 
 
-def answers(found: Sequence[Figures], *, whose: str = "Their") -> list[Answer]:
-    """Return the most frequent answers; `whose` server gave them."""
-    most = max((each.attempts for each in found), default=1)
+def answers(metrics: Sequence[Figures], *, whose: str = "Their") -> list[ResponseCount]:
+    """Return the response breakdown. `whose` is the possessive that starts a failure message."""
+    max_count = max((each.attempts for each in metrics), default=1)
     return [
-        Answer(
-            _name_of(each, whose),
+        ResponseCount(
+            _label_response(each, whose),
             each.attempts,
-            round(100 * each.attempts / most, 1),
+            round(100 * each.attempts / max_count, 1),
             is_bad=bool(each.error),
         )
-        for each in found
+        for each in metrics
     ]
 
 
-def _name_of(figures: Figures, whose: str) -> str:
+def _label_response(figures: Figures, whose: str) -> str:
     if figures.http_status is not None:
         return isolated(status_name(figures.http_status))
     cause = cause_of(AttemptResult(error=figures.error or ""), whose=whose)
@@ -147,58 +146,58 @@ def _name_of(figures: Figures, whose: str) -> str:
 
 
 def about(endpoint: Endpoint, now: datetime) -> dict[str, str]:
-    """Return what a webhook receives, and how often that is tried."""
-    waits = policy_of(endpoint).waits
-    tries = gettext("Up to {count}").format(count=len(waits) + 1)
-    if sum(waits) >= 60:
-        span = timesince(now, now + timedelta(seconds=sum(waits)))
-        tries = gettext("Up to {count} within {span}").format(count=len(waits) + 1, span=span)
-    form = (
+    """Return an endpoint's subscriptions, format, signature schemes and retry limit, keyed by label."""
+    delays = policy_of(endpoint).waits
+    attempts = gettext("Up to {count}").format(count=len(delays) + 1)
+    if sum(delays) >= 60:
+        span = timesince(now, now + timedelta(seconds=sum(delays)))
+        attempts = gettext("Up to {count} within {span}").format(count=len(delays) + 1, span=span)
+    payload_format = (
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )
     return {
         gettext("Subscribed events"): receives(endpoint.events),
-        gettext("Payload format"): form,
+        gettext("Payload format"): payload_format,
         gettext("Signature scheme"): ", ".join(schemes_of(endpoint.secrets.all())) or texts.NOTHING,
-        gettext("Attempts"): tries,
+        gettext("Attempts"): attempts,
     }
 
 
 def receives(events: Sequence[str]) -> str:
-    """Return which event types a webhook gets; of many the first few."""
+    """Return a list of subscribed event types as text, abbreviated if it is long."""
     if EVERYTHING in events:
         return gettext("All event types")
-    named = ", ".join(isolated(printable(each)) for each in events[:MOST_TYPES])
-    if len(events) > MOST_TYPES:
-        return gettext("{names} and {count} more").format(names=named, count=len(events) - MOST_TYPES)
-    return named or gettext("No event types")
+    listed = ", ".join(isolated(printable(each)) for each in events[:MAX_LISTED_TYPES])
+    if len(events) > MAX_LISTED_TYPES:
+        return gettext("{names} and {count} more").format(names=listed, count=len(events) - MAX_LISTED_TYPES)
+    return listed or gettext("No event types")
 
 
-def chart_of_day(found: Overview, now: datetime) -> Chart:
+def chart_of_day(metrics: Overview, now: datetime) -> Chart:
     """Return the chart of the last 24 hours, up to `now`."""
-    moments = _hours(now)
-    names = [date_format(localtime(moment), "H:i") for moment in (*moments, moments[-1] + _HOUR, now)]
+    timestamps = _list_hours(now)
+    names = [date_format(localtime(timestamp), "H:i") for timestamp in (*timestamps, timestamps[-1] + _HOUR, now)]
     spans = [
         (f"{begin}–{end}", *counts)
-        for begin, end, counts in zip(names, names[1:], _by_hour(found, moments), strict=False)
+        for begin, end, counts in zip(names, names[1:], _count_by_hour(metrics, timestamps), strict=False)
     ]
     return replace(chart(spans), names=(*names[:24:6], names[-1]))
 
 
-def _hours(now: datetime) -> list[datetime]:
-    """Return when the last 24 hours began, the present one included."""
+def _list_hours(now: datetime) -> list[datetime]:
+    """Return the start of each of the last 24 hours, including the current hour."""
     first = now.replace(minute=0, second=0, microsecond=0) - 23 * _HOUR
-    return [first + place * _HOUR for place in range(24)]
+    return [first + index * _HOUR for index in range(24)]
 
 
-def _by_hour(found: Overview | Glance, moments: Sequence[datetime]) -> list[tuple[int, int, int]]:
-    hours = {each.at: _counts(each) for each in found.hours}
-    return [hours.get(moment, (0, 0, 0)) for moment in moments]
+def _count_by_hour(metrics: Overview | Glance, timestamps: Sequence[datetime]) -> list[tuple[int, int, int]]:
+    hours = {each.at: _count_outcomes(each) for each in metrics.hours}
+    return [hours.get(timestamp, (0, 0, 0)) for timestamp in timestamps]
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """A webhook of the list, with the chart of its last day."""
+class EndpointRow:
+    """A row of the endpoint list, with a chart of the last 24 hours."""
 
     glance: Glance
     chart: Chart
@@ -209,11 +208,11 @@ class Row:
 
 def rows_of(
     endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their", include_ignored: bool = False
-) -> list[Row]:
-    """Return what a list shows of these webhooks; `whose` servers they are."""
-    found = glances(conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored)
-    moments = _hours(now)
+) -> list[EndpointRow]:
+    """Build the rows of the endpoint list. `whose` is the possessive that starts a failure message."""
+    metrics = glances(conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored)
+    timestamps = _list_hours(now)
     return [
-        Row(each, chart([("", *counts) for counts in _by_hour(each, moments)]), *_counts(each.day))
-        for each in found
+        EndpointRow(each, chart([("", *counts) for counts in _count_by_hour(each, timestamps)]), *_count_outcomes(each.day))
+        for each in metrics
     ]

@@ -1,4 +1,4 @@
-"""The customers' own page: their webhooks, what became of each event, and what to do about it.
+"""The portal in which customers manage their endpoints and inspect deliveries.
 
-A host mounts `portal.urls`; its `ACTOR_RESOLVER` says whose webhooks a visitor sees.
+Include `portal.urls` in your URLconf. `ACTOR_RESOLVER` determines whose endpoints a user sees.
 """

@@ -1,4 +1,4 @@
-"""A new webhook in three steps: address and event types, the secret, a first test. Later: another secret."""
+"""Views for creating an endpoint, rotating its secret and showing test results."""
 
 from typing import Any, Final
 
@@ -21,42 +21,42 @@ from .once import once
 from .page import page, render
 from .refusals import words_for
 
-# Hours for which the older secret signs, as they are offered.
-OVERLAPS: Final = {"24": 24, "168": 168, "0": 0}
-# Statuses by which a server refuses what is not from us.
-REFUSALS: Final = range(400, 500)
+# The choices for how long the old secret remains valid, keyed by form value.
+OVERLAP_HOURS: Final = {"24": 24, "168": 168, "0": 0}
+# Status codes that count as a rejection of an invalid signature.
+REJECTION_STATUSES: Final = range(400, 500)
 
 
 @page
 def add(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Ask for an address and what to be told, check both, and show the secret."""
+    """Show and validate the form for a new endpoint. After creating the endpoint, show its secret."""
     require(actor, WEBHOOKS_MANAGE)
-    form, is_good = AddForm(request, actor=actor), False
+    form, is_url_valid = AddForm(request, actor=actor), False
     if request.method == "POST" and form.is_valid():
         try:
             if "check" in request.POST:
                 checked_url(actor, form.cleaned_data["url"])
-                is_good = True
+                is_url_valid = True
             else:
                 with once(request, actor):
-                    made = register_endpoint(actor, **form.cleaned_data)
-                return _show_keys(request, made.endpoint, made.keys, warnings=made.warnings, is_new=True)
+                    created = register_endpoint(actor, **form.cleaned_data)
+                return _show_keys(request, created.endpoint, created.keys, warnings=created.warnings, is_new=True)
         except ActionError as error:
-            refuse(form, error, told=" ".join(words_for(error)))
-    return render(request, "add", form=form, is_good=is_good)
+            refuse(form, error, summary=" ".join(words_for(error)))
+    return render(request, "add", form=form, is_good=is_url_valid)
 
 
 @page
 def renew(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Give a webhook another secret."""
+    """Rotate an endpoint's signing secret."""
     require(actor, WEBHOOKS_SECRETS)
     endpoint = get_endpoint(actor, id)
-    hours = OVERLAPS.get(request.POST.get("overlap", ""))
+    hours = OVERLAP_HOURS.get(request.POST.get("overlap", ""))
     if request.method == "POST" and hours is not None:
         with once(request, actor):
             keys = rotate_secret(actor, endpoint, overlap_hours=hours).keys
         return _show_keys(request, endpoint, keys)
-    return render(request, "renew", endpoint=endpoint, name=texts.names(endpoint)[1])
+    return render(request, "renew", endpoint=endpoint, name=texts.names(endpoint).label)
 
 
 def _show_keys(
@@ -67,15 +67,15 @@ def _show_keys(
     warnings: tuple[str, ...] = (),
     is_new: bool = False,
 ) -> HttpResponse:
-    """Show a secret in the answer to the request that made it; no redirect holds it, nor any cache."""
-    name = texts.names(endpoint)[1]
+    """Render new keys directly in the POST response, so that they are never stored for a redirect."""
+    name = texts.names(endpoint).label
     context: dict[str, Any] = {"endpoint": endpoint, "name": name, "keys": keys, "warnings": warnings}
     return render(request, "secret", **context, is_new=is_new)
 
 
 @page
 def tested(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Show what a test came to, be it a plain one, an example or a forged one."""
+    """Show the result of a test event, an example event or a signature verification test."""
     attempt = get_attempt(actor, id)
     may_read = attempt.pk not in withheld_replies(actor, [attempt])
     endpoint = get_endpoint(actor, attempt.endpoint.public_id)
@@ -87,8 +87,8 @@ def tested(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         shown=try_of(attempt, "Your", may_read=may_read),
         said=texts.said(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
-        name=texts.names(endpoint)[1],
+        name=texts.names(endpoint).label,
         is_example=attempt.event_type != EVENT_TYPE,
-        is_refused=status in REFUSALS,
+        is_refused=status in REJECTION_STATUSES,
         is_taken=not attempt.error,
     )

@@ -1,4 +1,4 @@
-"""What became of events: the list with filters in its address, and one delivery with all its tries."""
+"""Views for listing, inspecting, resending and replaying deliveries."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -41,14 +41,14 @@ from ..routing import reverse_url
 from .once import once
 from .page import page, render
 
-AT_ONCE: Final = 25
-MOST_TRIES: Final = 50
-_PLACE: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
+PAGE_SIZE: Final = 25
+MAX_ATTEMPTS_SHOWN: Final = 50
+_CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """A delivery of a list; `about` is what its event is about."""
+class DeliveryRow:
+    """A row of the delivery list. `about` is the event's subject or ID."""
 
     delivery: Delivery
     name: str
@@ -58,31 +58,31 @@ class Row:
 
     @property
     def look(self) -> str:
-        """How the pill of its state looks."""
+        """The CSS style of the status pill."""
         return LOOKS[self.state]
 
     @property
     def state_name(self) -> str:
-        """What its state is called."""
+        """The translated status label."""
         return str(STATES[self.state])
 
 
-def rows_of(actor: Actor, deliveries: Sequence[Delivery]) -> list[Row]:
-    """Return what a list shows of deliveries that come with their events."""
+def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
+    """Build the rows of a delivery list, hiding the subjects of events that the actor may not read."""
     prefetch_related_objects(deliveries, "endpoint__state", "event")
-    last, found = last_attempts(deliveries), []
+    last, results = last_attempts(deliveries), []
     readable = readable_events(actor, [row.event for row in deliveries])
     for row in deliveries:
         state, event = state_of(row), row.event
         held = why_held(row.endpoint.state) if state == "held" else ""
         about = (event.subject or "") if event.pk in readable else ""
         answer = held or answer_of(row, last.get(row.pk), whose="Your")
-        found.append(Row(row, texts.names(row.endpoint)[1], about or event.public_id, state, answer))
-    return found
+        results.append(DeliveryRow(row, texts.names(row.endpoint).label, about or event.public_id, state, answer))
+    return results
 
 
 def readable_events(actor: Actor, events: Iterable[Event]) -> set[int]:
-    """Return the keys of the events that the actor may read: its own, and of no type that takes more."""
+    """Return the primary keys of the events that are in the actor's scope and not of a restricted type."""
     hidden = set(withheld(actor))
     keys = {event.pk for event in events if event.type not in hidden}
     return set(visible_events(actor).filter(pk__in=keys).values_list("pk", flat=True)) if keys else set()
@@ -90,63 +90,63 @@ def readable_events(actor: Actor, events: Iterable[Event]) -> set[int]:
 
 @page
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """List deliveries, newest first; ticked ones can be replayed."""
+    """List deliveries, newest first. A POST request replays the selected deliveries."""
     if request.method == "POST":
-        return _replay(request, actor)
-    state, chosen = request.GET.get("state", ""), request.GET.get("webhook", "")
+        return _replay_selected(request, actor)
+    state, selected = request.GET.get("state", ""), request.GET.get("webhook", "")
     state = state if state in LOOKS else ""
     endpoints = visible_endpoints(actor).order_by("-pk")
-    wanted = endpoints.filter(pk=get_endpoint(actor, chosen).pk) if chosen else endpoints
-    found, following = _newest(wanted, state, request.GET.get("before", ""))
-    query = {"state": state, "webhook": chosen}
+    filtered = endpoints.filter(pk=get_endpoint(actor, selected).pk) if selected else endpoints
+    results, next_cursor = _fetch_page(filtered, state, request.GET.get("before", ""))
+    query = {"state": state, "webhook": selected}
     return render(
         request,
         "deliveries",
-        rows=rows_of(actor, found),
+        rows=build_delivery_rows(actor, results),
         states=STATES,
         state=state,
-        webhooks=[(each.public_id, texts.names(each)[1]) for each in endpoints[:MERGED]],
-        chosen=chosen,
+        webhooks=[(each.public_id, texts.names(each).label) for each in endpoints[:MERGED]],
+        chosen=selected,
         now=timezone.now(),
-        older=following and urlencode({**query, "before": following}),
-        query=urlencode({"webhook": chosen}),
+        older=next_cursor and urlencode({**query, "before": next_cursor}),
+        query=urlencode({"webhook": selected}),
     )
 
 
-def _newest(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple[list[Delivery], str]:
-    """Return a page of deliveries, and where the next one begins, "" at the end.
+def _fetch_page(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple[list[Delivery], str]:
+    """Return a page of deliveries and the cursor of the next page, which is "" on the last page.
 
-    With a filter so many rows are looked at, at most; so a page may be short and still have a next one.
+    A filtered query scans a limited number of rows, so a short page can still have a next page.
     """
-    keys, place = ("event_id", "pk"), _PLACE.fullmatch(before)
-    last = [int(part) for part in place.groups()] if place else None
-    among, lowest = newest_of(endpoints, is_dead=state == "failed", is_filtered=bool(state))(last, AT_ONCE)
+    keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
+    last = [int(part) for part in cursor.groups()] if cursor else None
+    candidates, lowest = newest_of(endpoints, is_dead=state == "failed", is_filtered=bool(state))(last, PAGE_SIZE)
     rows = Delivery.objects.using(conf.current().DATABASE)
     rows = rows.filter(
-        among, between(keys, last, lowest), condition_of(state), endpoint__in=endpoints.order_by()
+        candidates, between(keys, last, lowest), condition_of(state), endpoint__in=endpoints.order_by()
     )
-    found = list(rows.order_by("-event_id", "-pk")[: AT_ONCE + 1])
-    if len(found) > AT_ONCE:
-        lowest = [found[AT_ONCE - 1].event_id, found[AT_ONCE - 1].pk]
-    following = "-".join(str(part) for part in lowest) if lowest else ""
-    return found[:AT_ONCE], following
+    results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
+    if len(results) > PAGE_SIZE:
+        lowest = [results[PAGE_SIZE - 1].event_id, results[PAGE_SIZE - 1].pk]
+    next_cursor = "-".join(str(part) for part in lowest) if lowest else ""
+    return results[:PAGE_SIZE], next_cursor
 
 
-def _replay(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Send the ticked deliveries again, with all tries."""
-    given = map(parse_delivery_id, request.POST.getlist("id")[:AT_ONCE])
-    ids = {key for key in given if key is not None}
+def _replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
+    """Queue the selected deliveries again with the full retry schedule."""
+    parsed_ids = map(parse_delivery_id, request.POST.getlist("id")[:PAGE_SIZE])
+    ids = {key for key in parsed_ids if key is not None}
     rows = visible_deliveries(actor).filter(pk__in=ids).select_related("endpoint__state", "event")
-    chosen = list(rows)
-    if not chosen:
+    selected = list(rows)
+    if not selected:
         raise InvalidRequest([("id", say("Select the deliveries to replay."))])
-    endpoints = {row.endpoint for row in chosen}
-    for endpoint in endpoints:  # before any is sent
+    endpoints = {row.endpoint for row in selected}
+    for endpoint in endpoints:  # Check all endpoints before queuing anything.
         check_enabled(endpoint.state)
     queued = 0
     with once(request, actor):
         for endpoint in endpoints:
-            events = [row.event.public_id for row in chosen if row.endpoint_id == endpoint.pk]
+            events = [row.event.public_id for row in selected if row.endpoint_id == endpoint.pk]
             queued += replay(actor, endpoint, event_ids=events).queued
     done = "replayed" if queued == len(ids) else "partly"
     return redirect(f"{reverse_url('webhooks_portal:deliveries', request=request)}?done={done}")
@@ -154,24 +154,24 @@ def _replay(request: HttpRequest, actor: Actor) -> HttpResponse:
 
 @page
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Show one delivery: whether it arrived, why not, and each request with its answer."""
+    """Show a delivery's status, the cause of any failure, and its attempts."""
     delivery, alias = get_delivery(actor, id), conf.current().DATABASE
     rows = Attempt.objects.using(alias).filter(delivery=delivery).prefetch_related("endpoint")
-    attempts = list(rows.order_by("-number")[:MOST_TRIES])
+    attempts = list(rows.order_by("-number")[:MAX_ATTEMPTS_SHOWN])
     hidden = withheld_replies(actor, attempts)
-    tries = [try_of(each, "Your", may_read=each.pk not in hidden) for each in attempts]
-    known = cause_of(AttemptResult(error=delivery.last_error), whose="Your")
-    (row,) = rows_of(actor, [delivery])
-    shown = request_of(alias, delivery, attempts) if readable_events(actor, [delivery.event]) else None
+    attempt_details = [try_of(each, "Your", may_read=each.pk not in hidden) for each in attempts]
+    fallback_cause = cause_of(AttemptResult(error=delivery.last_error), whose="Your")
+    (row,) = build_delivery_rows(actor, [delivery])
+    preview = request_of(alias, delivery, attempts) if readable_events(actor, [delivery.event]) else None
     return render(
         request,
         "delivery",
         row=row,
         delivery=delivery,
-        tries=tries,
-        cause=next((each.cause for each in tries if each.cause), known),
+        tries=attempt_details,
+        cause=next((each.cause for each in attempt_details if each.cause), fallback_cause),
         said=next((texts.said(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""),
-        shown=shown,
+        shown=preview,
         is_open=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,
         now=timezone.now(),
@@ -180,15 +180,15 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 
 @page
 def send_again(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Send one delivery once, now, and show what came of it."""
+    """Make one immediate attempt and redirect to its result."""
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
-    delivery, place = get_delivery(actor, id), reverse_url("webhooks_portal:delivery", [id], request=request)
+    delivery, url = get_delivery(actor, id), reverse_url("webhooks_portal:delivery", [id], request=request)
     try:
         with once(request, actor):
             attempt = resend(actor, delivery)
     except Conflict as error:
         if error.code != "sent_already":
             raise
-        return redirect(place)  # a double click: the page shows what came of the first
-    return redirect(f"{place}?done={'refused' if attempt.error else 'resent'}")
+        return redirect(url)  # After a double click, show the result of the first submission.
+    return redirect(f"{url}?done={'refused' if attempt.error else 'resent'}")

@@ -1,4 +1,4 @@
-"""Sessions of the portal that a link has opened, for pages within other sites: no login of the host's."""
+"""Portal link sessions, which let another site embed the portal without a Django login."""
 
 import hashlib
 import hmac
@@ -16,7 +16,7 @@ COOKIE: Final = "webhooks_portal"
 
 
 def visitor(request: HttpRequest) -> Actor | None:
-    """Return who came by a link; None for others, and once the session has ended."""
+    """Return the actor of the link session, or None if there is no active session."""
     secret, _, _ = request.COOKIES.get(COOKIE, "").partition(".")
     actor = session_actor(secret[:100]) if secret else None
     request.has_link = actor is not None  # type: ignore[attr-defined]
@@ -24,24 +24,24 @@ def visitor(request: HttpRequest) -> Actor | None:
 
 
 def form_token(request: HttpRequest) -> str:
-    """Return what a form of the session has to bring: Django's own cookie does not reach frames."""
+    """Return the session's CSRF token. Browsers do not send Django's CSRF cookie in cross-site iframes."""
     return hashlib.sha256(f"form:{request.COOKIES[COOKIE]}".encode()).hexdigest()
 
 
 def is_own_form(request: HttpRequest) -> bool:
-    """Whether a request that changes something comes from one of the session's pages."""
-    given = request.POST.get("csrfmiddlewaretoken", "")
-    return hmac.compare_digest(given.encode(errors="replace"), form_token(request).encode())
+    """Return whether the submitted form contains the session's CSRF token."""
+    submitted = request.POST.get("csrfmiddlewaretoken", "")
+    return hmac.compare_digest(submitted.encode(errors="replace"), form_token(request).encode())
 
 
 def language(request: HttpRequest) -> AbstractContextManager[None]:
-    """Return what switches to the language that the page around the frame has asked for, if it has."""
+    """Return a context manager that activates the language requested by the embedding page, if any."""
     code = request.COOKIES.get(COOKIE, "").partition(".")[2]
     return override(code) if code in dict(settings.LANGUAGES) else nullcontext()
 
 
 def known_language(code: str) -> str:
-    """Return the language of the site that comes nearest to this one; "" for none."""
+    """Return the closest supported language, or "" if there is none."""
     try:
         return get_supported_language_variant(code)
     except LookupError:
@@ -49,5 +49,5 @@ def known_language(code: str) -> str:
 
 
 def is_framed(request: HttpRequest) -> bool:
-    """Whether the page stands within another one, as browsers say (W3C Fetch Metadata)."""
+    """Return whether the Fetch Metadata headers show that the page is loading in an iframe."""
     return request.META.get("HTTP_SEC_FETCH_DEST") == "iframe"

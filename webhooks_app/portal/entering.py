@@ -1,4 +1,4 @@
-"""Entering by a link: it is used up, and a session begins."""
+"""The view that exchanges a single-use portal link for a session."""
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
@@ -34,6 +34,6 @@ def use_link(request: HttpRequest, token: str) -> HttpResponse:
         samesite="None" if is_secure else "Lax",
     )
     if is_secure:
-        # Only so do browsers keep it for a page within another site; Python knows the word from 3.14 on.
+        # Cross-site iframes need a partitioned cookie. Python supports the attribute only from 3.14.
         response.cookies[COOKIE]["samesite"] = "None; Partitioned"
     return response

@@ -1,4 +1,4 @@
-"""What customers read before they write a receiver: what they can be told, and how to know that it is us."""
+"""Reference pages for customers: the event catalog and the security guide."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -19,27 +19,26 @@ from ..routing import reverse_url
 from .forms import MANY
 from .page import page, portal_view, render
 
-# Webhooks that are looked through for who gets a type.
-MOST_WEBHOOKS: Final = 50
+MAX_ENDPOINTS_LISTED: Final = 50
 
 
 @page
 def events(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """List the event types with their fields, an example, and the webhooks that get them."""
+    """List the event types with their fields, an example and the subscribed endpoints."""
     term = trim(request.GET.get("q", "")).lower()
     selected = request.GET.get("type", "")
     hidden = withheld(actor)
     types = tuple(each for each in event_types() if each.name not in hidden)
-    found = tuple(each for each in types if term in f"{each.name} {each.title} {each.description}".lower())
+    matches = tuple(each for each in types if term in f"{each.name} {each.title} {each.description}".lower())
     if selected:
-        found = tuple(each for each in types if each.name == selected)
+        matches = tuple(each for each in types if each.name == selected)
     webhooks = [
-        (row.public_id, texts.names(row)[1], {each.name for each in subscribed(row.events)})
-        for row in visible_endpoints(actor).order_by("-pk")[:MOST_WEBHOOKS]
+        (row.public_id, texts.names(row).label, {each.name for each in subscribed(row.events)})
+        for row in visible_endpoints(actor).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
     ]
-    groups: list[Mapping[str, Any]] = list(group_event_types(found))
+    groups: list[Mapping[str, Any]] = list(group_event_types(matches))
     for each in (each for group in groups for each in group["types"]):
-        each["webhooks"] = [name for _, name, wanted in webhooks if each["type"].name in wanted]
+        each["webhooks"] = [name for _, name, subscriptions in webhooks if each["type"].name in subscriptions]
     return render(
         request,
         "events",
@@ -53,7 +52,7 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
 
 @page
 def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Send the example of an event type to a webhook, and show what came of it."""
+    """Send an event type's example to an endpoint and redirect to the result."""
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
     endpoint = get_endpoint(actor, request.POST.get("webhook", ""))
@@ -63,18 +62,18 @@ def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
 
 @page
 def security(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Say how to check signatures, and from which addresses requests come."""
+    """Show how to verify signatures, and list the source IP addresses."""
     webhooks = visible_endpoints(actor).filter(secrets__public_key__isnull=False, secrets__expires_at=None)
-    keys = webhooks.annotate(key=F("secrets__public_key")).order_by("-pk")[:MOST_WEBHOOKS]
+    keys = webhooks.annotate(key=F("secrets__public_key")).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
     return render(
         request,
         "security",
         addresses=conf.current().SOURCE_ADDRESSES,
-        keys=[(texts.names(row)[1], row.key) for row in keys],
+        keys=[(texts.names(row).label, row.key) for row in keys],
     )
 
 
 @portal_view
 def addresses(request: HttpRequest) -> HttpResponse:
-    """Return the addresses for programs, which have no login."""
+    """Return the source IP addresses as JSON. This view is public so that scripts can use it."""
     return JsonResponse({"addresses": conf.current().SOURCE_ADDRESSES})

@@ -1,4 +1,4 @@
-"""Forms that act once, however often they are sent: by a double click, or when a page is loaded again."""
+"""Protection against duplicate form submissions, such as a double click or a reload."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,17 +15,17 @@ from ..db import transactions
 from ..exceptions import ActionError, Conflict
 from ..models import IdempotencyRecord
 
-FIELD: Final = "once"
-KEPT: Final = timedelta(days=1)
+TOKEN_FIELD: Final = "once"
+TOKEN_LIFETIME: Final = timedelta(days=1)
 
 
 @contextmanager
 def once(request: HttpRequest, actor: Actor) -> Iterator[None]:
-    """Do something for a form that has not done it before; one that is refused may be sent again.
+    """Run the block at most once per form token, and raise Conflict for a duplicate.
 
-    Raises Conflict for one that has.
+    If the block raises ActionError, the token is released so that the form can be submitted again.
     """
-    token, alias = request.POST.get(FIELD, "")[:64], conf.current().DATABASE
+    token, alias = request.POST.get(TOKEN_FIELD, "")[:64], conf.current().DATABASE
     if not token:
         yield
         return
@@ -37,14 +37,14 @@ def once(request: HttpRequest, actor: Actor) -> Iterator[None]:
         path=request.path[:512],
         state=IdempotencyRecord.State.COMPLETED,
         started_at=now,
-        expires_at=now + KEPT,
+        expires_at=now + TOKEN_LIFETIME,
     )
     try:
         with transaction.atomic(using=alias):
             row.save(using=alias, force_insert=True)
     except IntegrityError:
-        # True also where a crash came between: whoever sent it has to look what became of it.
-        raise Conflict("this form was sent already", code="sent_already") from None
+        # The first request may have crashed before it finished, so the user is asked to check the result.
+        raise Conflict("this form has already been submitted", code="sent_already") from None
     try:
         yield
     except ActionError:

@@ -1,4 +1,4 @@
-"""What all pages have in common: who visits, what may be done, and how a refusal is told."""
+"""Authentication, rate limiting, error handling and rendering for all portal views."""
 
 import logging
 from collections.abc import Callable
@@ -41,20 +41,20 @@ logger = logging.getLogger("webhooks_app.portal")
 
 View = Callable[..., HttpResponse]
 
-# Nothing of a page runs but its own scripts, and no other site may frame it.
-POLICY: Final = (
+# Only the portal's own scripts can run, and only configured origins can embed it.
+CONTENT_SECURITY_POLICY: Final = (
     "default-src 'self'{static}; img-src 'self' data:{static}; base-uri 'none'; form-action 'self'; "
     "frame-ancestors 'self'{origins}"
 )
-_STATUS: Final[dict[type[ActionError], int]] = {
+_ERROR_STATUSES: Final[dict[type[ActionError], int]] = {
     NotFound: 404,
     PermissionDenied: 403,
     Conflict: 409,
     TooManyRequests: 429,
     InvalidRequest: 400,
 }
-# What a page says after something was done, by the word in its address.
-DONE: Final = {
+# Messages shown after an action, keyed by the `done` query parameter.
+RESULT_MESSAGES: Final = {
     "paused": _("Webhook paused. Events are held until you resume it."),
     "resumed": _("Webhook resumed. Held events are being sent."),
     "off": _("Webhook disabled. No events are sent until you enable it."),
@@ -68,7 +68,7 @@ DONE: Final = {
         "Some deliveries were skipped because they are too old or the webhook no longer subscribes to them."
     ),
 }
-PARTLY: Final = {"refused", "partly"}
+WARNING_RESULTS: Final = {"refused", "partly"}
 
 _MENU: Final = {
     "deliveries": "deliveries",
@@ -92,42 +92,42 @@ def portal_view(view: View) -> View:
 
 
 def page(view: View) -> View:
-    """Turn a function of (request, actor, …) into a view for visitors whom the host knows."""
+    """Decorate a view so that it requires a customer and receives the actor as its second argument."""
 
     @wraps(view)
-    def answer(request: HttpRequest, actor: Actor | None, *args: Any, **kwargs: Any) -> HttpResponse:
+    def call_view(request: HttpRequest, actor: Actor | None, *args: Any, **kwargs: Any) -> HttpResponse:
         try:
             if actor is None or actor.scope == "platform":
-                return _no_customer(request, actor)
+                return _reject_non_customer(request, actor)
             require(actor, WEBHOOKS_READ)
-            request.buttons = _buttons(actor)  # type: ignore[attr-defined]
-            _count(request, actor)
+            request.buttons = _get_permission_flags(actor)  # type: ignore[attr-defined]
+            _enforce_rate_limit(request, actor)
             return view(request, actor, *args, **kwargs)
         except ActionError as error:
             return refusal(request, error)
 
-    # A session of a link has forms with a token of its own; all others are held to Django's rules.
+    # Link sessions use their own CSRF token. Django's CSRF protection is applied to other users below.
     @csrf_exempt
     @never_cache
     @wraps(view)
-    def visited(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        # A login goes first: a link that a stranger made somebody open must not hide that person's own pages.
+    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        # A login takes precedence, so that an attacker's link cannot switch a user to another account.
         actor, user = resolved_actor(request), getattr(request, "user", None)
-        if actor is None and (guest := embedding.visitor(request)):
+        if actor is None and (link_actor := embedding.visitor(request)):
             with embedding.language(request):
                 if request.method != "POST" or embedding.is_own_form(request):
-                    return finish(answer(request, guest, *args, **kwargs))
-                return finish(ended(request))
+                    return finish(call_view(request, link_actor, *args, **kwargs))
+                return finish(render_session_expired(request))
         if actor is None and not (user and user.is_authenticated):
-            return finish(ended(request)) if embedding.is_framed(request) else log_in(request)
-        return finish(csrf_protect(answer)(request, actor, *args, **kwargs))
+            return finish(render_session_expired(request)) if embedding.is_framed(request) else log_in(request)
+        return finish(csrf_protect(call_view)(request, actor, *args, **kwargs))
 
-    return portal_view(visited)
+    return portal_view(wrapper)
 
 
-def _no_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
+def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
     """Reject a user without a tenant or partner. Developers and staff also see which setting applies."""
-    message, fix = words_for(PermissionDenied("this account has no webhooks of its own", code="no_customer"))
+    message, fix = words_for(PermissionDenied("this account is not a customer", code="no_customer"))
     if conf.current().ACTOR_RESOLVER is None:
         hint = (
             'WEBHOOKS["ACTOR_RESOLVER"] is not set. Set it to the dotted path of a function that takes '
@@ -144,21 +144,21 @@ def _no_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
 
 
 def finish(response: HttpResponse) -> HttpResponse:
-    """Say what browsers may do with a page, and which sites may frame it."""
+    """Add the Content-Security-Policy and Referrer-Policy headers."""
     origins = "".join(f" {origin.rstrip('/')}" for origin in conf.current().PORTAL_ORIGINS)
-    response["Content-Security-Policy"] = POLICY.format(static=_static_host(), origins=origins)
+    response["Content-Security-Policy"] = CONTENT_SECURITY_POLICY.format(static=_get_static_origin(), origins=origins)
     response["Referrer-Policy"] = "same-origin"
-    # The policy says it, for several sites; the older header cannot.
+    # frame-ancestors replaces X-Frame-Options, which cannot list several origins.
     response.xframe_options_exempt = True
     return response
 
 
-def _count(request: HttpRequest, actor: Actor) -> None:
-    """Count a request as the REST API does; each form is an operation that costs much."""
-    place = request.resolver_match
+def _enforce_rate_limit(request: HttpRequest, actor: Actor) -> None:
+    """Apply the REST API's rate limits. Every POST also counts as an expensive operation."""
+    match = request.resolver_match
     operation = (
-        f"portal {place.url_name} {place.kwargs.get('verb', '')}"
-        if place and request.method == "POST"
+        f"portal {match.url_name} {match.kwargs.get('verb', '')}"
+        if match and request.method == "POST"
         else ""
     )
     limit = count_requests(actor, operation=operation)
@@ -166,37 +166,37 @@ def _count(request: HttpRequest, actor: Actor) -> None:
         raise TooManyRequests("too many requests", limit=limit.bucket, retry_after=limit.reset)
 
 
-def _static_host() -> str:
+def _get_static_origin() -> str:
     """Return the CSP source for static files, or "" if they are served from the same origin."""
     parts = urlsplit(static("webhooks_app/portal.css"))
     return f" {parts.scheme or 'https'}://{parts.netloc}" if parts.netloc else ""
 
 
 def refusal(request: HttpRequest, error: ActionError) -> HttpResponse:
-    """Return a page that says why something cannot be done, and what helps."""
-    status = next((status for kind, status in _STATUS.items() if isinstance(error, kind)), 400)
+    """Render an error page with the reason and a suggested fix."""
+    status = next((status for kind, status in _ERROR_STATUSES.items() if isinstance(error, kind)), 400)
     message, fix = words_for(error)
     return render(request, "problem", status=status, message=message, fix=fix)
 
 
-def ended(request: HttpRequest) -> HttpResponse:
-    """Return the page of a session that is over, with what was typed: there is no login within a frame."""
+def render_session_expired(request: HttpRequest) -> HttpResponse:
+    """Render the expired-session page with the unsaved input, because an iframe cannot show a login."""
     return render(request, "ended", status=403, texts=typed_texts(request))
 
 
 def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
-    """Render a page. Hosts may replace its template, such as `base.html` to have it in their own layout."""
-    place = request.resolver_match
+    """Render a portal template with the shared context. Projects can override the templates."""
+    match = request.resolver_match
     done = request.GET.get("done", "") if request.method == "GET" else ""
     common = {
         "zone": timezone.get_current_timezone_name(),
-        **_language(),
+        **_get_language_context(),
         "is_delayed": is_delayed,
         **getattr(request, "buttons", {}),
-        "done": DONE.get(done, ""),
-        "is_partly": done in PARTLY,
+        "done": RESULT_MESSAGES.get(done, ""),
+        "is_partly": done in WARNING_RESULTS,
         "once": token_urlsafe(12),
-        "menu": _MENU.get(place.url_name or "", "webhooks") if place else "",
+        "menu": _MENU.get(match.url_name or "", "webhooks") if match else "",
     }
     if getattr(request, "has_link", False):
         common["csrf_token"] = embedding.form_token(request)
@@ -204,19 +204,19 @@ def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: 
     return render_template(request, template, {**common, **context}, status=status)
 
 
-def _language() -> dict[str, Any]:
-    """Return the language that the page is in: English, where there is no catalogue of the visitor's."""
+def _get_language_context() -> dict[str, Any]:
+    """Return the page's language and direction. Languages without a catalog fall back to English."""
     code = pgettext("language of the page", "en")
     return {"lang": code, "is_rtl": get_language_info(code)["bidi"]}
 
 
 def is_delayed() -> bool:
-    """Whether events wait because of us: nobody is to look for that fault at home."""
+    """Return whether the scheduler has stalled, so that customers do not suspect their own servers."""
     return any(each.level is Level.FAILED for each in check_tick(timezone.now()))
 
 
-def _buttons(actor: Actor) -> dict[str, bool]:
-    """Return which buttons are shown; the actions ask again."""
+def _get_permission_flags(actor: Actor) -> dict[str, bool]:
+    """Return the flags that control which buttons are shown. Actions check permissions separately."""
     return {
         "may_manage": actor.may(WEBHOOKS_MANAGE),
         "may_replay": actor.may(WEBHOOKS_REPLAY),

@@ -1,4 +1,4 @@
-"""Recovering what a webhook missed: how far back, how much that is, and how far it has come."""
+"""Views for listing and recovering an endpoint's missed events."""
 
 from datetime import datetime, timedelta
 
@@ -30,7 +30,7 @@ from .typed import typed
 
 @page
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Offer usual spans with their numbers; count another one, then begin."""
+    """Let the user choose a time range, show its event count, and start the recovery once confirmed."""
     require(actor, WEBHOOKS_REPLAY)
     endpoint, total = get_endpoint(actor, id), None
     form = SinceForm(request.POST or None, initial=(typed(request) or QueryDict()).dict())
@@ -43,39 +43,39 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
                 return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
             total = recoverable(actor, endpoint, since=since)
         except ActionError as error:
-            refuse(form, error, told=" ".join(words_for(error)))
-    offers = [] if request.method == "POST" else _offers(actor, endpoint)
-    name = texts.names(endpoint)[1]
-    return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=offers)
+            refuse(form, error, summary=" ".join(words_for(error)))
+    presets = [] if request.method == "POST" else _list_presets(actor, endpoint)
+    name = texts.names(endpoint).label
+    return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=presets)
 
 
-def _offers(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime, int]]:
-    """Return the usual spans, each with how many events would be sent; those that cannot be are left out."""
-    now, began = timezone.now(), endpoint.state.first_failure_at
+def _list_presets(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime, int]]:
+    """Return the label, start time and event count of each available preset time range."""
+    now, failing_since = timezone.now(), endpoint.state.first_failure_at
     spans = {
-        # An event is older than the request that failed, and that by less than a minute while all was well.
-        gettext("Since the first failure"): began and began - timedelta(minutes=1),
+        # An event precedes its first attempt, normally by less than a minute.
+        gettext("Since the first failure"): failing_since and failing_since - timedelta(minutes=1),
         gettext("Last hour"): now - timedelta(hours=1),
         gettext("Last 24 hours"): now - timedelta(days=1),
     }
-    found: dict[datetime, str] = {}
+    labels: dict[datetime, str] = {}
     for name, since in spans.items():
         if since is not None:
-            found.setdefault(max(since, endpoint.created_at).replace(microsecond=0), name)
+            labels.setdefault(max(since, endpoint.created_at).replace(microsecond=0), name)
     try:
-        counts = recoverable_since(actor, endpoint, found)
-    except ActionError:  # whoever asks for a span by the form is told why
+        counts = recoverable_since(actor, endpoint, labels)
+    except ActionError:  # The error is shown if the user submits the form.
         return []
-    return [(found[since], since, count) for since, count in counts.items()]
+    return [(labels[since], since, count) for since, count in counts.items()]
 
 
 @page
 def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """List what a webhook should have received and has not, page by page."""
+    """Show a page of the subscribed events that an endpoint has not received."""
     endpoint = get_endpoint(actor, id)
-    found = missed(actor, endpoint, cursor=request.GET.get("before") or None)
-    readable = readable_events(actor, [each.event for each in found.rows])
-    last = last_attempts([each.delivery for each in found.rows if each.delivery])
+    result = missed(actor, endpoint, cursor=request.GET.get("before") or None)
+    readable = readable_events(actor, [each.event for each in result.rows])
+    last = last_attempts([each.delivery for each in result.rows if each.delivery])
     rows = [
         (
             each.event,
@@ -83,26 +83,26 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             each.delivery,
             each.delivery and answer_of(each.delivery, last.get(each.delivery.pk), whose="Your"),
         )
-        for each in found.rows
+        for each in result.rows
     ]
     return render(
         request,
         "missed",
         endpoint=endpoint,
-        name=texts.names(endpoint)[1],
+        name=texts.names(endpoint).label,
         rows=rows,
-        older=found.cursor,
+        older=result.cursor,
         now=timezone.now(),
     )
 
 
 @page
 def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Show how far a recovery has come; it may be stopped."""
+    """Show the progress of a recovery job. A POST request cancels the job."""
     job = get_job(actor, id)
     if request.method == "POST":
         cancel_job(actor, job)
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
-    name = texts.names(job.endpoint)[1] if job.endpoint else ""
-    found = recovered(conf.current().DATABASE, job)
-    return render(request, "recovery", job=job, name=name, recovered=found)
+    name = texts.names(job.endpoint).label if job.endpoint else ""
+    result = recovered(conf.current().DATABASE, job)
+    return render(request, "recovery", job=job, name=name, recovered=result)

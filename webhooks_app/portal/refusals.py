@@ -1,4 +1,4 @@
-"""What customers are told when something cannot be done, in place of the words that programs get."""
+"""Customer-facing messages that replace the API's error messages in the portal."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -9,8 +9,8 @@ from django.utils.translation import gettext_lazy as _
 from ..exceptions import ActionError, InvalidRequest, NotFound
 from ..pages.texts import translated
 
-_GONE: Final = (_("This item does not exist or has been deleted."), "")
-# By the error's code: what is wrong, and what helps.
+_NOT_FOUND: Final = (_("This item does not exist or has been deleted."), "")
+# The message and suggested fix for each error code.
 WORDS: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
     "breaker_open": (
         _("Deliveries are on hold after repeated failures."),
@@ -64,10 +64,11 @@ WORDS: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
 
 
 def words_for(error: ActionError) -> tuple[str, str]:
-    """Return what is wrong, and what helps; "" for nothing."""
+    """Return the translated message and suggested fix for an error. The fix may be empty."""
     if isinstance(error, InvalidRequest):
         return " ".join(translated(message) for _, message in error.errors), translated(error.fix)
-    known = WORDS.get(error.code, _GONE if isinstance(error, NotFound) else None)
+    known = WORDS.get(error.code, _NOT_FOUND if isinstance(error, NotFound) else None)
     if known is None:
         return translated(error.message), translated(error.fix)
-    return str(known[0]), str(known[1])
+    summary, fix = known
+    return str(summary), str(fix)

@@ -1,4 +1,4 @@
-"""What somebody has typed is not lost when the login has ended meanwhile."""
+"""Preservation of form input when the session expires before the form is submitted."""
 
 from typing import Final
 
@@ -8,46 +8,46 @@ from django.views.decorators.csrf import csrf_protect
 
 from ..routing import reverse_url
 
-KEY: Final = "webhooks_portal_typed"
-# Some keep sessions in a cookie.
-LONGEST: Final = 3_000
-_OURS: Final = {"csrfmiddlewaretoken", "once", "seen", "check", "confirmed", "password"}
-# Pages that show the form which is sent to them.
-_FORMS: Final = {"add", "settings", "secret", "recover"}
+SESSION_KEY: Final = "webhooks_portal_typed"
+# The draft must fit in a cookie, because some projects use cookie-based sessions.
+MAX_DRAFT_LENGTH: Final = 3_000
+_EXCLUDED_FIELDS: Final = {"csrfmiddlewaretoken", "once", "seen", "check", "confirmed", "password"}
+# Views that display and process a form at the same URL.
+_FORM_VIEWS: Final = {"add", "settings", "secret", "recover"}
 
 
 def log_in(request: HttpRequest) -> HttpResponse:
-    """Ask for a login; after it comes the page that was asked for, or the form as it was filled in."""
+    """Redirect to the login page, saving a submitted form so that it can be restored afterward."""
     if request.method != "POST":
         return redirect_to_login(request.get_full_path())
-    place = request.resolver_match
-    if place is None or place.url_name not in _FORMS:
+    match = request.resolver_match
+    if match is None or match.url_name not in _FORM_VIEWS:
         return redirect_to_login(reverse_url("webhooks_portal:webhooks", request=request))
-    answer: HttpResponse = csrf_protect(_keep)(request)
-    return answer
+    response: HttpResponse = csrf_protect(_save_draft)(request)
+    return response
 
 
-def _keep(request: HttpRequest) -> HttpResponse:
-    """Keep the form in the session, which a login takes over. Only our own pages may fill it in."""
+def _save_draft(request: HttpRequest) -> HttpResponse:
+    """Save the form in the session, which survives the login. The caller must check the CSRF token."""
     form = request.POST.copy()
     form.pop("password", None)
     text = form.urlencode()
-    if len(text) <= LONGEST and hasattr(request, "session"):
-        request.session[KEY] = {"path": request.path, "form": text}
+    if len(text) <= MAX_DRAFT_LENGTH and hasattr(request, "session"):
+        request.session[SESSION_KEY] = {"path": request.path, "form": text}
     return redirect_to_login(request.path)
 
 
 def typed(request: HttpRequest) -> QueryDict | None:
-    """Return what was typed into this page's form before the login, once."""
+    """Remove and return the input that was saved for this page before the login."""
     session = getattr(request, "session", {})
-    if request.method != "GET" or session.get(KEY, {}).get("path") != request.path:
+    if request.method != "GET" or session.get(SESSION_KEY, {}).get("path") != request.path:
         return None
-    return QueryDict(session.pop(KEY)["form"])
+    return QueryDict(session.pop(SESSION_KEY)["form"])
 
 
 def typed_texts(request: HttpRequest) -> list[str]:
-    """Return the texts of a form of ours, for a page that has none: one can copy them."""
-    is_ours = request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
-    given = request.POST if request.method == "POST" and is_ours else QueryDict()
-    names = (name for name in given if name not in _OURS)
-    return [text for name in names for text in given.getlist(name) if text.strip()]
+    """Return the values of a same-origin form submission, so that the user can copy them."""
+    is_same_origin = request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
+    submitted = request.POST if request.method == "POST" and is_same_origin else QueryDict()
+    names = (name for name in submitted if name not in _EXCLUDED_FIELDS)
+    return [text for name in names for text in submitted.getlist(name) if text.strip()]

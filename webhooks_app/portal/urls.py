@@ -1,4 +1,4 @@
-"""What a host includes: `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
+"""The portal's URLconf. Use `path("webhooks/portal/", include("webhooks_app.portal.urls"))`."""
 
 from django.urls import path
 

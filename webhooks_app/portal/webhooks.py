@@ -1,4 +1,4 @@
-"""The list of a customer's webhooks, and one of them: how it does, what it is set to, and its switches."""
+"""Views for listing, inspecting and changing a customer's endpoints."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -28,46 +28,46 @@ from ..pages.forms import refuse
 from ..pages.webhook import WHY_OFF, about, answers, figures, rows_of, why_waiting
 from ..routing import reverse_url
 from ..tenancy import name_owners
-from .deliveries import rows_of as deliveries_of
+from .deliveries import build_delivery_rows
 from .forms import SettingsForm
 from .page import page, render
 from .refusals import words_for
 
-AT_ONCE: Final = 25
+PAGE_SIZE: Final = 25
 
 
 @page
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """List the webhooks, those in trouble first."""
+    """List the endpoints, starting with those that are failing or were disabled automatically."""
     alias = conf.current().DATABASE
-    trouble = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
-    rows = visible_endpoints(actor).select_related("state").order_by(trouble, "-pk")
-    number = _number(request.GET.get("page"))
-    found = list(rows[(number - 1) * AT_ONCE : number * AT_ONCE + 1])
+    severity = Case(When(FAILING, state__enabled=True, then=0), When(AUTO_DISABLED, then=1), default=2)
+    rows = visible_endpoints(actor).select_related("state").order_by(severity, "-pk")
+    number = _parse_page_number(request.GET.get("page"))
+    results = list(rows[(number - 1) * PAGE_SIZE : number * PAGE_SIZE + 1])
     now = timezone.now()
-    shown = rows_of(found[:AT_ONCE], now, whose="Your", include_ignored=True)
-    worst = next((row.glance for row in shown if row.glance.cause), None)
+    page_rows = rows_of(results[:PAGE_SIZE], now, whose="Your", include_ignored=True)
+    worst = next((row.glance for row in page_rows if row.glance.cause), None)
     return render(
         request,
         "webhooks",
-        rows=shown,
+        rows=page_rows,
         now=now,
         worst=worst,
-        disabled=next((row.glance for row in shown if is_auto_disabled(row.glance.endpoint)), None),
+        disabled=next((row.glance for row in page_rows if is_auto_disabled(row.glance.endpoint)), None),
         cause=worst and why_it_fails(alias, worst.endpoint, "Your"),
-        following=number + 1 if len(found) > AT_ONCE else None,
+        following=number + 1 if len(results) > PAGE_SIZE else None,
         is_first=number == 1,
         has_tenants=actor.scope == "partner",
     )
 
 
-def _number(text: str | None) -> int:
+def _parse_page_number(text: str | None) -> int:
     number = (text or "")[:5]
     return max(1, int(number)) if number.isascii() and number.isdigit() else 1
 
 
-def heading(endpoint: Endpoint, tab: str) -> dict[str, Any]:
-    """Return what stands on top of each page of a webhook."""
+def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
+    """Return the template context for the header of an endpoint's pages."""
     name_owners([endpoint])
     owner, name = texts.names(endpoint)
     return {
@@ -81,67 +81,67 @@ def heading(endpoint: Endpoint, tab: str) -> dict[str, Any]:
 
 @page
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Show how a webhook does."""
+    """Show an endpoint's health and metrics."""
     endpoint = get_endpoint(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    found = report(conf.current().DATABASE, endpoint, period, include_ignored=True)
+    results = report(conf.current().DATABASE, endpoint, period, include_ignored=True)
     return render(
         request,
         "webhook",
-        **heading(endpoint, "Overview"),
-        **figures(found, period),
-        report=found,
-        now=found.now,
+        **get_header_context(endpoint, "Overview"),
+        **figures(results, period),
+        report=results,
+        now=results.now,
         state=endpoint.state,
         needs_test=is_unproven(endpoint.state),
         why_off=WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
-        why_waiting=why_waiting(endpoint, found),
+        why_waiting=why_waiting(endpoint, results),
         periods=PERIODS,
         period=period,
-        answers=answers(found.answers, whose="Your"),
-        about=about(endpoint, found.now),
-        undelivered=deliveries_of(actor, found.undelivered),
+        answers=answers(results.answers, whose="Your"),
+        about=about(endpoint, results.now),
+        undelivered=build_delivery_rows(actor, results.undelivered),
     )
 
 
 @page
 def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
-    """Change what a webhook receives, and where."""
+    """Show and process an endpoint's settings form."""
     endpoint = get_endpoint(actor, id)
     form = SettingsForm(request, actor=actor, endpoint=endpoint)
     if form.is_valid():
         try:
             changes = form.changes()
             if changes:
-                update_endpoint(actor, endpoint, changes, check=lambda fresh, _: _check_seen(request, fresh))
+                update_endpoint(actor, endpoint, changes, check=lambda fresh, _: _check_revision(request, fresh))
         except ActionError as error:
             if error.code == "deliveries_pending":
-                form.add_error("url", _WAITING)
+                form.add_error("url", _PENDING_DELIVERIES_MESSAGE)
             else:
-                refuse(form, error, told=" ".join(words_for(error)))
+                refuse(form, error, summary=" ".join(words_for(error)))
         else:
             return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
     context = {
-        **heading(endpoint, "Settings"),
+        **get_header_context(endpoint, "Settings"),
         "advice": about_events(endpoint.events),
-        "seen": seen(endpoint),
+        "seen": get_revision(endpoint),
     }
     return render(request, "settings", form=form, **context)
 
 
-_WAITING: Final = _(
+_PENDING_DELIVERIES_MESSAGE: Final = _(
     "Deliveries to the current URL are pending. Select the option below to send them to the new URL."
 )
 
 
-def _check_seen(request: HttpRequest, endpoint: Endpoint) -> None:
-    """Raise Conflict when somebody has changed a webhook since its page was opened."""
-    if request.POST.get("seen") != seen(endpoint):
-        raise Conflict("somebody has changed this webhook meanwhile")
+def _check_revision(request: HttpRequest, endpoint: Endpoint) -> None:
+    """Raise Conflict if the endpoint has changed since the form was loaded."""
+    if request.POST.get("seen") != get_revision(endpoint):
+        raise Conflict("this webhook has changed since the form was loaded")
 
 
-def seen(endpoint: Endpoint) -> str:
-    """Return what tells one state of the settings from another."""
+def get_revision(endpoint: Endpoint) -> str:
+    """Return the revision that the form submits to detect concurrent edits."""
     return str(endpoint.revision)
 
 
@@ -149,7 +149,7 @@ def _delete(actor: Actor, endpoint: Endpoint) -> None:
     delete_endpoint(actor, endpoint)
 
 
-_SWITCHES: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] = {
+_ACTIONS: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] = {
     "pause": (pause, "paused"),
     "resume": (resume, "resumed"),
     "turn-off": (disable, "off"),
@@ -158,27 +158,27 @@ _SWITCHES: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] 
 }
 
 
-_TESTS: Final = ("test", "forged-test")
+_TEST_ACTIONS: Final = ("test", "forged-test")
 
 
 @page
 def act(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpResponse:
-    """Do something to a webhook; a test leads to its result."""
-    if verb not in (*_SWITCHES, *_TESTS):
+    """Run the action named by `verb` on an endpoint and redirect to the result."""
+    if verb not in (*_ACTIONS, *_TEST_ACTIONS):
         raise NotFound("there is no such page")
     endpoint = get_endpoint(actor, id)
     if verb == "delete" and request.method == "GET":
-        return render(request, "delete", **heading(endpoint, ""))
+        return render(request, "delete", **get_header_context(endpoint, ""))
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
-    if verb in _TESTS:
+    if verb in _TEST_ACTIONS:
         attempt = send_test(actor, endpoint, forged=verb == "forged-test")
         return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
-    run, done = _SWITCHES[verb]
+    run, done = _ACTIONS[verb]
     run(actor, endpoint)
-    place = (
+    url = (
         reverse_url("webhooks_portal:webhooks", request=request)
         if verb == "delete"
         else reverse_url("webhooks_portal:webhook", [id], request=request)
     )
-    return redirect(f"{place}?done={done}")
+    return redirect(f"{url}?done={done}")

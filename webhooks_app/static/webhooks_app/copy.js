@@ -1,4 +1,5 @@
-// Copies the text of the block that a button belongs to, or the one above it. Browsers allow it on secure pages only; elsewhere one selects it.
+// Copies the code block that contains or precedes a button. The Clipboard API requires a secure
+// context, so the buttons stay hidden on other pages.
 for (const button of navigator.clipboard ? document.querySelectorAll(".wh-copy") : []) {
   button.hidden = false;
   button.addEventListener("click", async () => {

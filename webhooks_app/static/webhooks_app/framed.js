@@ -1,14 +1,14 @@
-// Within another page: says how high this one is, and takes the colours that it is given.
+// In an iframe, reports the page height to the parent and applies the parent's theme.
 if (window.parent !== window) {
-  const tell = () => window.parent.postMessage({ webhookPortal: document.body.offsetHeight }, "*");
+  const reportHeight = () => window.parent.postMessage({ webhookPortal: document.body.offsetHeight }, "*");
   addEventListener("message", ({ source, data }) => {
-    const look = data?.webhookPortalLook;
-    if (source !== window.parent || typeof look !== "object" || look === null) return;
+    const appearance = data?.webhookPortalLook;
+    if (source !== window.parent || typeof appearance !== "object" || appearance === null) return;
     for (const name of ["accent", "on-accent", "bg", "fg", "link", "radius", "font"]) {
-      if (typeof look[name] === "string") document.documentElement.style.setProperty(`--wh-${name}`, look[name]);
+      if (typeof appearance[name] === "string") document.documentElement.style.setProperty(`--wh-${name}`, appearance[name]);
     }
-    if (["light", "dark"].includes(look.theme)) document.documentElement.dataset.theme = look.theme;
+    if (["light", "dark"].includes(appearance.theme)) document.documentElement.dataset.theme = appearance.theme;
   });
-  new ResizeObserver(tell).observe(document.body);
+  new ResizeObserver(reportHeight).observe(document.body);
   if (document.querySelector("[data-ended]")) window.parent.postMessage({ webhookPortalEnded: true }, "*");
 }

@@ -30,7 +30,7 @@ Message = tuple[str | None, str, str]
 class MakeMessages(makemessages.Command):
     """Django's makemessages, extended to extract the arguments of `core.texts.say()`."""
 
-    xgettext_options = [*makemessages.Command.xgettext_options, "--keyword=say"]  # noqa: RUF012
+    xgettext_options = [*makemessages.Command.xgettext_options, "--keyword=say"]
 
     def write_po_file(self, potfile: str, locale: str) -> None:
         """Adjust the extracted template, then merge it into a catalog."""
@@ -96,7 +96,11 @@ def main() -> int:
         for problem in check_catalog(path, messages)
     )
     if problems:
-        print(*problems, "Run `python -m scripts.translations` before and after editing the .po files.", sep="\n")
+        print(
+            *problems,
+            "Run `python -m scripts.translations` before and after editing the .po files.",
+            sep="\n",
+        )
     return 1 if problems else 0
 
 

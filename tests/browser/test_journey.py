@@ -1,9 +1,7 @@
 """An operator sees that a webhook fails, finds out why, and gets its events through."""
 
-import pytest
-
 from tests.admin.pages import list_url
-from tests.browser.inspector import AXE, Inspector
+from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
 from tests.browser.scene import HEALTHY, Scene, usual_day
 

@@ -8,7 +8,7 @@ from django.utils import timezone
 from tests.api.rows import subscription
 from tests.browser.inspector import Inspector
 from tests.browser.operator import Operator
-from tests.browser.scene import BROKEN, OPERATOR, HEALTHY, Scene
+from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.browser.test_portal import Customer
 from tests.e2e.receiver import Reply
 from webhooks_app.actions.jobs.recover import recover

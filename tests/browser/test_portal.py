@@ -16,7 +16,7 @@ from django.utils import timezone
 from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.inspector import ROOT, Inspector
-from tests.browser.scene import BROKEN, OPERATOR, HEALTHY, Scene
+from tests.browser.scene import BROKEN, HEALTHY, OPERATOR, Scene
 from tests.e2e.receiver import Reply
 from tests.patience import PATIENCE
 from webhooks_app import event_types
@@ -122,7 +122,9 @@ def journey(customer: Customer, scene: Scene, check: Any) -> None:
     check("recover")
 
 
-def test_customer_sets_up_and_troubleshoots_an_endpoint(scene: Scene, inspector: Inspector, live_server: Any) -> None:
+def test_customer_sets_up_and_troubleshoots_an_endpoint(
+    scene: Scene, inspector: Inspector, live_server: Any
+) -> None:
     customer = Customer(inspector.page, live_server.url)
     journey(customer, scene, lambda name: inspector.check(f"portal-{name}"))
     for page in ("deliveries/", "events/", "security/"):
@@ -179,7 +181,9 @@ def test_setup_works_with_keyboard_only(scene: Scene, inspector: Inspector, live
 
 
 @pytest.mark.parametrize("code", ["ar", "de", "tr"])
-def test_every_language_fits(scene: Scene, inspector: Inspector, live_server: Any, settings: Any, code: str) -> None:
+def test_every_language_fits(
+    scene: Scene, inspector: Inspector, live_server: Any, settings: Any, code: str
+) -> None:
     settings.LANGUAGE_CODE = code
     webhook = scene.webhook("acme", "Order sync")
     scene.set_response("acme", BROKEN)

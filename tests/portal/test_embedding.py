@@ -110,7 +110,9 @@ def test_invalid_link_options_are_rejected(service: Api, given: dict[str, Any], 
 
 
 def test_tenant_key_manages_only_its_own_links(service: Api) -> None:
-    created = create_api_key(rows.OPERATOR, scope="tenant", scope_id="b", permissions=MANAGE, environment="live")
+    created = create_api_key(
+        rows.OPERATOR, scope="tenant", scope_id="b", permissions=MANAGE, environment="live"
+    )
     mine = Api(created.key)
     assert mine.post("/portal-links", {"tenant_id": "acme"}).status_code == 404
     assert mine.post("/portal-links", {}).status_code == 201

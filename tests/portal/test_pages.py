@@ -25,7 +25,7 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.base import Sent
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, Partner, PipelineLock, Tenant
-from webhooks_app.portal.refusals import WORDS
+from webhooks_app.portal.errors import ERROR_MESSAGES
 from webhooks_app.portal.urls import urlpatterns
 from webhooks_app.worker import inline
 
@@ -135,7 +135,9 @@ def test_deliveries_are_found_resent_and_replayed(jo: Client, answers: list[Atte
     assert (len(ids[0]), len(ids[1]), len({*ids[0], *ids[1]})) == (25, 5, 30)
     failed = jo.get(f"{ROOT}deliveries/?state=failed&webhook={endpoint.public_id}").content.decode()
     assert re.findall(r'name="id" value="(dlv_\w+)"', failed) == [results[3].public_id]
-    assert "Your server did not respond in time" in text_of(jo.get(f"{ROOT}deliveries/{results[3].public_id}/"))
+    assert "Your server did not respond in time" in text_of(
+        jo.get(f"{ROOT}deliveries/{results[3].public_id}/")
+    )
     assert jo.post(f"{ROOT}deliveries/", {"id": ids[1]}).status_code == 302
     assert "Select the deliveries" in text_of(jo.post(f"{ROOT}deliveries/"))
 
@@ -400,7 +402,7 @@ def test_every_error_code_has_a_portal_message() -> None:
     sources = [path.read_text() for path in (ROOT_OF_APP / "actions").rglob("*.py")]
     codes = {code for source in sources for code in re.findall(r'code="(\w+)"', source)}
     elsewhere = {"invalid_receipt", "receipt_late", "receipt_mismatch", "delivery_ended", "invalid_event"}
-    assert {code for code in codes if not code.endswith("_not_found")} - elsewhere <= set(WORDS)
+    assert {code for code in codes if not code.endswith("_not_found")} - elsewhere <= set(ERROR_MESSAGES)
 
 
 def test_broker_password_is_saved_but_never_shown(jo: Client, settings: Any) -> None:

@@ -40,7 +40,12 @@ _FIREWALL_HEADERS: Final = {
     "x-datadome": "DataDome",
 }
 # Prefixes of the `Server` header on their error pages.
-_FIREWALL_SERVERS: Final = {"cloudflare": "Cloudflare", "akamaighost": "Akamai", "awselb": "AWS", "sucuri": "Sucuri"}
+_FIREWALL_SERVERS: Final = {
+    "cloudflare": "Cloudflare",
+    "akamaighost": "Akamai",
+    "awselb": "AWS",
+    "sucuri": "Sucuri",
+}
 _FIREWALL_STATUSES: Final = frozenset({403, 406, 429, 503})
 
 _STATUS_MESSAGES: Final[Mapping[int, tuple[Text, Text]]] = {
@@ -177,7 +182,9 @@ def _detect_firewall(result: AttemptResult) -> str | None:
     headers = {name.lower(): value.lower() for name, value in result.headers}
     server = headers.get("server", "")
     by_server = (firewall for prefix, firewall in _FIREWALL_SERVERS.items() if server.startswith(prefix))
-    return next((firewall for name, firewall in _FIREWALL_HEADERS.items() if name in headers), next(by_server, None))
+    return next(
+        (firewall for name, firewall in _FIREWALL_HEADERS.items() if name in headers), next(by_server, None)
+    )
 
 
 def status_name(status: int) -> str:
@@ -273,11 +280,15 @@ def _explain_invalid_response(result: AttemptResult, whose: str, host: str) -> C
     return Cause("invalid_response", message, say("Check that the URL points to the right service."))
 
 
-def _make_explainer(code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER) -> Callable[..., Cause]:
+def _make_explainer(
+    code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER
+) -> Callable[..., Cause]:
     return lambda result, whose, host: Cause(code, message.of(whose=whose), fix, fixed_by)
 
 
-_explain_unknown = _make_explainer("other", say("The request failed."), say("See the latest attempt for details."))
+_explain_unknown = _make_explainer(
+    "other", say("The request failed."), say("See the latest attempt for details.")
+)
 
 _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
     **dict.fromkeys(("status_4xx", "status_410", "status_5xx"), _explain_status),
@@ -358,7 +369,9 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
     ),
     **dict.fromkeys(
         ("endpoint_disabled", "endpoint_deleted"),
-        _make_explainer("disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER),
+        _make_explainer(
+            "disabled", say("The webhook is disabled."), say("Enable the webhook."), FixedBy.SENDER
+        ),
     ),
     **dict.fromkeys(
         ("secret_unavailable", "worker_lost"),

@@ -354,7 +354,9 @@ def _find_block_reason(address: Address, networks: Networks) -> str | None:
         return None
     if _is_in_networks(address, networks.allow):
         return _find_embedded_metadata(address)
-    return _find_in_table(int(address), _V4) if address.version == 4 else _find_ipv6_block_reason(int(address))
+    return (
+        _find_in_table(int(address), _V4) if address.version == 4 else _find_ipv6_block_reason(int(address))
+    )
 
 
 def _find_ipv6_block_reason(value: int) -> str | None:
@@ -369,7 +371,9 @@ def _find_in_table(value: int, table: Table) -> str | None:
 
 def _find_embedded_metadata(address: Address) -> str | None:
     """Return a reason to block an IPv6 address that reaches cloud metadata through NAT64 or a tunnel."""
-    hidden = address.version == 6 and any(IPv4Address(v) in _METADATA for v in _extract_ipv4_addresses(int(address)))
+    hidden = address.version == 6 and any(
+        IPv4Address(v) in _METADATA for v in _extract_ipv4_addresses(int(address))
+    )
     return _METADATA_REASON if hidden else None
 
 

@@ -60,7 +60,9 @@ def pre(text: str | bytes | memoryview | None) -> SafeString | str:
     suffix = " …" if len(text) > MAX_BLOCK_LENGTH else ""
     # tabindex lets keyboard users scroll a long block.
     return format_html(
-        '<pre class="wh-text" tabindex="0">{}{}</pre>', printable(text[:MAX_BLOCK_LENGTH], keep="\n\t"), suffix
+        '<pre class="wh-text" tabindex="0">{}{}</pre>',
+        printable(text[:MAX_BLOCK_LENGTH], keep="\n\t"),
+        suffix,
     )
 
 

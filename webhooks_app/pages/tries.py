@@ -61,7 +61,9 @@ def try_of(attempt: Attempt, whose: str, *, may_read: bool) -> AttemptDetails:
     request_lines = [texts.host(attempt.url), f"{names.ID}: {_get_webhook_id(attempt)}"]
     request_lines += signature_headers(attempt.signature)
     body = texts.pretty(attempt.reply_body) if attempt.reply_body else ""
-    return AttemptDetails(attempt, cause, answer, response_headers, body, printable("\n".join(request_lines), keep="\n"))
+    return AttemptDetails(
+        attempt, cause, answer, response_headers, body, printable("\n".join(request_lines), keep="\n")
+    )
 
 
 def _get_webhook_id(attempt: Attempt) -> str:
@@ -94,7 +96,9 @@ def request_of(alias: str, delivery: Delivery, attempts: Sequence[Attempt]) -> R
     signed = next((each for each in attempts if each.signature), None)
     is_short = len(content.body) <= MAX_CURL_BODY_BYTES
     supports_curl = signed is not None and is_short and signed.url.startswith("http")
-    return RequestPreview(texts.pretty(content.body), _build_curl_command(signed, content) if signed and supports_curl else "")
+    return RequestPreview(
+        texts.pretty(content.body), _build_curl_command(signed, content) if signed and supports_curl else ""
+    )
 
 
 def _build_curl_command(attempt: Attempt, content: Content) -> str:

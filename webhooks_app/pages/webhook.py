@@ -176,7 +176,9 @@ def receives(events: Sequence[str]) -> str:
 def chart_of_day(metrics: Overview, now: datetime) -> Chart:
     """Return the chart of the last 24 hours, up to `now`."""
     timestamps = _list_hours(now)
-    names = [date_format(localtime(timestamp), "H:i") for timestamp in (*timestamps, timestamps[-1] + _HOUR, now)]
+    names = [
+        date_format(localtime(timestamp), "H:i") for timestamp in (*timestamps, timestamps[-1] + _HOUR, now)
+    ]
     spans = [
         (f"{begin}–{end}", *counts)
         for begin, end, counts in zip(names, names[1:], _count_by_hour(metrics, timestamps), strict=False)
@@ -213,6 +215,10 @@ def rows_of(
     metrics = glances(conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored)
     timestamps = _list_hours(now)
     return [
-        EndpointRow(each, chart([("", *counts) for counts in _count_by_hour(each, timestamps)]), *_count_outcomes(each.day))
+        EndpointRow(
+            each,
+            chart([("", *counts) for counts in _count_by_hour(each, timestamps)]),
+            *_count_outcomes(each.day),
+        )
         for each in metrics
     ]

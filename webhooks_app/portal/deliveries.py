@@ -38,8 +38,8 @@ from ..pages import texts
 from ..pages.deliveries import LOOKS, STATES, answer_of, condition_of, last_attempts, state_of, why_held
 from ..pages.tries import request_of, try_of
 from ..routing import reverse_url
-from .once import once
-from .page import page, render
+from .idempotency import submit_once
+from .page import customer_view, render
 
 PAGE_SIZE: Final = 25
 MAX_ATTEMPTS_SHOWN: Final = 50
@@ -71,24 +71,26 @@ def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[De
     """Build the rows of a delivery list, hiding the subjects of events that the actor may not read."""
     prefetch_related_objects(deliveries, "endpoint__state", "event")
     last, results = last_attempts(deliveries), []
-    readable = readable_events(actor, [row.event for row in deliveries])
+    readable = get_readable_event_ids(actor, [row.event for row in deliveries])
     for row in deliveries:
         state, event = state_of(row), row.event
         held = why_held(row.endpoint.state) if state == "held" else ""
         about = (event.subject or "") if event.pk in readable else ""
         answer = held or answer_of(row, last.get(row.pk), whose="Your")
-        results.append(DeliveryRow(row, texts.names(row.endpoint).label, about or event.public_id, state, answer))
+        results.append(
+            DeliveryRow(row, texts.names(row.endpoint).label, about or event.public_id, state, answer)
+        )
     return results
 
 
-def readable_events(actor: Actor, events: Iterable[Event]) -> set[int]:
+def get_readable_event_ids(actor: Actor, events: Iterable[Event]) -> set[int]:
     """Return the primary keys of the events that are in the actor's scope and not of a restricted type."""
     hidden = set(withheld(actor))
     keys = {event.pk for event in events if event.type not in hidden}
     return set(visible_events(actor).filter(pk__in=keys).values_list("pk", flat=True)) if keys else set()
 
 
-@page
+@customer_view
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List deliveries, newest first. A POST request replays the selected deliveries."""
     if request.method == "POST":
@@ -120,7 +122,9 @@ def _fetch_page(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple
     """
     keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
     last = [int(part) for part in cursor.groups()] if cursor else None
-    candidates, lowest = newest_of(endpoints, is_dead=state == "failed", is_filtered=bool(state))(last, PAGE_SIZE)
+    candidates, lowest = newest_of(endpoints, is_dead=state == "failed", is_filtered=bool(state))(
+        last, PAGE_SIZE
+    )
     rows = Delivery.objects.using(conf.current().DATABASE)
     rows = rows.filter(
         candidates, between(keys, last, lowest), condition_of(state), endpoint__in=endpoints.order_by()
@@ -144,7 +148,7 @@ def _replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
     for endpoint in endpoints:  # Check all endpoints before queuing anything.
         check_enabled(endpoint.state)
     queued = 0
-    with once(request, actor):
+    with submit_once(request, actor):
         for endpoint in endpoints:
             events = [row.event.public_id for row in selected if row.endpoint_id == endpoint.pk]
             queued += replay(actor, endpoint, event_ids=events).queued
@@ -152,7 +156,7 @@ def _replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
     return redirect(f"{reverse_url('webhooks_portal:deliveries', request=request)}?done={done}")
 
 
-@page
+@customer_view
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a delivery's status, the cause of any failure, and its attempts."""
     delivery, alias = get_delivery(actor, id), conf.current().DATABASE
@@ -162,7 +166,9 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     attempt_details = [try_of(each, "Your", may_read=each.pk not in hidden) for each in attempts]
     fallback_cause = cause_of(AttemptResult(error=delivery.last_error), whose="Your")
     (row,) = build_delivery_rows(actor, [delivery])
-    preview = request_of(alias, delivery, attempts) if readable_events(actor, [delivery.event]) else None
+    preview = (
+        request_of(alias, delivery, attempts) if get_readable_event_ids(actor, [delivery.event]) else None
+    )
     return render(
         request,
         "delivery",
@@ -178,14 +184,14 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     )
 
 
-@page
-def send_again(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
+@customer_view
+def resend_delivery(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Make one immediate attempt and redirect to its result."""
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
     delivery, url = get_delivery(actor, id), reverse_url("webhooks_portal:delivery", [id], request=request)
     try:
-        with once(request, actor):
+        with submit_once(request, actor):
             attempt = resend(actor, delivery)
     except Conflict as error:
         if error.code != "sent_already":

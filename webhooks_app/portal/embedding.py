@@ -15,7 +15,7 @@ from ..actions.access.portal_links import session_actor
 COOKIE: Final = "webhooks_portal"
 
 
-def visitor(request: HttpRequest) -> Actor | None:
+def get_link_actor(request: HttpRequest) -> Actor | None:
     """Return the actor of the link session, or None if there is no active session."""
     secret, _, _ = request.COOKIES.get(COOKIE, "").partition(".")
     actor = session_actor(secret[:100]) if secret else None
@@ -23,24 +23,24 @@ def visitor(request: HttpRequest) -> Actor | None:
     return actor
 
 
-def form_token(request: HttpRequest) -> str:
+def get_csrf_token(request: HttpRequest) -> str:
     """Return the session's CSRF token. Browsers do not send Django's CSRF cookie in cross-site iframes."""
     return hashlib.sha256(f"form:{request.COOKIES[COOKIE]}".encode()).hexdigest()
 
 
-def is_own_form(request: HttpRequest) -> bool:
+def has_valid_csrf_token(request: HttpRequest) -> bool:
     """Return whether the submitted form contains the session's CSRF token."""
     submitted = request.POST.get("csrfmiddlewaretoken", "")
-    return hmac.compare_digest(submitted.encode(errors="replace"), form_token(request).encode())
+    return hmac.compare_digest(submitted.encode(errors="replace"), get_csrf_token(request).encode())
 
 
-def language(request: HttpRequest) -> AbstractContextManager[None]:
+def override_language(request: HttpRequest) -> AbstractContextManager[None]:
     """Return a context manager that activates the language requested by the embedding page, if any."""
     code = request.COOKIES.get(COOKIE, "").partition(".")[2]
     return override(code) if code in dict(settings.LANGUAGES) else nullcontext()
 
 
-def known_language(code: str) -> str:
+def match_language(code: str) -> str:
     """Return the closest supported language, or "" if there is none."""
     try:
         return get_supported_language_variant(code)

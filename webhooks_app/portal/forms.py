@@ -17,12 +17,14 @@ from ..core.type_names import group_title
 from ..event_types import event_types
 from ..models import Endpoint
 from ..pages.forms import MomentField, TrimMixin
-from .typed import typed
+from .drafts import pop_draft
 
-MANY: Final = 15
+MIN_TYPES_FOR_SEARCH: Final = 15
 
 
-def group_event_choices(chosen: list[str], hidden: Collection[str]) -> list[tuple[str, list[tuple[str, str]]]]:
+def group_event_choices(
+    chosen: list[str], hidden: Collection[str]
+) -> list[tuple[str, list[tuple[str, str]]]]:
     """Group the event types by prefix. Selected patterns that are not listed form a final group."""
     types = [(each.name, each.title or each.description) for each in event_types() if each.name not in hidden]
     known = {name for name, _ in types}
@@ -59,7 +61,7 @@ class AddForm(TrimMixin, forms.Form):
     password = forms.CharField(required=False, max_length=MAX_KEY, strip=False)
 
     def __init__(self, request: HttpRequest, *, actor: Actor, **initial: Any) -> None:
-        self.hidden, draft = withheld(actor), typed(request)
+        self.hidden, draft = withheld(actor), pop_draft(request)
         if draft is not None:
             fields = {name: field for name, field in self.base_fields.items() if name in (*draft, "events")}
             initial |= {
@@ -88,7 +90,7 @@ class AddForm(TrimMixin, forms.Form):
     @property
     def has_search(self) -> bool:
         """Whether there are enough event types to show a search field."""
-        return len(event_types()) >= MANY
+        return len(event_types()) >= MIN_TYPES_FOR_SEARCH
 
     @property
     def groups(self) -> Any:

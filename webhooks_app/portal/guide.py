@@ -16,13 +16,13 @@ from ..event_types import event_types, subscribed
 from ..pages import texts
 from ..pages.event_catalog import group_event_types
 from ..routing import reverse_url
-from .forms import MANY
-from .page import page, portal_view, render
+from .forms import MIN_TYPES_FOR_SEARCH
+from .page import customer_view, portal_view, render
 
 MAX_ENDPOINTS_LISTED: Final = 50
 
 
-@page
+@customer_view
 def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the event types with their fields, an example and the subscribed endpoints."""
     term = trim(request.GET.get("q", "")).lower()
@@ -45,12 +45,12 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
         groups=groups,
         term=term,
         selected=selected,
-        has_search=len(types) >= MANY,
+        has_search=len(types) >= MIN_TYPES_FOR_SEARCH,
         webhooks=webhooks,
     )
 
 
-@page
+@customer_view
 def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Send an event type's example to an endpoint and redirect to the result."""
     if request.method != "POST":
@@ -60,7 +60,7 @@ def send_example(request: HttpRequest, actor: Actor) -> HttpResponse:
     return redirect(reverse_url("webhooks_portal:tested", [attempt.public_id], request=request))
 
 
-@page
+@customer_view
 def security(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show how to verify signatures, and list the source IP addresses."""
     webhooks = visible_endpoints(actor).filter(secrets__public_key__isnull=False, secrets__expires_at=None)

@@ -34,8 +34,8 @@ from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, Permis
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_tick
 from . import embedding
-from .refusals import words_for
-from .typed import log_in, typed_texts
+from .drafts import get_unsaved_input, require_login
+from .errors import describe_error
 
 logger = logging.getLogger("webhooks_app.portal")
 
@@ -91,7 +91,7 @@ def portal_view(view: View) -> View:
     return login_not_required(view)
 
 
-def page(view: View) -> View:
+def customer_view(view: View) -> View:
     """Decorate a view so that it requires a customer and receives the actor as its second argument."""
 
     @wraps(view)
@@ -104,7 +104,7 @@ def page(view: View) -> View:
             _enforce_rate_limit(request, actor)
             return view(request, actor, *args, **kwargs)
         except ActionError as error:
-            return refusal(request, error)
+            return render_error(request, error)
 
     # Link sessions use their own CSRF token. Django's CSRF protection is applied to other users below.
     @csrf_exempt
@@ -113,21 +113,25 @@ def page(view: View) -> View:
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         # A login takes precedence, so that an attacker's link cannot switch a user to another account.
         actor, user = resolved_actor(request), getattr(request, "user", None)
-        if actor is None and (link_actor := embedding.visitor(request)):
-            with embedding.language(request):
-                if request.method != "POST" or embedding.is_own_form(request):
-                    return finish(call_view(request, link_actor, *args, **kwargs))
-                return finish(render_session_expired(request))
+        if actor is None and (link_actor := embedding.get_link_actor(request)):
+            with embedding.override_language(request):
+                if request.method != "POST" or embedding.has_valid_csrf_token(request):
+                    return add_security_headers(call_view(request, link_actor, *args, **kwargs))
+                return add_security_headers(render_session_expired(request))
         if actor is None and not (user and user.is_authenticated):
-            return finish(render_session_expired(request)) if embedding.is_framed(request) else log_in(request)
-        return finish(csrf_protect(call_view)(request, actor, *args, **kwargs))
+            return (
+                add_security_headers(render_session_expired(request))
+                if embedding.is_framed(request)
+                else require_login(request)
+            )
+        return add_security_headers(csrf_protect(call_view)(request, actor, *args, **kwargs))
 
     return portal_view(wrapper)
 
 
 def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpResponse:
     """Reject a user without a tenant or partner. Developers and staff also see which setting applies."""
-    message, fix = words_for(PermissionDenied("this account is not a customer", code="no_customer"))
+    message, fix = describe_error(PermissionDenied("this account is not a customer", code="no_customer"))
     if conf.current().ACTOR_RESOLVER is None:
         hint = (
             'WEBHOOKS["ACTOR_RESOLVER"] is not set. Set it to the dotted path of a function that takes '
@@ -143,10 +147,12 @@ def _reject_non_customer(request: HttpRequest, actor: Actor | None) -> HttpRespo
     return render(request, "problem", status=403, message=message, fix=hint if show_hint else fix)
 
 
-def finish(response: HttpResponse) -> HttpResponse:
+def add_security_headers(response: HttpResponse) -> HttpResponse:
     """Add the Content-Security-Policy and Referrer-Policy headers."""
     origins = "".join(f" {origin.rstrip('/')}" for origin in conf.current().PORTAL_ORIGINS)
-    response["Content-Security-Policy"] = CONTENT_SECURITY_POLICY.format(static=_get_static_origin(), origins=origins)
+    response["Content-Security-Policy"] = CONTENT_SECURITY_POLICY.format(
+        static=_get_static_origin(), origins=origins
+    )
     response["Referrer-Policy"] = "same-origin"
     # frame-ancestors replaces X-Frame-Options, which cannot list several origins.
     response.xframe_options_exempt = True
@@ -172,16 +178,16 @@ def _get_static_origin() -> str:
     return f" {parts.scheme or 'https'}://{parts.netloc}" if parts.netloc else ""
 
 
-def refusal(request: HttpRequest, error: ActionError) -> HttpResponse:
+def render_error(request: HttpRequest, error: ActionError) -> HttpResponse:
     """Render an error page with the reason and a suggested fix."""
     status = next((status for kind, status in _ERROR_STATUSES.items() if isinstance(error, kind)), 400)
-    message, fix = words_for(error)
+    message, fix = describe_error(error)
     return render(request, "problem", status=status, message=message, fix=fix)
 
 
 def render_session_expired(request: HttpRequest) -> HttpResponse:
     """Render the expired-session page with the unsaved input, because an iframe cannot show a login."""
-    return render(request, "ended", status=403, texts=typed_texts(request))
+    return render(request, "ended", status=403, texts=get_unsaved_input(request))
 
 
 def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: Any) -> HttpResponse:
@@ -199,7 +205,7 @@ def render(request: HttpRequest, page: str, /, *, status: int = 200, **context: 
         "menu": _MENU.get(match.url_name or "", "webhooks") if match else "",
     }
     if getattr(request, "has_link", False):
-        common["csrf_token"] = embedding.form_token(request)
+        common["csrf_token"] = embedding.get_csrf_token(request)
     template = f"webhooks_app/portal/{page}.html"
     return render_template(request, template, {**common, **context}, status=status)
 

@@ -29,14 +29,14 @@ from ..pages.webhook import WHY_OFF, about, answers, figures, rows_of, why_waiti
 from ..routing import reverse_url
 from ..tenancy import name_owners
 from .deliveries import build_delivery_rows
+from .errors import describe_error
 from .forms import SettingsForm
-from .page import page, render
-from .refusals import words_for
+from .page import customer_view, render
 
 PAGE_SIZE: Final = 25
 
 
-@page
+@customer_view
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the endpoints, starting with those that are failing or were disabled automatically."""
     alias = conf.current().DATABASE
@@ -79,7 +79,7 @@ def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
     }
 
 
-@page
+@customer_view
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show an endpoint's health and metrics."""
     endpoint = get_endpoint(actor, id)
@@ -104,7 +104,7 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     )
 
 
-@page
+@customer_view
 def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show and process an endpoint's settings form."""
     endpoint = get_endpoint(actor, id)
@@ -113,12 +113,14 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         try:
             changes = form.changes()
             if changes:
-                update_endpoint(actor, endpoint, changes, check=lambda fresh, _: _check_revision(request, fresh))
+                update_endpoint(
+                    actor, endpoint, changes, check=lambda fresh, _: _check_revision(request, fresh)
+                )
         except ActionError as error:
             if error.code == "deliveries_pending":
                 form.add_error("url", _PENDING_DELIVERIES_MESSAGE)
             else:
-                refuse(form, error, summary=" ".join(words_for(error)))
+                refuse(form, error, summary=" ".join(describe_error(error)))
         else:
             return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
     context = {
@@ -161,8 +163,8 @@ _ACTIONS: Final[Mapping[str, tuple[Callable[[Actor, Endpoint], object], str]]] =
 _TEST_ACTIONS: Final = ("test", "forged-test")
 
 
-@page
-def act(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpResponse:
+@customer_view
+def run_action(request: HttpRequest, actor: Actor, id: str, verb: str) -> HttpResponse:
     """Run the action named by `verb` on an endpoint and redirect to the result."""
     if verb not in (*_ACTIONS, *_TEST_ACTIONS):
         raise NotFound("there is no such page")

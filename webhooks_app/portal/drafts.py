@@ -16,7 +16,7 @@ _EXCLUDED_FIELDS: Final = {"csrfmiddlewaretoken", "once", "seen", "check", "conf
 _FORM_VIEWS: Final = {"add", "settings", "secret", "recover"}
 
 
-def log_in(request: HttpRequest) -> HttpResponse:
+def require_login(request: HttpRequest) -> HttpResponse:
     """Redirect to the login page, saving a submitted form so that it can be restored afterward."""
     if request.method != "POST":
         return redirect_to_login(request.get_full_path())
@@ -37,7 +37,7 @@ def _save_draft(request: HttpRequest) -> HttpResponse:
     return redirect_to_login(request.path)
 
 
-def typed(request: HttpRequest) -> QueryDict | None:
+def pop_draft(request: HttpRequest) -> QueryDict | None:
     """Remove and return the input that was saved for this page before the login."""
     session = getattr(request, "session", {})
     if request.method != "GET" or session.get(SESSION_KEY, {}).get("path") != request.path:
@@ -45,7 +45,7 @@ def typed(request: HttpRequest) -> QueryDict | None:
     return QueryDict(session.pop(SESSION_KEY)["form"])
 
 
-def typed_texts(request: HttpRequest) -> list[str]:
+def get_unsaved_input(request: HttpRequest) -> list[str]:
     """Return the values of a same-origin form submission, so that the user can copy them."""
     is_same_origin = request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
     submitted = request.POST if request.method == "POST" and is_same_origin else QueryDict()

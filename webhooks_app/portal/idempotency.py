@@ -15,17 +15,17 @@ from ..db import transactions
 from ..exceptions import ActionError, Conflict
 from ..models import IdempotencyRecord
 
-TOKEN_FIELD: Final = "once"
+FIELD_NAME: Final = "once"
 TOKEN_LIFETIME: Final = timedelta(days=1)
 
 
 @contextmanager
-def once(request: HttpRequest, actor: Actor) -> Iterator[None]:
+def submit_once(request: HttpRequest, actor: Actor) -> Iterator[None]:
     """Run the block at most once per form token, and raise Conflict for a duplicate.
 
     If the block raises ActionError, the token is released so that the form can be submitted again.
     """
-    token, alias = request.POST.get(TOKEN_FIELD, "")[:64], conf.current().DATABASE
+    token, alias = request.POST.get(FIELD_NAME, "")[:64], conf.current().DATABASE
     if not token:
         yield
         return

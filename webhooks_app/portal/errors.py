@@ -11,7 +11,7 @@ from ..pages.texts import translated
 
 _NOT_FOUND: Final = (_("This item does not exist or has been deleted."), "")
 # The message and suggested fix for each error code.
-WORDS: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
+ERROR_MESSAGES: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
     "breaker_open": (
         _("Deliveries are on hold after repeated failures."),
         _("They are retried automatically. Try again once the webhook has recovered."),
@@ -63,11 +63,11 @@ WORDS: Final[Mapping[str, tuple[str | Promise, str | Promise]]] = {
 }
 
 
-def words_for(error: ActionError) -> tuple[str, str]:
+def describe_error(error: ActionError) -> tuple[str, str]:
     """Return the translated message and suggested fix for an error. The fix may be empty."""
     if isinstance(error, InvalidRequest):
         return " ".join(translated(message) for _, message in error.errors), translated(error.fix)
-    known = WORDS.get(error.code, _NOT_FOUND if isinstance(error, NotFound) else None)
+    known = ERROR_MESSAGES.get(error.code, _NOT_FOUND if isinstance(error, NotFound) else None)
     if known is None:
         return translated(error.message), translated(error.fix)
     summary, fix = known

@@ -20,30 +20,30 @@ from ..pages import texts
 from ..pages.deliveries import answer_of, last_attempts
 from ..pages.forms import refuse
 from ..routing import reverse_url
-from .deliveries import readable_events
+from .deliveries import get_readable_event_ids
+from .drafts import pop_draft
+from .errors import describe_error
 from .forms import SinceForm
-from .once import once
-from .page import page, render
-from .refusals import words_for
-from .typed import typed
+from .idempotency import submit_once
+from .page import customer_view, render
 
 
-@page
+@customer_view
 def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Let the user choose a time range, show its event count, and start the recovery once confirmed."""
     require(actor, WEBHOOKS_REPLAY)
     endpoint, total = get_endpoint(actor, id), None
-    form = SinceForm(request.POST or None, initial=(typed(request) or QueryDict()).dict())
+    form = SinceForm(request.POST or None, initial=(pop_draft(request) or QueryDict()).dict())
     if form.is_valid():
         since = form.cleaned_data["since"]
         try:
             if "confirmed" in request.POST:
-                with once(request, actor):
+                with submit_once(request, actor):
                     job = recover(actor, endpoint, since=since)
                 return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
             total = recoverable(actor, endpoint, since=since)
         except ActionError as error:
-            refuse(form, error, summary=" ".join(words_for(error)))
+            refuse(form, error, summary=" ".join(describe_error(error)))
     presets = [] if request.method == "POST" else _list_presets(actor, endpoint)
     name = texts.names(endpoint).label
     return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=presets)
@@ -69,12 +69,12 @@ def _list_presets(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime,
     return [(labels[since], since, count) for since, count in counts.items()]
 
 
-@page
+@customer_view
 def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a page of the subscribed events that an endpoint has not received."""
     endpoint = get_endpoint(actor, id)
     result = missed(actor, endpoint, cursor=request.GET.get("before") or None)
-    readable = readable_events(actor, [each.event for each in result.rows])
+    readable = get_readable_event_ids(actor, [each.event for each in result.rows])
     last = last_attempts([each.delivery for each in result.rows if each.delivery])
     rows = [
         (
@@ -96,7 +96,7 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     )
 
 
-@page
+@customer_view
 def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show the progress of a recovery job. A POST request cancels the job."""
     job = get_job(actor, id)

@@ -16,10 +16,10 @@ from ..models import Attempt, Endpoint
 from ..pages import texts
 from ..pages.forms import refuse
 from ..pages.tries import try_of
+from .errors import describe_error
 from .forms import AddForm
-from .once import once
-from .page import page, render
-from .refusals import words_for
+from .idempotency import submit_once
+from .page import customer_view, render
 
 # The choices for how long the old secret remains valid, keyed by form value.
 OVERLAP_HOURS: Final = {"24": 24, "168": 168, "0": 0}
@@ -27,8 +27,8 @@ OVERLAP_HOURS: Final = {"24": 24, "168": 168, "0": 0}
 REJECTION_STATUSES: Final = range(400, 500)
 
 
-@page
-def add(request: HttpRequest, actor: Actor) -> HttpResponse:
+@customer_view
+def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show and validate the form for a new endpoint. After creating the endpoint, show its secret."""
     require(actor, WEBHOOKS_MANAGE)
     form, is_url_valid = AddForm(request, actor=actor), False
@@ -38,22 +38,24 @@ def add(request: HttpRequest, actor: Actor) -> HttpResponse:
                 checked_url(actor, form.cleaned_data["url"])
                 is_url_valid = True
             else:
-                with once(request, actor):
+                with submit_once(request, actor):
                     created = register_endpoint(actor, **form.cleaned_data)
-                return _show_keys(request, created.endpoint, created.keys, warnings=created.warnings, is_new=True)
+                return _show_keys(
+                    request, created.endpoint, created.keys, warnings=created.warnings, is_new=True
+                )
         except ActionError as error:
-            refuse(form, error, summary=" ".join(words_for(error)))
+            refuse(form, error, summary=" ".join(describe_error(error)))
     return render(request, "add", form=form, is_good=is_url_valid)
 
 
-@page
-def renew(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
+@customer_view
+def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Rotate an endpoint's signing secret."""
     require(actor, WEBHOOKS_SECRETS)
     endpoint = get_endpoint(actor, id)
     hours = OVERLAP_HOURS.get(request.POST.get("overlap", ""))
     if request.method == "POST" and hours is not None:
-        with once(request, actor):
+        with submit_once(request, actor):
             keys = rotate_secret(actor, endpoint, overlap_hours=hours).keys
         return _show_keys(request, endpoint, keys)
     return render(request, "renew", endpoint=endpoint, name=texts.names(endpoint).label)
@@ -73,8 +75,8 @@ def _show_keys(
     return render(request, "secret", **context, is_new=is_new)
 
 
-@page
-def tested(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
+@customer_view
+def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show the result of a test event, an example event or a signature verification test."""
     attempt = get_attempt(actor, id)
     may_read = attempt.pk not in withheld_replies(actor, [attempt])

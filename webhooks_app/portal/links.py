@@ -8,8 +8,8 @@ from django.views.decorators.http import require_GET
 from ..actions.access.portal_links import LONGEST, enter
 from ..exceptions import PermissionDenied
 from ..routing import reverse_url
-from .embedding import COOKIE, known_language
-from .page import finish, portal_view, refusal
+from .embedding import COOKIE, match_language
+from .page import add_security_headers, portal_view, render_error
 
 
 @portal_view
@@ -19,10 +19,12 @@ def use_link(request: HttpRequest, token: str) -> HttpResponse:
     """Exchange a link for a session."""
     secret = enter(token[:100])
     if secret is None:
-        return finish(refusal(request, PermissionDenied("the link was used", code="link_used")))
-    if language := known_language(request.GET.get("lang", "")):
+        return add_security_headers(
+            render_error(request, PermissionDenied("the link was used", code="link_used"))
+        )
+    if language := match_language(request.GET.get("lang", "")):
         secret += f".{language}"
-    response = finish(redirect(reverse_url("webhooks_portal:webhooks", request=request)))
+    response = add_security_headers(redirect(reverse_url("webhooks_portal:webhooks", request=request)))
     is_secure = request.is_secure()
     response.set_cookie(
         COOKIE,

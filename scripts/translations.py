@@ -7,8 +7,8 @@ By default, this runs Django's makemessages and compilemessages, which require G
 import re
 import sys
 from collections.abc import Iterator
-from contextlib import chdir
-from io import BytesIO
+from contextlib import chdir, redirect_stderr
+from io import BytesIO, StringIO
 from pathlib import Path
 
 import django
@@ -58,7 +58,10 @@ def extract_messages(root: Path) -> Iterator[Message]:
         source = path.read_text(encoding="utf-8")
         if path.suffix == ".html":
             source = "\n".join(line.strip() for line in templatize(source).splitlines())
-        for _, text, _, context in extract("python", BytesIO(source.encode()), KEYWORDS):
+        # Babel mistakes f-strings in the keyword arguments of say() for messages and warns about them.
+        with redirect_stderr(StringIO()):
+            extracted = list(extract("python", BytesIO(source.encode()), KEYWORDS))
+        for _, text, _, context in extracted:
             yield (context, text, "") if isinstance(text, str) else (context, text[0], text[1])
 
 

@@ -11,7 +11,7 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     operator.opens_the_overview()
     inspector.check("login")
     operator.logs_in()
-    operator.reads("1 of 4 webhooks is failing", "acme's server returned 500", "The webhook is working again")
+    operator.reads("1 of 4 webhooks is failing", "acme's server returned 500", "Working again")
     inspector.check("overview")
     inspector.save_docs_screenshot("overview")
     operator.goes_to(list_url("endpoint"))
@@ -41,7 +41,7 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     inspector.check("webhook-tested")
     scene.set_response("acme", HEALTHY)
     operator.sends_a_test()
-    operator.reads("Test succeeded: HTTP status 200", "Works again. 6 events are missing")
+    operator.reads("Test succeeded: HTTP status 200", "Working again. 6 events were not delivered")
 
     operator.asks_to_recover()
     operator.reads("Since the first failure")
@@ -64,5 +64,5 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     inspector.check("events")
 
     operator.opens_the_overview()
-    operator.reads("Some events are missing")
+    operator.reads("Some events were not delivered")
     assert scene.receiver.count("acme") == 10 + 6 + 2 + 6

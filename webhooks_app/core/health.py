@@ -115,7 +115,7 @@ def begins_redirecting(
     """Return whether a redirect at ``at`` should trigger a new warning.
 
     It does not if the endpoint already has the warning, or if the previous failure was a redirect within
-    `REDIRECT_QUIET`. A receiver that alternates between redirects and successes gets only one warning.
+    `REDIRECT_QUIET`. A receiver that alternates between redirects and successes is warned once.
     """
     if warning == "redirect":
         return False

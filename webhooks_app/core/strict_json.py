@@ -102,7 +102,9 @@ def encode(value: object, *, default: Default | None = None, outer: int = 0) -> 
     """Return `value` as compact UTF-8 JSON.
 
     `default` gives the str, number, bool or None to write for a value of a type that JSON does not know, or
-    raises TypeError or `Unfit`. Keys are strings, integers, booleans or None, written as `json` does.
+    raises TypeError or `Unfit`.
+
+    Keys are strings, integers, booleans or None, written as `json` does.
     Dataclass instances and pydantic models are written as objects, and enum members as their values.
 
     Raises PayloadError for: NaN and Infinity, lone surrogates, NUL characters, integers above the

@@ -105,7 +105,7 @@ def _print_checks(demo: DemoContext) -> bool:
 
 def _print_links(run: Run, login: Login, screen: Screen) -> None:
     screen.write_line(
-        f"  Admin:    {run.site}/admin/webhooks_app/ (username {USER}, password {login.password})\n"
+        f"\n  Admin:    {run.site}/admin/webhooks_app/ (username {USER}, password {login.password})\n"
         f"  Portal:   {run.site}{build_login_link(ACME.tenant or '')}\n"
         f"  API docs: {run.site}/v1/docs/\n"
         f"  curl -H 'Authorization: Bearer {login.key}' {run.site}/v1/events\n"

@@ -82,7 +82,7 @@ def show_inbound_and_queue(demo: DemoContext) -> None:
         return sorted(each["type"] for each in events) == ["order.paid", "order.placed"]
 
     demo.wait_until(condition, f"both events in {ACME.name}'s Redis stream")
-    screen.write_line(f"  {ACME.name}'s Redis stream received order.placed and order.paid as CloudEvents")
+    screen.write_line(f"  {ACME.name}'s Redis stream received order.placed and order.paid as CloudEvents.")
     demo.wait_for_deliveries()
 
 
@@ -116,6 +116,7 @@ def show_recovery(demo: DemoContext) -> None:
 def leave_failures(demo: DemoContext) -> None:
     """Leave one failing endpoint and one with missed events, for the user to inspect in the admin."""
     workload, screen = demo.workload, demo.screen
+    screen.write_line(f"\n5. Failures to inspect in the admin: {BIRCH.name} and {CEDAR.name} have outages.")
     demo.receiver.start_outage(BIRCH.host)
     workload.place_order(BIRCH, "a lamp")
     demo.receiver.start_outage(CEDAR.host)
@@ -128,7 +129,4 @@ def leave_failures(demo: DemoContext) -> None:
     demo.wait_until(
         lambda: workload.is_healthy(CEDAR) and not workload.is_healthy(BIRCH), "the attempts to be recorded"
     )
-    screen.write_line(
-        f"\nLeft for you to inspect: {BIRCH.name} is failing, and {CEDAR.name} has {len(items)} missed "
-        "events."
-    )
+    screen.write_line(f"  {BIRCH.name} is still failing, and {CEDAR.name} has {len(items)} missed events.")

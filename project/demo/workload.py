@@ -35,10 +35,7 @@ class Progress:
 
     def __str__(self) -> str:
         held = f" · {self.held} held" if self.held else ""
-        return (
-            f"  {self.delivered} of {self.expected} delivered"
-            f" · {self.retrying} retrying{held} · {self.failed} failed"
-        )
+        return f"  {self.delivered} delivered · {self.retrying} retrying{held} · {self.failed} failed"
 
 
 @dataclass

@@ -74,8 +74,8 @@ def test_last_response_has_a_readable_label(boss: Client, staff: Callable[..., C
     rows.attempt(lost, number=2, http_status=503)
     EndpointState.objects.filter(pk=rows.delivery(rows.endpoint()).endpoint_id).update(paused_at=rows.NOW)
     told = ["The webhook is paused.", "Their server returned 503 Service Unavailable.", "204 in 12 ms"]
-    assert [row.answer for row in shown(boss)] == told
-    others = [row.answer for row in shown(staff("view_delivery"))]
+    assert [row.response for row in shown(boss)] == told
+    others = [row.response for row in shown(staff("view_delivery"))]
     assert others == [told[0], "Their server returned an error.", ""], "attempts are not theirs"
 
 

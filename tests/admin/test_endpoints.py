@@ -99,7 +99,7 @@ def test_likely_typos_show_warnings(boss: Client) -> None:
     Tenant.objects.create(pk="globex")
     answer = boss.post(ADD, form(boss, ADD, **{**NEW, "tenant_id": "Globex"}))
     [told] = [str(message) for message in answer.context["messages"]]
-    assert 'has the id "Globex"' in told
+    assert 'The tenant ID "Globex" matches no known' in told
 
 
 def test_no_events_and_no_identities_mean_nothing_is_received(boss: Client) -> None:

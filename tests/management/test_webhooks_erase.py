@@ -45,4 +45,4 @@ def test_invalid_arguments_and_failed_job():
     Event.objects.update(outbox_alias="gone")
     ran = run(COMMAND, "--tenant", "acme", "--yes")
     assert (ran.code, ran.out) == (1, "")
-    assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make them answer" in ran.fault
+    assert "failed: outbox_unreachable: gone (ConnectionDoesNotExist); make these DATABASES" in ran.fault

@@ -8,7 +8,7 @@ from django.utils import timezone
 from tests.actions.builders import make_delivery, make_endpoint, make_event
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.ops import backlog as asked
-from webhooks_app.ops.backlog import Backlog, backlog, backlog_seconds
+from webhooks_app.ops.backlog import Backlog, get_backlog_seconds, measure_backlog
 
 pytestmark = pytest.mark.django_db
 
@@ -29,7 +29,7 @@ def test_empty_backlog(endpoint):
     make_delivery(endpoint, state="delivered")
     make_delivery(endpoint, state="exhausted")
     make_delivery(make_endpoint(tenant_id="other"))
-    assert backlog(ALIAS, endpoint.pk, NOW) == Backlog(0, more=False, seconds=0.0)
+    assert measure_backlog(ALIAS, endpoint.pk, NOW) == Backlog(0, more=False, seconds=0.0)
 
 
 def test_backlog_counts_pending_deliveries_and_reports_the_oldest(endpoint):
@@ -37,19 +37,19 @@ def test_backlog_counts_pending_deliveries_and_reports_the_oldest(endpoint):
     make_delivery(endpoint, due_at=ago(seconds=90), priority=Delivery.Priority.RETRY)
     make_delivery(endpoint, due_at=NOW + timedelta(hours=1), priority=Delivery.Priority.RETRY)
     make_delivery(endpoint, due_at=None, priority=Delivery.Priority.ORDERED, lane="a")
-    assert backlog(ALIAS, endpoint.pk, NOW) == Backlog(4, more=False, seconds=90.0)
+    assert measure_backlog(ALIAS, endpoint.pk, NOW) == Backlog(4, more=False, seconds=90.0)
 
 
 @pytest.mark.parametrize("priority", Delivery.Priority.values)
 def test_age_covers_all_priorities(endpoint, priority):
     make_delivery(endpoint, due_at=ago(seconds=30), priority=priority)
     make_delivery(endpoint, due_at=ago(seconds=20), priority=priority)
-    assert backlog_seconds(ALIAS, endpoint.pk, NOW) == 30.0
+    assert get_backlog_seconds(ALIAS, endpoint.pk, NOW) == 30.0
 
 
 def test_future_deliveries_do_not_affect_the_age(endpoint):
     make_delivery(endpoint, due_at=NOW + timedelta(seconds=1))
-    assert backlog_seconds(ALIAS, endpoint.pk, NOW) == 0.0
+    assert get_backlog_seconds(ALIAS, endpoint.pk, NOW) == 0.0
 
 
 @pytest.mark.parametrize(("rows", "expected"), [(2, (2, False)), (3, (3, False)), (4, (3, True))])
@@ -59,5 +59,5 @@ def test_count_is_capped(endpoint, monkeypatch, rows, expected):
     for _ in range(rows):
         make_delivery(endpoint, event)
         event = make_event()
-    found = backlog(ALIAS, endpoint.pk, NOW)
+    found = measure_backlog(ALIAS, endpoint.pk, NOW)
     assert (found.deliveries, found.more) == expected

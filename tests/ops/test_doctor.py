@@ -31,7 +31,7 @@ from webhooks_app.models import (
     RateBucket,
 )
 from webhooks_app.net import guard
-from webhooks_app.ops.doctor import Finding, Level, database, environment, examine
+from webhooks_app.ops.doctor import Finding, Level, database, environment, run_diagnostics
 from webhooks_app.pipeline import publisher
 
 pytestmark = pytest.mark.django_db
@@ -51,7 +51,7 @@ def healthy(network: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def of(subject: str) -> list[Finding]:
     """Return the findings about one subject."""
-    return [finding for finding in examine() if finding.subject == subject]
+    return [finding for finding in run_diagnostics() if finding.subject == subject]
 
 
 def worst(subject: str) -> Finding:
@@ -68,7 +68,7 @@ def test_unreachable_proxy(network):
 
 
 def test_a_healthy_installation():
-    findings = list(examine())
+    findings = list(run_diagnostics())
     assert {finding.level for finding in findings} == {Level.OK}
     subjects = ["settings", "database default", "broker", "master keys", "clock"]
     subjects += ["transport", "DNS", "guard", "headers"]
@@ -121,7 +121,7 @@ def test_command_fails_and_suggests_a_fix(network):
 
 def test_invalid_settings_skip_the_other_checks(network):
     network(SPEED="fast")
-    first, *_, last = examine()
+    first, *_, last = run_diagnostics()
     assert (first.level, first.subject) == (Level.FAILED, "settings")
     assert "SPEED" in first.message
     assert last.level is Level.SKIPPED
@@ -441,5 +441,5 @@ def test_exception_in_a_check_is_reported_as_a_finding(monkeypatch):
         raise RuntimeError("S3CRET")
 
     monkeypatch.setattr(environment, "net_options", fail)
-    assert [finding.level for finding in examine()].count(Level.FAILED) == 3
-    assert "S3CRET" not in str(list(examine()))
+    assert [finding.level for finding in run_diagnostics()].count(Level.FAILED) == 3
+    assert "S3CRET" not in str(list(run_diagnostics()))

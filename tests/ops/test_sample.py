@@ -13,7 +13,7 @@ from tests.actions.builders import make_delivery, make_endpoint
 from webhooks_app.core.retry import OURS
 from webhooks_app.models import Attempt, Endpoint
 from webhooks_app.ops import sample as asked
-from webhooks_app.ops.sample import ErrorCount, Latency, Sample, sample, summary
+from webhooks_app.ops.sample import ErrorCount, Latency, Sample, sample_attempts, summarize_attempts
 
 NOW = timezone.now()
 _ids = count(1 << 100)
@@ -24,22 +24,22 @@ def row(error: str = "", ms: int = 10, at: datetime = NOW) -> Any:
 
 
 def test_empty_sample():
-    assert summary([]) == Sample()
+    assert summarize_attempts([]) == Sample()
 
 
 def test_success_rate():
-    assert summary([row(), row("timeout"), row(), row("status_5xx")]).success_rate == 0.5
-    assert summary([row()]).success_rate == 1.0
-    assert summary([row("dns")]).success_rate == 0.0
+    assert summarize_attempts([row(), row("timeout"), row(), row("status_5xx")]).success_rate == 0.5
+    assert summarize_attempts([row()]).success_rate == 1.0
+    assert summarize_attempts([row("dns")]).success_rate == 0.0
 
 
 @pytest.mark.parametrize("error", sorted(OURS))
 def test_internal_errors_do_not_count_against_the_receiver(error):
-    found = summary([row(), row(error, ms=99_999)])
+    found = summarize_attempts([row(), row(error, ms=99_999)])
     assert (found.success_rate, found.latency.p99_ms, found.attempts) == (1.0, 10, 2)
     assert found.errors == (ErrorCount(error, 1, NOW),)
-    assert summary([row(error)]).success_rate is None
-    assert summary([row(error)]).latency == Latency()
+    assert summarize_attempts([row(error)]).success_rate is None
+    assert summarize_attempts([row(error)]).latency == Latency()
 
 
 @pytest.mark.parametrize(
@@ -52,14 +52,14 @@ def test_internal_errors_do_not_count_against_the_receiver(error):
     ],
 )
 def test_percentiles_are_values_that_occurred(durations, expected):
-    assert summary([row(ms=each) for each in durations]).latency == expected
+    assert summarize_attempts([row(ms=each) for each in durations]).latency == expected
 
 
 def test_errors_are_counted_and_the_rare_ones_left_out():
     early, late = NOW - timedelta(hours=1), NOW
     rows = [row("timeout", at=late), row("dns", at=late), row("timeout", at=early)]
     rows += [row(f"error_{place:02}", at=early) for place in range(12)]
-    errors = summary(rows).errors
+    errors = summarize_attempts(rows).errors
     assert errors[0] == ErrorCount("timeout", 2, late)
     assert len(errors) == 10
     assert errors[1:3] == (ErrorCount("dns", 1, late), ErrorCount("error_00", 1, early))
@@ -115,7 +115,7 @@ def attempts(endpoint: Endpoint, *ages: float, **values: Any) -> None:
 )
 def test_sample_covers_a_day_within_its_size_limits(endpoint, ages, counted, oldest):
     attempts(endpoint, *ages)
-    found = sample("default", endpoint.pk, NOW)
+    found = sample_attempts("default", endpoint.pk, NOW)
     assert found.attempts == counted
     assert found.since == (None if oldest is None else NOW - timedelta(hours=oldest))
 
@@ -125,11 +125,11 @@ def test_tests_pings_and_other_endpoints_are_left_out(endpoint):
     attempts(endpoint, 1, event_type="webhook.test", trigger="test", status="failed", error="timeout")
     attempts(endpoint, 1, event_type="webhook.ping", trigger="probe", status="failed", error="timeout")
     attempts(make_endpoint(tenant_id="other"), 1)
-    found = sample("default", endpoint.pk, NOW)
+    found = sample_attempts("default", endpoint.pk, NOW)
     assert (found.attempts, found.success_rate, found.errors) == (1, 1.0, ())
 
 
 @pytest.mark.parametrize("trigger", ["schedule", "manual", "probe"])
 def test_every_other_request_counts(endpoint, trigger):
     attempts(endpoint, 1, trigger=trigger)
-    assert sample("default", endpoint.pk, NOW).attempts == 1
+    assert sample_attempts("default", endpoint.pk, NOW).attempts == 1

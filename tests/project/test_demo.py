@@ -93,7 +93,7 @@ def test_demo_passes_all_checks() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     assert time.monotonic() - started < 80
     assert done.stdout.count("✓") == CHECK_COUNT
-    assert "34 of 34 delivered · 0 retrying · 0 failed" in done.stdout
+    assert " 34 delivered · 0 retrying · 0 failed" in done.stdout
     assert done.stdout.count("is healthy again") == 2
     assert "attempt 1 HTTP 503, attempt 2 HTTP 503, attempt 3 HTTP 200" in done.stdout
     assert len(done.stdout.splitlines()) <= 40

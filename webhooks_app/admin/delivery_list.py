@@ -112,7 +112,7 @@ class DeliveryRow:
     event: Event | None
     about: str
     state: str
-    answer: str
+    response: str
     at: datetime
 
     @property
@@ -138,7 +138,7 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
         endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
         about = event and ((may_read and event.subject) or event.public_id)
         state = state_of(row)
-        answer = why_held(row.endpoint.state) if state == "held" else answer_of(row, last.get(row.pk))
+        response = why_held(row.endpoint.state) if state == "held" else answer_of(row, last.get(row.pk))
         at = getattr(row, column) or row.created_at
-        rows.append(DeliveryRow(row, endpoint, event, about or "", state, answer, at))
+        rows.append(DeliveryRow(row, endpoint, event, about or "", state, response, at))
     return rows

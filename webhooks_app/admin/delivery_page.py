@@ -14,7 +14,7 @@ from ..core.causes import cause_of
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..db import transactions
 from ..models import Attempt, Delivery, Event
-from ..ops.health import whose
+from ..ops.health import format_owner_possessive
 from ..pages import texts
 from ..pages.tries import request_of, try_of
 from ..tenancy import name_owners
@@ -32,14 +32,14 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     request, alias = context["request"], conf.current().DATABASE
     rows = Attempt.objects.using(alias).filter(delivery=delivery).order_by("-number")[:MAX_LISTED_ATTEMPTS]
     actor, may_read = staff_actor(request), may_read_events(request)
-    found = [] if missing(actor, ["view_attempt"]) else list(rows)
-    for attempt in found:
+    attempts = [] if missing(actor, ["view_attempt"]) else list(rows)
+    for attempt in attempts:
         attempt.endpoint = delivery.endpoint
-    hidden = withheld_replies(actor, found)
+    hidden = withheld_replies(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
     name_owners([endpoint] if endpoint else [])
-    possessive = whose(endpoint) if endpoint else "The receiver's"
-    tries = [try_of(row, possessive, may_read=row.pk not in hidden) for row in found]
+    possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
+    attempt_views = [try_of(row, possessive, may_read=row.pk not in hidden) for row in attempts]
     row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
     sent = request_of(alias, delivery, ()) if may_read else None
     last_result = AttemptResult(error=delivery.last_error)
@@ -50,14 +50,16 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         # Use the event's subject if it is available, and its type otherwise.
         "title": event.type if event and row.about == event.public_id else row.about or delivery.public_id,
         "response_excerpt": next(
-            (texts.said(each.reply_body) for each in found[:1] if each.pk not in hidden), ""
+            (texts.said(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""
         ),
-        "ids": _collect_ids(delivery, event, found[:1]),
+        "ids": _collect_ids(delivery, event, attempts[:1]),
         "zone": get_current_timezone_name(),
         "delivery": delivery,
         "endpoint": endpoint,
-        "tries": tries,
-        "cause": next((each.cause for each in tries if each.cause), cause_of(last_result, whose=possessive)),
+        "tries": attempt_views,
+        "cause": next(
+            (each.cause for each in attempt_views if each.cause), cause_of(last_result, whose=possessive)
+        ),
         # The signature is shown even if the body has been removed.
         "sent": sent.body if sent else may_read and texts.pretty(None),
         "is_delivered": delivery.state == DELIVERED,
@@ -79,7 +81,7 @@ def _get_related_deliveries(alias: str, delivery: Delivery) -> QuerySet[Delivery
 
 
 def _collect_ids(delivery: Delivery, event: Event | None, last: Sequence[Attempt]) -> dict[str, str]:
-    found = {"Delivery": delivery.public_id, "Event": event.public_id if event else ""}
+    attempts = {"Delivery": delivery.public_id, "Event": event.public_id if event else ""}
     for attempt in last:
-        found |= {"Last attempt": attempt.public_id, "Sent to": attempt.target_ip or ""}
-    return {name: id for name, id in found.items() if id}
+        attempts |= {"Last attempt": attempt.public_id, "Sent to": attempt.target_ip or ""}
+    return {name: id for name, id in attempts.items() if id}

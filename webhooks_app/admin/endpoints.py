@@ -97,16 +97,16 @@ class StatusFilter(ConditionFilter):
 
         Deleted endpoints are counted separately, so that they cannot use up the count limit.
         """
-        found = changelist.get_queryset(self.request, exclude_parameters=self.expected_parameters())
+        matches = changelist.get_queryset(self.request, exclude_parameters=self.expected_parameters())
         conditions = {"all": _NOT_DELETED, **self.conditions}
-        deleted_count = found.filter(conditions.pop("deleted")).order_by()[:MAX_COUNTED_ROWS].count()
+        deleted_count = matches.filter(conditions.pop("deleted")).order_by()[:MAX_COUNTED_ROWS].count()
         counts = {name: Count("pk", filter=condition) for name, condition in conditions.items()}
-        numbers = {
-            **found.filter(_NOT_DELETED).order_by()[:MAX_COUNTED_ROWS].aggregate(**counts),
+        totals = {
+            **matches.filter(_NOT_DELETED).order_by()[:MAX_COUNTED_ROWS].aggregate(**counts),
             "deleted": deleted_count,
         }
-        for choice, (name, number) in zip(super().choices(changelist), numbers.items(), strict=True):
-            counted = deleted_count if name == "deleted" else numbers["all"]
+        for choice, (name, number) in zip(super().choices(changelist), totals.items(), strict=True):
+            counted = deleted_count if name == "deleted" else totals["all"]
             yield {**choice, "count": f"{number:,}{'+' if counted == MAX_COUNTED_ROWS else ''}"}
         if self.value() == "attention":
             yield {
@@ -255,10 +255,10 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         return change_form(self, request, form, fieldsets, editable=editable)
 
     def _get_endpoint_or_404(self, request: HttpRequest, object_id: str) -> Endpoint:
-        found: Endpoint | None = self.get_object(request, object_id)
-        if found is None:
+        endpoint: Endpoint | None = self.get_object(request, object_id)
+        if endpoint is None:
             raise Http404("There is no such endpoint.")
-        return found
+        return endpoint
 
     # --- deleting
 

@@ -48,7 +48,7 @@ def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
     by_type = rows.filter(_match_types(term), pk__gte=min_pk).order_by("-pk")
     # This ordering matches the index.
     by_id = rows.filter(match_prefix("public_id", term)).order_by("-public_id")
-    found = {
+    matches = {
         pk for kind in (by_type, by_id) for pk in kind.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]
     }
     # Try the exact value first, so that a busier tenant with a similar ID cannot crowd it out.
@@ -60,10 +60,10 @@ def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
             newest, _ = newest_of_each(
                 rows.db, Event, {column: values}, key=key, last=None, count=MAX_MATCHES_PER_FIELD
             )
-            found |= {pk for _, pk in newest[:MAX_MATCHES_PER_FIELD]}
+            matches |= {pk for _, pk in newest[:MAX_MATCHES_PER_FIELD]}
             if newest:
                 break
-    return rows.filter(pk__in=found)
+    return rows.filter(pk__in=matches)
 
 
 class EventAdmin(ReadOnlyAdmin):
@@ -88,9 +88,9 @@ class EventAdmin(ReadOnlyAdmin):
         """Search by `tenant:ID` or `partner:ID`, or fall back to `find_events()`."""
         for prefix, column in COLUMNS_BY_PREFIX.items():
             if term.startswith(prefix):
-                found = queryset.filter(**{column: term.removeprefix(prefix)})
+                matches = queryset.filter(**{column: term.removeprefix(prefix)})
                 # This ordering matches the index.
-                return found.order_by("-occurred_at", "-pk")
+                return matches.order_by("-occurred_at", "-pk")
         return find_events(queryset, term)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:

@@ -12,7 +12,7 @@ from django.template.context import RequestContext
 from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
-from ..ops.overview import Overview, overview
+from ..ops.overview import Overview, build_overview
 from ..pages.webhook import OUTCOMES, chart_of_day, delivered_percentage
 from . import display
 
@@ -20,7 +20,7 @@ from . import display
 def build_overview_context(context: RequestContext) -> dict[str, Any]:
     """Return the overview's context: current problems, metrics for the last 24 hours and running jobs."""
     site = display.current_site(context["request"])
-    summary = overview(conf.current().DATABASE)
+    summary = build_overview(conf.current().DATABASE)
     return {
         **_build_metrics_context(context, summary),
         "overview": summary,

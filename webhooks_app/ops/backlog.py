@@ -33,15 +33,15 @@ class Backlog:
     seconds: float
 
 
-def backlog(alias: str, endpoint_id: int, now: datetime) -> Backlog:
+def measure_backlog(alias: str, endpoint_id: int, now: datetime) -> Backlog:
     """Return an endpoint's backlog, including scheduled retries. This runs two queries."""
     rows = Delivery.objects.using(alias).filter(endpoint_id=endpoint_id, state=PENDING)
     # Ordering by the index columns keeps the planner from scanning all pending rows.
     found = len(rows.order_by("priority", "due_at", "id").values_list("priority")[: MAX_COUNTED + 1])
-    return Backlog(min(found, MAX_COUNTED), found > MAX_COUNTED, backlog_seconds(alias, endpoint_id, now))
+    return Backlog(min(found, MAX_COUNTED), found > MAX_COUNTED, get_backlog_seconds(alias, endpoint_id, now))
 
 
-def backlog_seconds(alias: str, endpoint_id: int, now: datetime) -> float:
+def get_backlog_seconds(alias: str, endpoint_id: int, now: datetime) -> float:
     """Return how many seconds the oldest due delivery has been due, or 0 if none is due."""
     # The index is sorted by priority first, so each priority needs its own subquery.
     subqueries = {
@@ -106,7 +106,7 @@ LIMITS = ("webhook", "tenant", "host", "unproven")
 MIN_TOKEN_FRACTION = 0.9
 
 
-def limited_by(alias: str, endpoint: Endpoint, now: datetime) -> str | None:
+def find_limiting_rate(alias: str, endpoint: Endpoint, now: datetime) -> str | None:
     """Return the name of the rate limit that is delaying an endpoint's deliveries, or None.
 
     A limit applies if its bucket has fewer tokens than a lease waits for. Load the endpoint with its state.

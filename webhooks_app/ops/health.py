@@ -11,8 +11,8 @@ from ..core.untrusted import printable
 from ..destinations.policy import policy_of
 from ..models import Delivery, Endpoint
 from ..pipeline.scheduling import live_claims
-from .backlog import Backlog, backlog, backlog_seconds, limited_by
-from .sample import Sample, latest_failure, sample
+from .backlog import Backlog, find_limiting_rate, get_backlog_seconds, measure_backlog
+from .sample import Sample, get_latest_failure, sample_attempts
 
 # A delay shorter than this is normal scheduling latency.
 NORMAL_DELAY_SECONDS = 1.0
@@ -42,7 +42,7 @@ def situation_of(endpoint: Endpoint) -> Situation:
     return next((situation for situation, applies in conditions.items() if applies), Situation.NEW)
 
 
-def whose(endpoint: Endpoint) -> str:
+def format_owner_possessive(endpoint: Endpoint) -> str:
     """Return the possessive that starts a failure message, such as "Acme's". Load the owner's name first."""
     return f"{printable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
@@ -52,7 +52,7 @@ def why_it_fails(alias: str, endpoint: Endpoint, whose: str = "The receiver's") 
     if not endpoint.state.is_failing:
         return None
     host = urlsplit(endpoint.url).hostname or ""
-    return cause_of(latest_failure(alias, endpoint), whose=whose, host=host)
+    return cause_of(get_latest_failure(alias, endpoint), whose=whose, host=host)
 
 
 class Health:
@@ -112,20 +112,20 @@ class Health:
     @cached_property
     def sample(self) -> Sample:
         """A summary of recent attempts. This runs one query."""
-        return sample(self._alias, self.endpoint.pk, self._now)
+        return sample_attempts(self._alias, self.endpoint.pk, self._now)
 
     @cached_property
     def backlog_seconds(self) -> float:
         """How long the oldest due delivery has been due. This runs one query."""
-        return backlog_seconds(self._alias, self.endpoint.pk, self._now)
+        return get_backlog_seconds(self._alias, self.endpoint.pk, self._now)
 
     @cached_property
     def limited_by(self) -> str | None:
         """The rate limit that is delaying deliveries, if any. None during a receiver-requested delay."""
         limited = self.backlog_seconds > NORMAL_DELAY_SECONDS and self.hold_until is None
-        return limited_by(self._alias, self.endpoint, self._now) if limited else None
+        return find_limiting_rate(self._alias, self.endpoint, self._now) if limited else None
 
     @cached_property
     def lag(self) -> Backlog:
         """The pending deliveries. This runs two queries."""
-        return backlog(self._alias, self.endpoint.pk, self._now)
+        return measure_backlog(self._alias, self.endpoint.pk, self._now)

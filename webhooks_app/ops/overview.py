@@ -27,7 +27,7 @@ from .doctor.flow import (
     check_tick,
 )
 from .failures import UNRESOLVED, count_failures, count_recovered
-from .health import Situation, situation_of, whose, why_it_fails
+from .health import Situation, format_owner_possessive, situation_of, why_it_fails
 from .statistics import Figures, statistics, total
 from .subscriptions import FailingSubscription, failing_subscriptions
 
@@ -94,7 +94,7 @@ class Overview:
         return not self.subscriptions and all(each.level is Level.OK for each in self.findings)
 
 
-def overview(alias: str) -> Overview:
+def build_overview(alias: str) -> Overview:
     """Collect the overview. The number of queries does not grow with the number of endpoints."""
     now = transactions.db_now(alias)
     since = now - DAY
@@ -169,7 +169,7 @@ def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[I
     # The groups share the rows round-robin, so that one kind of problem cannot hide another.
     chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MAX_LISTED_ISSUES]
     shown = [row for group in groups for row in group if row in chosen]
-    counts = undelivered(endpoints.db, [row.pk for row in shown], since)
+    counts = count_undelivered(endpoints.db, [row.pk for row in shown], since)
     name_owners(shown)
     issues = [_build_issue(endpoints.db, row, counts[row.pk]) for row in shown]
     return issues, sum(group[0].total for group in groups if group)
@@ -186,7 +186,7 @@ def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
     state = endpoint.state
     since = state.first_failure_at if state.is_failing else state.last_failure_at
     since = (state.paused_at or since) if state.enabled else state.disabled_at
-    return Issue(endpoint, since, why_it_fails(alias, endpoint, whose(endpoint)), *found)
+    return Issue(endpoint, since, why_it_fails(alias, endpoint, format_owner_possessive(endpoint)), *found)
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +216,7 @@ def glances(
     for each in statistics(counted, span="hour", by=["webhook"]) if endpoint_ids else []:
         hours.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
-    counts = undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
+    counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
     name_owners(endpoints)
     found = []
     for endpoint in endpoints:
@@ -249,7 +249,7 @@ _UNDELIVERED: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
 FROM webhooks_app_endpointstate s WHERE {{ids}}"""
 
 
-def undelivered(
+def count_undelivered(
     alias: str, endpoint_ids: Sequence[int], since: datetime, *, include_ignored: bool = False
 ) -> dict[int, Undelivered]:
     """Count each endpoint's pending deliveries and its unrecovered failures after `since`.

@@ -15,9 +15,9 @@ from ..db import transactions
 from ..db.transactions import reading
 from ..models import Delivery, Endpoint, Statistic
 from .failures import FAILED_STATES, count_failures, count_recovered
-from .health import whose
-from .overview import DAY, undelivered
-from .sample import latest_failure
+from .health import format_owner_possessive
+from .overview import DAY, count_undelivered
+from .sample import get_latest_failure
 from .statistics import Figures
 
 MAX_LISTED_DELIVERIES: Final = 7
@@ -85,19 +85,19 @@ class Report:
 def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
     """Collect the report for an endpoint. Call `name_owners()` on the endpoint first."""
     now = transactions.db_now(alias)
-    cause = told = None
+    cause = owner_cause = None
     if endpoint.state.is_failing:
-        failure, host = latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
-        cause = cause_of(failure, whose=whose(endpoint), host=host)
-        told = cause_of(failure, whose="Your", host=host)
-    counts = undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
+        failure, host = get_latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
+        cause = cause_of(failure, whose=format_owner_possessive(endpoint), host=host)
+        owner_cause = cause_of(failure, whose="Your", host=host)
+    counts = count_undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
     spans, answers = _read_statistics(alias, endpoint.pk, period, now)
     since = period.moments(now)[0]
     failures = count_failures(alias, since, now, interval=period.length, endpoint_ids=[endpoint.pk])
     return Report(
         now=now,
         cause=cause,
-        told=told,
+        told=owner_cause,
         missing=counts.missing,
         waiting=counts.waiting,
         undelivered=_get_recent_undelivered(alias, endpoint, now - DAY),

@@ -72,7 +72,7 @@ def _get_recent_attempts(alias: str, endpoint_id: int) -> QuerySet[Attempt]:
     return rows.order_by("-endpoint_id", "-id")
 
 
-def latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
+def get_latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
     """Return the result of the latest failed attempt, with the details that are still stored.
 
     Most repeated failures do not store their response, so the headers can come from an earlier attempt with
@@ -98,13 +98,15 @@ def latest_failure(alias: str, endpoint: Endpoint) -> AttemptResult:
     )
 
 
-def sample(alias: str, endpoint_id: int, now: datetime) -> Sample:
+def sample_attempts(alias: str, endpoint_id: int, now: datetime) -> Sample:
     """Summarize an endpoint's recent attempts with one query of at most MAX_SAMPLE_SIZE rows."""
-    found = (
+    rows = (
         _Row(*row)
         for row in _get_recent_attempts(alias, endpoint_id).values_list(*_Row._fields)[:MAX_SAMPLE_SIZE]
     )
-    return summary(_select_sample((row for row in found if row.event_type not in NEVER_FANNED_OUT), now))
+    return summarize_attempts(
+        _select_sample((row for row in rows if row.event_type not in NEVER_FANNED_OUT), now)
+    )
 
 
 def _select_sample(rows: Iterable[_Row], now: datetime) -> list[_Row]:
@@ -116,7 +118,7 @@ def _select_sample(rows: Iterable[_Row], now: datetime) -> list[_Row]:
     ]
 
 
-def summary(rows: Sequence[Any]) -> Sample:
+def summarize_attempts(rows: Sequence[Any]) -> Sample:
     """Summarize rows that have `error`, `duration_ms` and `created_at` attributes."""
     external = [row for row in rows if row.error not in OURS]
     if not rows:
@@ -138,9 +140,9 @@ def _compute_latency(durations: Sequence[int]) -> Latency:
 
 
 def _count_errors(rows: Iterable[Any]) -> tuple[ErrorCount, ...]:
-    found: dict[str, list[datetime]] = {}
+    times_by_code: dict[str, list[datetime]] = {}
     for row in rows:
         if row.error:
-            found.setdefault(row.error, []).append(row.created_at)
-    counts = (ErrorCount(code, len(times), max(times)) for code, times in found.items())
+            times_by_code.setdefault(row.error, []).append(row.created_at)
+    counts = (ErrorCount(code, len(times), max(times)) for code, times in times_by_code.items())
     return tuple(sorted(counts, key=lambda each: (-each.count, each.code))[:MAX_ERRORS])

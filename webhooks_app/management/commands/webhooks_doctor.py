@@ -5,7 +5,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 
 from ...core.untrusted import printable
-from ...ops.doctor import Level, examine
+from ...ops.doctor import Level, run_diagnostics
 
 _LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "WARN", Level.FAILED: "FAIL", Level.SKIPPED: "-"}
 
@@ -20,7 +20,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Print each finding as soon as it is available."""
         failures = 0
-        for finding in examine():
+        for finding in run_diagnostics():
             failures += finding.level is Level.FAILED
             self.stdout.write(
                 printable(f"{_LEVEL_LABELS[finding.level]:<5} {finding.subject}: {finding.message}")

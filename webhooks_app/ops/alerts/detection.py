@@ -29,10 +29,10 @@ from ..overview import (
     REPORTED_DISABLED,
     REPORTED_FAILING,
     Undelivered,
+    count_undelivered,
     is_auto_disabled,
-    undelivered,
 )
-from ..sample import latest_failure
+from ..sample import get_latest_failure
 from ..subscriptions import failing_subscriptions
 from .channels import admin_url
 
@@ -239,13 +239,13 @@ def _describe_endpoint(endpoint: Endpoint) -> Affected:
 
 def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -> Undelivered:
     """Return the total failed and pending deliveries of several endpoints."""
-    found = undelivered(alias, endpoint_ids, since).values()
+    found = count_undelivered(alias, endpoint_ids, since).values()
     return Undelivered(sum(each.missing for each in found), sum(each.waiting for each in found))
 
 
 def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
     """Return the cause, with the details of the endpoint's latest failure if that is of the same kind."""
-    latest = latest_failure(alias, endpoint)
+    latest = get_latest_failure(alias, endpoint)
     result = latest if latest.error in alerts.errors_of(kind) else AttemptResult(error=kind)
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
     cause = cause_of(result, whose=f"{owner}'s" if owner else "The receiver's")
@@ -261,5 +261,5 @@ def _format_event_count(count: int) -> str:
 
 
 def _format_capped_count(count: int) -> str:
-    """Format a result of `undelivered()`, which stops counting at a limit."""
+    """Format a result of `count_undelivered()`, which stops counting at a limit."""
     return f"at least {_format_event_count(count)}" if count >= MOST_COUNTED else _format_event_count(count)

@@ -8,7 +8,7 @@ from ...conf import load
 from . import database, environment, flow
 from .finding import Finding, Level, failed
 
-__all__ = ["Finding", "Level", "examine"]
+__all__ = ["Finding", "Level", "run_diagnostics"]
 
 Check = Callable[[], Iterator[Finding]]
 
@@ -33,7 +33,7 @@ CHECKS: tuple[tuple[str, Check], ...] = (
 )
 
 
-def examine() -> Iterator[Finding]:
+def run_diagnostics() -> Iterator[Finding]:
     """Run all checks and yield their findings. A check that raises an exception is reported as a finding."""
     yield from environment.check_settings()
     if load()[1]:

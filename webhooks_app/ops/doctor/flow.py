@@ -21,7 +21,7 @@ from ...models import (
 from ...models.endpoint import UNPROVEN
 from ...pipeline import publisher
 from ...pipeline.fan_out.entries import waiting_since
-from ..backlog import find_oldest_due, limited_by
+from ..backlog import find_limiting_rate, find_oldest_due
 from .database import get_aliases
 from .finding import Finding, failed, ok, warning
 
@@ -99,7 +99,7 @@ def check_due() -> Iterator[Finding]:
     endpoint = Endpoint.objects.using(alias).select_related("state").get(public_id=public_id)
     if now - due_at <= DELAY_WARNING_THRESHOLD:
         yield ok("deliveries", message)
-    elif limit := limited_by(alias, endpoint, now):
+    elif limit := find_limiting_rate(alias, endpoint, now):
         yield warning("deliveries", f"{message} because of the {limit} rate limit", _RATE_LIMIT_HINTS[limit])
     else:
         yield warning(

@@ -1,4 +1,4 @@
-"""What a million deliveries cost that must not leave: held by pauses, by open breakers, by their lanes."""
+"""The cost of a million deliveries that are held by pauses, open circuit breakers or ordering."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -23,7 +23,7 @@ from webhooks_app.worker import polling, tick
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30
 
-# In lanes the first ten rows are the heads of ten lanes and wait for their retry, the others are parked.
+# With ordering, the first ten rows head ten ordering groups and await a retry. The others are parked.
 _HELD = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, lane, due_at, attempts,
 step, deferrals, lapses, position, occurred_at, last_error, created_at, started_at)
 SELECT endpoint, n, 'pending', CASE WHEN %(lane)s THEN 3 ELSE n %% 3 END,
@@ -34,7 +34,7 @@ FROM unnest(%(endpoints)s::bigint[]) endpoint, generate_series(0, %(each)s - 1) 
 
 
 def a_million_held(run: Run) -> Iterator[Result]:
-    """Times of looks, ticks and leases beside them; as many of each kind."""
+    """Time polls, sweeps and leases with an equal number of held deliveries of each kind."""
     each = run.size(1_000_000, 60_000) // (3 * ENDPOINTS)
     with run.stage() as stage:
         url = stage.receiver.endpoint("fast")
@@ -76,7 +76,7 @@ def _fill(ids: list[int], each: int, *, lane: bool) -> None:
 
 
 def _times(name: str, work: Callable[[], float]) -> dict[str, float]:
-    """Return the median and the largest time of some rounds, in milliseconds, the first one left out."""
+    """Return the median and maximum time of several rounds in milliseconds, excluding the first round."""
     times = [work() for _ in range(ROUNDS + 1)][1:]
     return {f"{name}_ms": round(median(times) * 1000, 2), f"{name}_max_ms": round(max(times) * 1000, 2)}
 

@@ -1,4 +1,4 @@
-"""Endpoints whose breaker is open, and what is looked at while it is."""
+"""Helpers that create and inspect endpoints with an open circuit breaker."""
 
 from datetime import timedelta
 from typing import Any
@@ -10,7 +10,7 @@ from webhooks_app.models import Attempt, AuditEntry, Delivery, Endpoint, Endpoin
 from .driving import ringing
 from .factories import EndpointFactory
 
-# The counters count everything, and who is woken when is no health.
+# Counters and poll times change regardless of the endpoint's health.
 COUNTERS = ("delivered", "retried", "failed", "dead_lettered", "latency_ms", "last_success_at")
 HINTS = ("next_at", "due_at", "claims")
 PROBES = {"strict": 3, "exponential": 1}
@@ -18,7 +18,7 @@ OPEN_SECONDS = {"strict": 30, "exponential": 60}
 
 
 def opened(policy: str = "strict", *, due: bool = True, **values: Any) -> Endpoint:
-    """Make an endpoint whose breaker opened; its probe is `due`, or will be after the policy's time."""
+    """Create an endpoint with an open breaker. Its probe is due now if `due`, or after the policy's delay."""
     ago = timedelta(seconds=OPEN_SECONDS.get(policy, 30))
     at = timezone.now() - (ago if due else timedelta())
     failures = {"consecutive_failures": 30, "first_failure_at": at, "last_failure_at": at, "failing_from": at}
@@ -34,44 +34,44 @@ def opened(policy: str = "strict", *, due: bool = True, **values: Any) -> Endpoi
 
 
 def state_of(endpoint: Endpoint) -> EndpointState:
-    """Return its state row."""
+    """Return the endpoint's state row."""
     return EndpointState.objects.get(pk=endpoint.pk)
 
 
 def breaker_of(endpoint: Endpoint) -> str:
-    """Return where its breaker stands."""
+    """Return the state of the endpoint's breaker."""
     return state_of(endpoint).breaker
 
 
 def health_of(endpoint: Endpoint) -> dict[str, Any]:
-    """Return its state row without counters and hints."""
+    """Return the endpoint's state row without counters and poll times."""
     row = EndpointState.objects.filter(pk=endpoint.pk).values().get()
     return {name: value for name, value in row.items() if name not in (*COUNTERS, *HINTS)}
 
 
 def set_state(endpoint: Endpoint, **values: Any) -> None:
-    """Change its state row behind everybody's back."""
+    """Update the endpoint's state row directly, bypassing the actions."""
     EndpointState.objects.filter(pk=endpoint.pk).update(**values)
 
 
 def changes(endpoint: Endpoint) -> list[str]:
-    """Return what the audit says of its breaker, oldest first."""
+    """Return the breaker changes in the endpoint's audit log, oldest first."""
     rows = AuditEntry.objects.filter(target_id=endpoint.public_id, action__startswith="webhook.breaker_")
     return [row.action.removeprefix("webhook.breaker_") for row in rows.order_by("id")]
 
 
 def triggers(endpoint: Endpoint) -> list[str]:
-    """Return the trigger of each of its attempts, oldest first."""
+    """Return the trigger of each of the endpoint's attempts, oldest first."""
     return list(
         Attempt.objects.filter(endpoint=endpoint).order_by("created_at").values_list("trigger", flat=True)
     )
 
 
 def untouched(endpoint: Endpoint) -> int:
-    """Return how many of its deliveries wait and were never attempted."""
+    """Return the number of pending deliveries that have no attempts."""
     return Delivery.objects.filter(endpoint=endpoint, state="pending", attempts=0).count()
 
 
 def looked() -> list[int]:
-    """Return the endpoints whose alarms ring."""
+    """Return the endpoints that are due for polling."""
     return ringing()

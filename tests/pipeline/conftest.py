@@ -1,4 +1,4 @@
-"""Fixtures of the path's tests: wakes that are kept, a clock to move, a receiver that answers by script."""
+"""Pipeline fixtures: captured wake-up messages, an adjustable clock and a scripted receiver."""
 
 import threading
 import time
@@ -19,7 +19,7 @@ from .receiver import Receiver
 
 
 class Wakes:
-    """Stands in for the process's publisher: keeps every wake instead of publishing it."""
+    """A fake publisher that captures wake-up messages."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -30,14 +30,14 @@ class Wakes:
             self._kept.append(task)
 
     def take(self) -> list[str]:
-        """Return the wakes kept so far, and forget them."""
+        """Return and clear the captured messages."""
         with self._lock:
             kept, self._kept = self._kept, []
         return kept
 
 
 class Working(Wakes):
-    """A publisher and its worker in one: a wake goes straight to the process's worker, once it has one."""
+    """A fake publisher that wakes this process's worker directly, once that worker has started."""
 
     def wake(self, task: str) -> None:
         super().wake(task)
@@ -46,7 +46,7 @@ class Working(Wakes):
 
 
 class Clock:
-    """Moves the path's time ahead of the database's."""
+    """Moves the pipeline's clock ahead of the database's clock."""
 
     def __init__(self) -> None:
         self.ahead = timedelta()
@@ -55,13 +55,13 @@ class Clock:
         return moment + self.ahead
 
     def advance(self, **amount: float) -> None:
-        """Move on by `days=`, `hours=`, `seconds=`."""
+        """Advance the clock by `days=`, `hours=` or `seconds=`."""
         self.ahead += timedelta(**amount)
 
 
 @pytest.fixture(autouse=True)
 def wakes(monkeypatch: pytest.MonkeyPatch) -> Wakes:
-    """Keep wakes; nothing reaches a broker."""
+    """Capture wake-up messages instead of publishing them."""
     kept = Wakes()
     monkeypatch.setattr(publisher, "publisher", lambda: kept)
     return kept
@@ -69,7 +69,7 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> Wakes:
 
 @pytest.fixture(autouse=True)
 def from_the_start() -> Iterator[None]:
-    """Let no test's tenants be in the middle of their turns for the next one."""
+    """Reset the tenant round-robin position between tests."""
     yield
     inline_state.outbox_cursors.clear()
     backoff.clear_all()
@@ -77,7 +77,7 @@ def from_the_start() -> Iterator[None]:
 
 @pytest.fixture
 def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker]]:
-    """Let wakes go to a worker with threads, as in a worker process; drained after the test."""
+    """Route wake-up messages to a threaded worker, and drain it after the test."""
     running = Working()
     monkeypatch.setattr(publisher, "publisher", lambda: running)
     yield loop.worker
@@ -89,7 +89,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    """Move the path's clock."""
+    """Provide an adjustable pipeline clock."""
     moved = Clock()
     monkeypatch.setattr(path_clock, "translate", moved)
     return moved
@@ -97,7 +97,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture
 def receiver(monkeypatch: pytest.MonkeyPatch) -> Receiver:
-    """Answer every request by script, without a network."""
+    """Replace the network with a scripted receiver."""
     scripted = Receiver()
     monkeypatch.setattr(https, "transport", lambda: scripted)
     return scripted
@@ -115,7 +115,7 @@ def configure(settings: Any) -> Callable[..., None]:
 
 @pytest.fixture
 def until() -> Callable[..., None]:
-    """Wait for a condition, at most some seconds."""
+    """Return a function that waits for a condition, with a timeout."""
 
     def wait(condition: Callable[[], object], seconds: float = PATIENCE) -> None:
         deadline = time.monotonic() + seconds

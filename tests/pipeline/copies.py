@@ -1,4 +1,4 @@
-"""Many rows like one, written by the database: Django would take longer to make the objects than the test."""
+"""Copies rows in SQL, because building that many model instances would take longer than the test."""
 
 from django.db import connections
 from django.db.models import Model
@@ -11,7 +11,7 @@ SELECT {values} FROM {table}, numbers WHERE id = %s
 
 
 def copies(row: Model, count: int, **changes: str) -> None:
-    """Write `count` copies of a stored row; `changes` are SQL, in which `n` is the number of the copy."""
+    """Insert `count` copies of a row. `changes` are SQL expressions in which `n` is the copy's number."""
     if count < 1:
         return
     fields = [field.column for field in row._meta.concrete_fields]

@@ -1,4 +1,4 @@
-"""Steps of the path, one at a time, in the test's own thread or in several."""
+"""Helpers that run the pipeline step by step, in the test's thread or in several threads."""
 
 import contextlib
 import threading
@@ -33,37 +33,40 @@ committed_in_both = pytest.mark.django_db(
 
 
 def keys_of(endpoints: Iterable[Endpoint]) -> list[int]:
-    """Return the keys of endpoints."""
+    """Return the primary keys of the endpoints."""
     return [endpoint.pk for endpoint in endpoints]
 
 
 def ringing() -> list[int]:
-    """Return the endpoints whose alarms ring: a worker would look there now."""
+    """Return the endpoints that are due for polling."""
     rung = EndpointState.objects.filter(next_at__lte=db_now(ALIAS))
     return list(rung.order_by("pk").values_list("pk", flat=True))
 
 
 def next_look(endpoint: Endpoint, held: Lease | None = None) -> float | None:
-    """Return in how many seconds an endpoint's alarm rings, or how many after a lease; None: it has none."""
+    """Return the seconds from now, or from a lease, to the endpoint's next poll.
+
+    Return None if unscheduled.
+    """
     next_at = EndpointState.objects.get(pk=endpoint.pk).next_at
     since = db_now(ALIAS) if held is None else held.claimed_at
     return None if next_at is None else (next_at - since).total_seconds()
 
 
 def tick() -> None:
-    """Do what a worker does every few seconds, then what there is to do."""
+    """Run the periodic sweep, then process all due work."""
     ticks.tick(ALIAS)
     inline.run()
 
 
 def run_path() -> None:
-    """Fan out what waits, and send everything that is due at any endpoint."""
+    """Fan out pending events and send all due deliveries."""
     inline.fan_out()
     inline.deliver(keys_of(Endpoint.objects.order_by("pk")))
 
 
 def waiting(endpoint: Endpoint, count: int = 1, **values: Any) -> list[Delivery]:
-    """Make `count` deliveries that are due at an endpoint, through emit and fan-out; oldest first."""
+    """Emit and fan out `count` events, and return the endpoint's due deliveries, oldest first."""
     known = set(Delivery.objects.values_list("pk", flat=True))
     emit_for(endpoint, count, **values)
     inline.fan_out()
@@ -72,13 +75,13 @@ def waiting(endpoint: Endpoint, count: int = 1, **values: Any) -> list[Delivery]
 
 
 def claim(*endpoints: Endpoint, senders: int = 1_000, cautious: int | None = None) -> Lease:
-    """Lease what is due at these endpoints."""
+    """Lease the due deliveries of these endpoints."""
     room = Capacity(senders, senders if cautious is None else cautious)
     return claim_deliveries(ALIAS, room, db_now(ALIAS), keys_of(endpoints))
 
 
 def claim_of(size: int, endpoint: Endpoint) -> Lease:
-    """Lease so many deliveries of one endpoint: a fifth of the senders is kept for other owners."""
+    """Lease an exact number of deliveries, allowing for the fifth of the slots reserved for other owners."""
     return claim(endpoint, senders=size * 5 // 4)
 
 
@@ -93,7 +96,10 @@ def claimed(lease: Lease) -> dict[int, int]:
 def send(
     held: Lease, *, configs: ConfigCache | None = None, stopping: bool = False
 ) -> Callable[[], Recorded]:
-    """Send what a lease holds, or give it back because the process stops; the returned function records."""
+    """Send a lease's deliveries, or release them as in a shutdown.
+
+    Return a function to record the results.
+    """
     configs = configs or ConfigCache()
     sending = prepare_sending(ALIAS, held, configs)
     for steps in sending.iter_send_steps(configs, lambda: stopping):
@@ -102,34 +108,34 @@ def send(
 
 
 def send_unit(sending: InFlight, unit: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
-    """Send a unit, and wait for its answers."""
+    """Send one send group and wait for the responses."""
     carry_out(sending.send(unit, configs.get(unit[0].endpoint_id), lambda: stopping), post)
 
 
 def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
-    """Return the endpoints that a record disabled, and why."""
+    """Return the endpoints that were disabled while recording results, with the reasons."""
     return [(news.endpoint_id, news.reason) for news in recorded.changes if news.kind == "webhook.disabled"]
 
 
 def insist(record: Callable[[], Recorded]) -> Recorded:
-    """Record; what was kept because somebody had the row locked is recorded with the next try."""
+    """Record results, retrying any that were deferred because a row was locked."""
     while True:
         with contextlib.suppress(OutcomesKeptError):
             return record()
 
 
 def attempt(*endpoints: Endpoint) -> Recorded:
-    """Lease once, send, record."""
+    """Run one cycle of leasing, sending and recording."""
     return send(claim(*endpoints))()
 
 
 def attempts_of(delivery: Delivery) -> list[Attempt]:
-    """Return a delivery's attempts by number."""
+    """Return a delivery's attempts, ordered by number."""
     return list(Attempt.objects.filter(delivery=delivery).order_by("number"))
 
 
 def check_books() -> None:
-    """Check what must hold at rest: numbers 1..n without gap, counters that agree, no claim left."""
+    """Assert that attempt numbers have no gaps, counters match the rows, and no lease remains."""
     for delivery in Delivery.objects.all():
         numbers = [each.number for each in attempts_of(delivery)]
         assert numbers == list(range(1, len(numbers) + 1))
@@ -140,7 +146,7 @@ def check_books() -> None:
 
 
 def in_threads(*works: Callable[[], object], seconds: float = PATIENCE) -> list[Any]:
-    """Run works side by side, each with database connections of its own; return their results."""
+    """Run functions concurrently, each with its own database connections, and return their results."""
     results: list[Any] = [None] * len(works)
     errors: list[BaseException] = []
     together = threading.Barrier(len(works))

@@ -1,4 +1,4 @@
-"""Rows to start from: endpoints that are ready to receive, and events in the outbox."""
+"""Factories for enabled endpoints and outbox events."""
 
 import factory
 from django.db import transaction
@@ -34,7 +34,7 @@ class StateFactory(DjangoModelFactory):
 
 
 class SecretFactory(DjangoModelFactory):
-    """A sealed key of an endpoint; `text` is what is sealed."""
+    """An endpoint's encrypted signing secret. `text` is the plaintext."""
 
     class Meta:
         model = EndpointSecret
@@ -48,7 +48,10 @@ class SecretFactory(DjangoModelFactory):
 
 
 class EndpointFactory(DjangoModelFactory):
-    """An enabled endpoint of its own tenant, that wants everything; `state__window=50` sets its state."""
+    """An enabled endpoint with its own tenant, subscribed to all events.
+
+    Set state with `state__window=50`.
+    """
 
     class Meta:
         model = Endpoint

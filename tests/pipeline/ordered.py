@@ -1,4 +1,4 @@
-"""Ordered endpoints: made, filled, and watched for what must never happen in a lane."""
+"""Helpers that create ordered endpoints and check the invariants of ordering groups (the `lane` column)."""
 
 import threading
 import time
@@ -21,17 +21,17 @@ from .receiver import OK, Answer, headers_of
 
 
 def ordered(ordering: str, **values: Any) -> Endpoint:
-    """Make an endpoint of this ordering whose window is wide open."""
+    """Create an endpoint with this ordering and a high concurrency limit."""
     return EndpointFactory(ordering=ordering, **{"state__window": 100, **values})
 
 
 def owned(endpoint: Endpoint, owner: str, count: int = 1, **values: Any) -> list[Delivery]:
-    """Make deliveries about one owner, due at an endpoint; oldest first."""
+    """Create due deliveries for one sequence owner, and return them oldest first."""
     return waiting(endpoint, count, owner=("order", owner), **values)
 
 
 def emit_owned(endpoint: Endpoint, owner: str, count: int = 1) -> list[str]:
-    """Commit events about one owner; return their ids."""
+    """Commit events for one sequence owner, and return their IDs."""
     return [ref.id for ref in emit_for(endpoint, count, owner=("order", owner))]
 
 
@@ -41,12 +41,12 @@ def ids_of(rows: Sequence[Delivery]) -> list[str]:
 
 
 def units_of(held: Lease) -> list[list[int]]:
-    """Return the keys of the deliveries in each unit of a lease."""
+    """Return the primary keys of the deliveries in each send group of a lease."""
     return [[job.id for job in unit] for unit in held.groups]
 
 
 def crowd(endpoint: Endpoint, lane: str, count: int) -> None:
-    """Write rows that are due in a lane behind all there is, quicker than events could be fanned out."""
+    """Append due deliveries directly to an ordering group, which is faster than fanning out events."""
     last = Delivery.objects.order_by("-position").values_list("position", flat=True).first() or 0
     now = timezone.now()
     first = Delivery.objects.create(
@@ -64,7 +64,7 @@ def crowd(endpoint: Endpoint, lane: str, count: int) -> None:
 
 
 def check_lanes() -> None:
-    """Check the invariant: the oldest pending row of each lane has a `due_at`, whatever else is parked."""
+    """Assert that the oldest pending delivery of each ordering group has a `due_at`."""
     rows = Delivery.objects.filter(state="pending", lane__isnull=False).order_by("position")
     heads: dict[tuple[int, str | None], Delivery] = {}
     for row in rows:
@@ -74,9 +74,9 @@ def check_lanes() -> None:
 
 
 class Watch:
-    """A receiver's answer that notes the order of each lane and whether two of its requests overlap.
+    """A response callback that records the request order in each ordering group and detects overlaps.
 
-    `pause` is how long a request takes, in seconds; `answers` are given in turn to every event named.
+    `pause` is the response time in seconds. `answers` holds a sequence of responses for each listed event.
     """
 
     def __init__(self, lanes: dict[str, str], *, pause: float = 0.0) -> None:
@@ -89,7 +89,7 @@ class Watch:
         self._lock = threading.Lock()
 
     def emit(self, endpoint: Endpoint, owner: str, count: int, *, lane: str = "") -> list[str]:
-        """Commit events about one owner and note their lane; what is sent at once waits for the note."""
+        """Commit events for one owner and register their ordering group. Early requests wait for that."""
         with self._lock:
             ids = emit_owned(endpoint, owner, count)
             self.lanes.update(dict.fromkeys(ids, lane))

@@ -1,4 +1,4 @@
-"""A receiver without a network: the transport of these tests, which answers by script."""
+"""A fake transport that returns scripted responses without using the network."""
 
 import threading
 from collections import deque
@@ -14,7 +14,7 @@ Answer = AttemptResult | Callable[[Request], AttemptResult]
 
 
 def reply(status: int = 200, *, duration_ms: int = 5, body: bytes = b"", **headers: str) -> AttemptResult:
-    """Return the result of an HTTP answer; `retry_after="5"` is the header Retry-After."""
+    """Return the result for an HTTP response. `retry_after="5"` sets the Retry-After header."""
     rows = tuple((name.replace("_", "-"), value) for name, value in headers.items())
     return AttemptResult(
         error=error_of(status),
@@ -31,7 +31,7 @@ TIMEOUT = AttemptResult(error="timeout", duration_ms=15_000)
 
 
 class Receiver:
-    """Takes requests and answers them: what is scripted for the URL, then what it always says, else 200."""
+    """Records requests and returns the URL's next scripted response, its default response, or 200."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
@@ -40,15 +40,15 @@ class Receiver:
         self._always: dict[str, Answer] = {}
 
     def script(self, endpoint: Endpoint, *answers: Answer) -> None:
-        """Answer the endpoint's next requests with these, one after another."""
+        """Queue responses for the endpoint's next requests."""
         self._scripts.setdefault(endpoint.url, deque()).extend(answers)
 
     def always(self, endpoint: Endpoint, answer: Answer) -> None:
-        """Answer like this whatever is not scripted."""
+        """Set the response to use when none is queued."""
         self._always[endpoint.url] = answer
 
     def post(self, request: Request) -> AttemptResult:
-        """The interface of a transport."""
+        """Implement the transport interface."""
         with self._lock:
             self.requests.append(request)
             script = self._scripts.get(request.url)
@@ -56,14 +56,14 @@ class Receiver:
         return answer if isinstance(answer, AttemptResult) else answer(request)
 
     def close(self) -> None:
-        """The interface of a transport."""
+        """Implement the transport interface."""
 
     def to(self, endpoint: Endpoint) -> list[Request]:
         """Return the requests that went to an endpoint's URL."""
         return [request for request in self.requests if request.url == endpoint.url]
 
     def ids(self, endpoint: Endpoint | None = None) -> list[str]:
-        """Return the webhook-id of every request (to an endpoint), in their order."""
+        """Return the webhook-id of each request in order, optionally for only one endpoint."""
         requests = self.requests if endpoint is None else self.to(endpoint)
         return [headers_of(request)["webhook-id"] for request in requests]
 

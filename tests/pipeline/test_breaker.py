@@ -1,4 +1,4 @@
-"""The breaker in the path: what is let through, whose outcome counts, and what a crash leaves behind."""
+"""The circuit breaker in the pipeline: probe selection, stale results and crash recovery."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -41,8 +41,8 @@ EVERY = pytest.mark.parametrize("policy", list(PROBES))
 
 
 @EVERY
-def test_only_the_probes_leave(policy: str, receiver: Receiver):
-    """B032: the oldest ones; the others stay as they are."""
+def test_open_breaker_sends_only_probes(policy: str, receiver: Receiver):
+    """The oldest deliveries become probes. The other deliveries are unchanged."""
     endpoint = opened(policy)
     rows = waiting(endpoint, 50)
     held = claim(endpoint)
@@ -54,8 +54,8 @@ def test_only_the_probes_leave(policy: str, receiver: Receiver):
 
 
 @EVERY
-def test_the_oldest_of_all_priorities_is_the_probe(policy: str, receiver: Receiver):
-    """Shares are for live traffic: here the one that waits longest goes, whatever it is."""
+def test_probe_is_oldest_delivery_of_any_priority(policy: str, receiver: Receiver):
+    """Priority shares do not apply to probes."""
     for oldest in (0, 1, 2):
         endpoint = opened(policy)
         rows = waiting(endpoint, 9)
@@ -67,12 +67,12 @@ def test_the_oldest_of_all_priorities_is_the_probe(policy: str, receiver: Receiv
 
 
 @pytest.mark.parametrize(("flood", "owner"), [(20, None), (150, None), (150, ("order", "1"))])
-def test_where_tenants_share_a_webhook_they_take_turns_as_probes(
+def test_probes_of_shared_endpoint_rotate_between_tenants(
     flood: int, owner: Any, receiver: Receiver, clock: Clock
 ):
-    """Else one tenant's events that its receiver never takes would keep it closed to all of them.
+    """Otherwise, one tenant whose events are always rejected would keep the breaker open for all tenants.
 
-    With an `owner` the other's are ordered, and these are not.
+    With an `owner`, only the other tenant's events are ordered.
     """
     endpoint = opened("strict", tenant_id=None, ordering="subject" if owner else "none")
     receiver.always(endpoint, reply(400))
@@ -98,10 +98,10 @@ def test_where_tenants_share_a_webhook_they_take_turns_as_probes(
         ("loud", 400, timedelta(), "open"),
     ],
 )
-def test_where_tenants_share_a_webhook_refused_messages_open_no_breaker(
+def test_rejected_events_do_not_open_breaker_of_shared_endpoint(
     tenant_id: str | None, status: int, silent: timedelta, expected: str, receiver: Receiver
 ):
-    """Unless it has taken nothing for long: then it is the receiver that is broken."""
+    """The breaker still opens if the receiver has accepted nothing for a long time."""
     endpoint = EndpointFactory(
         tenant_id=tenant_id, policy="strict", state__last_success_at=timezone.now() - silent
     )
@@ -112,8 +112,8 @@ def test_where_tenants_share_a_webhook_refused_messages_open_no_breaker(
 
 
 @EVERY
-def test_a_probe_keeps_to_max_in_flight(policy: str, clock: Clock):
-    """What left before it opened may still be under way."""
+def test_probe_respects_max_in_flight(policy: str, clock: Clock):
+    """Requests sent before the breaker opened can still be in flight."""
     endpoint = EndpointFactory(policy=policy, max_in_flight=1)
     waiting(endpoint, 3)
     first = claim(endpoint)
@@ -125,15 +125,15 @@ def test_a_probe_keeps_to_max_in_flight(policy: str, clock: Clock):
 
 
 @EVERY
-def test_a_window_that_shrank_lets_a_probe_through(policy: str):
+def test_reduced_concurrency_limit_still_allows_probe(policy: str):
     endpoint = opened(policy, state__window=1)
     waiting(endpoint, 5)
     assert len(claim(endpoint).deliveries) == 1
 
 
 @EVERY
-def test_a_probe_whose_worker_dies_lapses(policy: str, receiver: Receiver, clock: Clock):
-    """Nobody reports: after the lease another one is sent, and its outcome counts."""
+def test_probe_lease_expires_when_worker_dies(policy: str, receiver: Receiver, clock: Clock):
+    """After the lease expires, another probe is sent and its result counts."""
     endpoint = opened(policy)
     waiting(endpoint, 5)
     for _ in range(2):
@@ -152,8 +152,8 @@ def test_a_probe_whose_worker_dies_lapses(policy: str, receiver: Receiver, clock
 
 
 @EVERY
-def test_a_lapsed_probe_reports_to_nobody(policy: str, receiver: Receiver, clock: Clock):
-    """Its late outcome neither moves the breaker nor ends the round that followed."""
+def test_result_of_expired_probe_is_ignored(policy: str, receiver: Receiver, clock: Clock):
+    """The late result neither changes the breaker nor ends the next round of probes."""
     for answer in (OK, FAILED, reply(429, retry_after="99"), None):
         endpoint = opened(policy)
         receiver.always(endpoint, answer or OK)
@@ -168,8 +168,8 @@ def test_a_lapsed_probe_reports_to_nobody(policy: str, receiver: Receiver, clock
 
 
 @EVERY
-def test_probes_that_were_given_back_let_the_next_ones_go(policy: str, receiver: Receiver, clock: Clock):
-    """A worker that stops sends none of them; nobody waits for it."""
+def test_released_probes_do_not_delay_next_probes(policy: str, receiver: Receiver, clock: Clock):
+    """A worker that shuts down releases its unsent probes."""
     endpoint = opened(policy)
     waiting(endpoint, 5)
     send(claim(endpoint), stopping=True)()
@@ -181,7 +181,7 @@ def test_probes_that_were_given_back_let_the_next_ones_go(policy: str, receiver:
 @pytest.mark.once
 @pytest.mark.parametrize("answer", [OK, FAILED, TIMEOUT, reply(410), reply(429, retry_after="900")])
 @EVERY
-def test_what_left_before_it_opened_moves_nothing(policy: str, answer: Any, receiver: Receiver):
+def test_requests_sent_before_opening_do_not_change_breaker(policy: str, answer: Any, receiver: Receiver):
     endpoint = EndpointFactory(policy=policy, state__window=100)
     waiting(endpoint, 40)
     receiver.script(endpoint, *[FAILED] * 30, answer)
@@ -194,8 +194,8 @@ def test_what_left_before_it_opened_moves_nothing(policy: str, answer: Any, rece
     assert Attempt.objects.count() == 31
 
 
-def test_every_change_begins_a_new_life(receiver: Receiver, clock: Clock):
-    """A generation for each of opened, half-opened by probes, closed."""
+def test_each_breaker_transition_starts_new_generation(receiver: Receiver, clock: Clock):
+    """The generation increases when the breaker opens, becomes half-open and closes."""
     endpoint = EndpointFactory(policy="exponential", state__window=100)
     waiting(endpoint, 30)
     receiver.script(endpoint, *[FAILED] * 30)
@@ -214,8 +214,8 @@ def test_every_change_begins_a_new_life(receiver: Receiver, clock: Clock):
     assert changes(endpoint) == ["opened", "half_opened", "closed"]
 
 
-def test_what_one_record_holds_counts_up_to_the_change(receiver: Receiver):
-    """Twenty failures together open it with the tenth; those behind it belong to the life before."""
+def test_results_in_one_batch_count_only_until_breaker_opens(receiver: Receiver):
+    """The tenth of twenty failures opens the breaker. The rest belong to the previous generation."""
     endpoint = EndpointFactory(policy="strict", state__window=100)
     waiting(endpoint, 20)
     receiver.script(endpoint, *[FAILED] * 15, *[OK] * 5)
@@ -244,14 +244,14 @@ def partner_suspended() -> None:
 @pytest.mark.parametrize("close", [paused, silenced, suspended, partner_suspended])
 @pytest.mark.parametrize("count", [0, 3])
 @EVERY
-def test_another_closed_gate_lets_no_probe_through(
+def test_endpoint_held_for_another_reason_is_not_probed(
     policy: str, count: int, close: Callable[[], None], receiver: Receiver, clock: Clock
 ):
-    """The receiver is asked for nothing, not even with a ping; afterwards it is probed as ever."""
+    """Not even a ping is sent. Probing resumes when the hold ends."""
     endpoint = opened(policy, tenant_id=TenantFactory(partner=PartnerFactory()).pk)
     waiting(endpoint, count)
     close()
-    # What is held is looked at once, to note since when.
+    # The endpoint is polled once to record when the hold began.
     assert not claim(endpoint).deliveries
     for _ in range(3):
         clock.advance(seconds=61)
@@ -265,7 +265,7 @@ def test_another_closed_gate_lets_no_probe_through(
     assert triggers(endpoint)[0] == "probe"
 
 
-def test_a_probe_that_is_asked_for_silence_keeps_it(receiver: Receiver, clock: Clock):
+def test_probe_respects_retry_after(receiver: Receiver, clock: Clock):
     endpoint = opened()
     waiting(endpoint)
     receiver.script(endpoint, reply(503, retry_after="300"))
@@ -277,7 +277,7 @@ def test_a_probe_that_is_asked_for_silence_keeps_it(receiver: Receiver, clock: C
 
 
 @EVERY
-def test_the_probe_of_a_lane_is_its_head(policy: str, receiver: Receiver):
+def test_probe_of_ordering_group_is_its_head(policy: str, receiver: Receiver):
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 5)
     receiver.script(endpoint, FAILED)
@@ -289,7 +289,7 @@ def test_the_probe_of_a_lane_is_its_head(policy: str, receiver: Receiver):
 
 
 @EVERY
-def test_probes_of_several_lanes_are_their_heads(policy: str, receiver: Receiver):
+def test_probes_of_several_ordering_groups_are_their_heads(policy: str, receiver: Receiver):
     endpoint = opened(policy, ordering="subject")
     rows = [row for owner in "abcde" for row in waiting(endpoint, 3, owner=("order", owner))]
     heads = rows[::3]
@@ -311,8 +311,8 @@ def test_probes_of_several_lanes_are_their_heads(policy: str, receiver: Receiver
 
 
 @EVERY
-def test_a_lane_that_waits_for_its_head_is_not_overtaken(policy: str, receiver: Receiver):
-    """Its head is not due: a ping asks, and nothing behind it leaves."""
+def test_probe_does_not_overtake_head_awaiting_retry(policy: str, receiver: Receiver):
+    """The first delivery is not due, so the probe is a ping and later deliveries are not sent."""
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     head, *_ = waiting(endpoint, 3)
     Delivery.objects.filter(pk=head.pk).update(due_at=timezone.now() + timedelta(hours=1))
@@ -323,7 +323,7 @@ def test_a_lane_that_waits_for_its_head_is_not_overtaken(policy: str, receiver: 
 
 
 @EVERY
-def test_after_it_closed_a_lane_goes_on_in_order(policy: str, receiver: Receiver, clock: Clock):
+def test_ordering_group_resumes_in_order_after_breaker_closes(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 6)
     for _ in range(3):
@@ -336,8 +336,8 @@ def test_after_it_closed_a_lane_goes_on_in_order(policy: str, receiver: Receiver
 @pytest.mark.once
 @pytest.mark.parametrize("answer", [OK, FAILED])
 @EVERY
-def test_a_probe_at_an_endpoint_that_is_disabled_meanwhile(policy: str, answer: Any, receiver: Receiver):
-    """And enabled again: its outcome says nothing about the life after."""
+def test_probe_result_is_ignored_after_endpoint_is_disabled(policy: str, answer: Any, receiver: Receiver):
+    """The endpoint is enabled again, and the result does not affect the new generation."""
     for count in (0, 2):
         endpoint = opened(policy)
         receiver.always(endpoint, answer)
@@ -352,7 +352,7 @@ def test_a_probe_at_an_endpoint_that_is_disabled_meanwhile(policy: str, answer: 
 
 
 def test_deleted_and_disabled_endpoints_are_not_probed(receiver: Receiver, clock: Clock):
-    """Nobody looks at them again and again, either."""
+    """They are not polled repeatedly either."""
     for end in (delete_endpoint, disable):
         endpoint = opened()
         end(SYSTEM, endpoint)
@@ -364,7 +364,7 @@ def test_deleted_and_disabled_endpoints_are_not_probed(receiver: Receiver, clock
 
 
 @EVERY
-def test_the_alarm_rings_when_a_probe_is_due_and_no_earlier(policy: str, clock: Clock):
+def test_endpoint_is_not_polled_before_probe_is_due(policy: str, clock: Clock):
     endpoint = opened(policy, due=False)
     waiting(endpoint, 2)
     claim(endpoint)
@@ -375,7 +375,7 @@ def test_the_alarm_rings_when_a_probe_is_due_and_no_earlier(policy: str, clock: 
 
 
 def test_a_policy_without_a_breaker_is_not_probed_and_holds_nothing(receiver: Receiver, clock: Clock):
-    """The operator's policy may change under an open breaker."""
+    """An operator can change the policy while the breaker is open."""
     endpoint = opened()
     type(endpoint).objects.update(policy="standard")
     assert not claim(endpoint).deliveries
@@ -386,7 +386,7 @@ def test_a_policy_without_a_breaker_is_not_probed_and_holds_nothing(receiver: Re
     assert breaker_of(endpoint) == "closed"
 
 
-def test_a_killer_of_workers_is_no_probe_for_ever(receiver: Receiver, clock: Clock):
+def test_delivery_that_crashes_workers_is_not_used_as_probe_forever(receiver: Receiver, clock: Clock):
     endpoint = opened()
     (delivery,) = waiting(endpoint)
     Delivery.objects.update(lapses=2)
@@ -405,10 +405,10 @@ def test_a_killer_of_workers_is_no_probe_for_ever(receiver: Receiver, clock: Clo
 @pytest.mark.once
 @pytest.mark.parametrize("what", ["event", "secret"])
 @EVERY
-def test_a_probe_that_says_nothing_of_the_receiver_is_not_repeated_at_once(
+def test_inconclusive_probe_is_not_retried_immediately(
     policy: str, what: str, receiver: Receiver, clock: Clock
 ):
-    """A fault of ours moves nothing: the next round waits its time, and what is gone ends."""
+    """An internal error does not change the breaker or the probe delay. A delivery without a payload ends."""
     endpoint = opened(policy)
     waiting(endpoint, 5)
     if what == "event":
@@ -428,8 +428,8 @@ def test_a_probe_that_says_nothing_of_the_receiver_is_not_repeated_at_once(
     check_books()
 
 
-def test_a_failing_listener_stops_nothing(receiver: Receiver, clock: Clock):
-    """B028: telling somebody may fail; the change has happened."""
+def test_signal_receiver_error_does_not_affect_breaker(receiver: Receiver, clock: Clock):
+    """The state change persists even if the notification fails."""
 
     def fail(**_: Any) -> None:
         raise RuntimeError("the host's own fault")

@@ -1,4 +1,4 @@
-"""Pings ask in the place of a delivery: when nothing is due, what a lost one leaves, whom it reports to."""
+"""An open circuit breaker uses pings as probes when no delivery is due."""
 
 import json
 from typing import Any
@@ -23,7 +23,7 @@ EVERY = pytest.mark.parametrize("policy", list(PROBES))
 
 
 @EVERY
-def test_a_ping_whose_worker_dies_lapses(policy: str, receiver: Receiver, clock: Clock):
+def test_ping_lease_expires_when_worker_dies(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy)
     assert [each.is_ping for each in claim(endpoint).deliveries] == [True]
     assert not claim(endpoint).deliveries
@@ -34,7 +34,7 @@ def test_a_ping_whose_worker_dies_lapses(policy: str, receiver: Receiver, clock:
 
 
 @EVERY
-def test_a_lapsed_ping_reports_to_nobody(policy: str, receiver: Receiver, clock: Clock):
+def test_result_of_expired_ping_is_ignored(policy: str, receiver: Receiver, clock: Clock):
     for answer in (OK, FAILED):
         endpoint = opened(policy)
         receiver.always(endpoint, answer)
@@ -48,7 +48,7 @@ def test_a_lapsed_ping_reports_to_nobody(policy: str, receiver: Receiver, clock:
 
 
 @EVERY
-def test_with_nothing_due_a_signed_ping_asks(policy: str, receiver: Receiver):
+def test_signed_ping_is_sent_when_no_delivery_is_due(policy: str, receiver: Receiver):
     endpoint = opened(policy)
     inline.deliver([endpoint.pk])
     (request,) = receiver.to(endpoint)
@@ -66,7 +66,7 @@ def test_with_nothing_due_a_signed_ping_asks(policy: str, receiver: Receiver):
 @pytest.mark.once
 @pytest.mark.parametrize("answer", [OK, FAILED])
 @EVERY
-def test_a_ping_at_an_endpoint_that_is_deleted_meanwhile(policy: str, answer: Any, receiver: Receiver):
+def test_endpoint_deleted_during_ping(policy: str, answer: Any, receiver: Receiver):
     endpoint = opened(policy)
     receiver.always(endpoint, answer)
     before_sending, after_sending = claim(endpoint), None
@@ -86,7 +86,7 @@ def test_a_ping_at_an_endpoint_that_is_deleted_meanwhile(policy: str, answer: An
 
 
 @EVERY
-def test_the_alarm_rings_when_a_ping_is_due(policy: str, clock: Clock):
+def test_endpoint_is_polled_when_ping_is_due(policy: str, clock: Clock):
     endpoint = opened(policy, due=False)
     claim(endpoint)
     clock.advance(seconds=OPEN_SECONDS[policy] - 1)
@@ -100,16 +100,16 @@ def test_the_alarm_rings_when_a_ping_is_due(policy: str, clock: Clock):
 
 
 @pytest.mark.parametrize("room", [{"senders": 0}, {"senders": 100, "cautious": 0}])
-def test_a_ping_without_a_sender_waits_a_moment(room: dict[str, int], clock: Clock):
-    """To look again at once would be in vain, as fast as the broker can."""
+def test_ping_is_delayed_when_no_request_slot_is_free(room: dict[str, int], clock: Clock):
+    """Polling again immediately would cause a busy loop."""
     endpoint = opened()
     held = claim(endpoint, **room)
     assert (held.groups, held.more) == ((), False)
     assert next_look(endpoint, held) == pytest.approx(0.1)
 
 
-def test_several_successes_are_asked_for_by_pings(receiver: Receiver, clock: Clock):
-    """With nothing due the tick finds the next round of a breaker that time has half-opened."""
+def test_pings_repeat_until_success_threshold_is_reached(receiver: Receiver, clock: Clock):
+    """With no delivery due, the periodic sweep finds the next probe round of a half-open breaker."""
     rule = {"failures": 5, "open_seconds": 10, "probe_seconds": 10, "successes_to_close": 3}
     endpoint = opened("standard", policy_overrides={"breaker": rule})
     for _ in range(4):

@@ -1,4 +1,4 @@
-"""A receiver that comes back, in all its moods: what was held arrives, and nobody floods it."""
+"""When a receiver recovers, its held deliveries arrive without overloading it."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -30,13 +30,13 @@ ALLOWED = 20
 
 
 def look_and_send(times: int = 1) -> None:
-    """Look where alarms ring."""
+    """Poll the due endpoints and send their deliveries."""
     for _ in range(times):
         inline.deliver()
 
 
 def hold(endpoint: Endpoint, count: int) -> None:
-    """Let so many deliveries of events of their own wait at an endpoint."""
+    """Create pending deliveries for an endpoint, each with its own event."""
     (first,) = waiting(endpoint)
     copies(OutboxEntry.objects.get(), count - 1, id="-n", event_id="event_id || '-' || n")
     copies(first.event, count - 1, id="-n", outbox_id="-n", public_id="public_id || '-' || n")
@@ -44,7 +44,7 @@ def hold(endpoint: Endpoint, count: int) -> None:
 
 
 class Limited:
-    """Takes so many requests a second of the clock's, and answers 429 to the others."""
+    """A receiver that accepts a fixed number of requests per simulated second and returns 429 for the rest."""
 
     def __init__(self, clock: Clock, **headers: str) -> None:
         self.clock, self.no = clock, reply(429, **headers)
@@ -68,10 +68,10 @@ class Limited:
     ],
 )
 @EVERY
-def test_our_own_backlog_does_not_open_it_again(
+def test_backlog_does_not_reopen_breaker(
     policy: str, headers: dict[str, str], receiver: Receiver, clock: Clock
 ):
-    """B117: thousands are held, the receiver is back and takes twenty a second."""
+    """Thousands of deliveries are held, and the recovered receiver accepts twenty per second."""
     endpoint = opened(policy)
     hold(endpoint, 3_000)
     limited = Limited(clock, **headers)
@@ -90,8 +90,8 @@ def test_our_own_backlog_does_not_open_it_again(
     assert untouched(endpoint) > 2_000
 
 
-def test_a_window_of_few_is_found_without_opening_it(receiver: Receiver, clock: Clock):
-    """B117: it takes five at a time, and answers 429 to what is beyond."""
+def test_concurrency_limit_adapts_without_opening_breaker(receiver: Receiver, clock: Clock):
+    """The receiver accepts five concurrent requests and returns 429 for the rest."""
     endpoint = opened("strict")
     waiting(endpoint, 300)
     at_once = {"open": 0}
@@ -110,8 +110,8 @@ def test_a_window_of_few_is_found_without_opening_it(receiver: Receiver, clock: 
     assert state_of(endpoint).window <= 8
 
 
-def test_always_too_many_opens_it_after_all(receiver: Receiver, clock: Clock):
-    """A receiver that never takes anything is no better for saying so politely."""
+def test_constant_429_responses_open_breaker(receiver: Receiver, clock: Clock):
+    """A receiver that never accepts a request is failing, even if its status is 429."""
     endpoint = EndpointFactory(policy="strict", state__window=8)
     waiting(endpoint, 200)
     receiver.always(endpoint, reply(429))
@@ -122,8 +122,8 @@ def test_always_too_many_opens_it_after_all(receiver: Receiver, clock: Clock):
     assert untouched(endpoint) > 100
 
 
-def test_a_short_rest_ends_with_an_alarm(receiver: Receiver):
-    """Who asked for one second is not left alone for longer."""
+def test_endpoint_is_polled_when_short_retry_after_ends(receiver: Receiver):
+    """A request to wait one second does not cause a longer delay."""
     endpoint = EndpointFactory()
     waiting(endpoint, 2)
     receiver.always(endpoint, reply(429))
@@ -133,7 +133,7 @@ def test_a_short_rest_ends_with_an_alarm(receiver: Receiver):
     assert next_look(endpoint) == pytest.approx(1, abs=0.5)
 
 
-def test_a_window_restarts_small(receiver: Receiver, clock: Clock):
+def test_concurrency_limit_restarts_low(receiver: Receiver, clock: Clock):
     endpoint = opened("strict", state__window=100)
     waiting(endpoint, 100)
     send(claim(endpoint))()
@@ -142,8 +142,8 @@ def test_a_window_restarts_small(receiver: Receiver, clock: Clock):
 
 
 @EVERY
-def test_what_is_held_and_late_ends_in_time(policy: str, receiver: Receiver, clock: Clock):
-    """While it stays open its backlog grows old: past their window deliveries end, many with each look."""
+def test_held_deliveries_expire_on_time(policy: str, receiver: Receiver, clock: Clock):
+    """While the breaker is open, each poll ends a batch of the deliveries whose retry window has passed."""
     endpoint = opened(policy)
     receiver.always(endpoint, FAILED)
     waiting(endpoint, 150)
@@ -161,8 +161,8 @@ def test_what_is_held_and_late_ends_in_time(policy: str, receiver: Receiver, clo
 
 
 @EVERY
-def test_flipping_between_good_and_bad_opens_nothing(policy: str, receiver: Receiver, clock: Clock):
-    """Every other answer is a 500: nothing is held, nobody is disabled, nobody is told."""
+def test_alternating_success_and_failure_does_not_open_breaker(policy: str, receiver: Receiver, clock: Clock):
+    """Every second response is a 500. The endpoint is not held or disabled, and no notification is sent."""
     own = {"waits": [1] * 20, "jitter": 0}
     endpoint = EndpointFactory(policy=policy, policy_overrides=own, state__window=50)
     turn = iter(range(10_000))
@@ -177,7 +177,7 @@ def test_flipping_between_good_and_bad_opens_nothing(policy: str, receiver: Rece
 
 
 @EVERY
-def test_nine_bad_ones_and_a_good_one_for_ever(policy: str, receiver: Receiver):
+def test_one_success_in_ten_keeps_breaker_closed(policy: str, receiver: Receiver):
     endpoint = EndpointFactory(policy=policy, state__window=100)
     most = 9 if policy == "strict" else 29
     receiver.script(endpoint, *([FAILED] * most + [OK]) * 3)
@@ -187,8 +187,8 @@ def test_nine_bad_ones_and_a_good_one_for_ever(policy: str, receiver: Receiver):
 
 
 @EVERY
-def test_answers_after_its_time_are_failures(policy: str, receiver: Receiver, clock: Clock):
-    """The receiver took each and said so too late: it is asked less and less, then held."""
+def test_responses_after_timeout_are_failures(policy: str, receiver: Receiver, clock: Clock):
+    """The receiver accepts each request too late. Its concurrency drops, and then its deliveries are held."""
     endpoint = EndpointFactory(policy=policy, state__window=64)
     receiver.always(endpoint, TIMEOUT)
     waiting(endpoint, 120)
@@ -202,8 +202,8 @@ def test_answers_after_its_time_are_failures(policy: str, receiver: Receiver, cl
     assert untouched(endpoint) >= 50
 
 
-def test_a_410_once_and_then_well_again(receiver: Receiver, clock: Clock):
-    """Where a 410 disables nobody it is one failure; its message is lost to the receiver, the next is not."""
+def test_single_410_is_one_failure_if_policy_does_not_disable(receiver: Receiver, clock: Clock):
+    """The event that got the 410 is not retried, and the next event is delivered."""
     endpoint = EndpointFactory(policy="exponential")
     receiver.script(endpoint, reply(410))
     gone, good = waiting(endpoint, 2)
@@ -214,8 +214,8 @@ def test_a_410_once_and_then_well_again(receiver: Receiver, clock: Clock):
 
 
 @pytest.mark.parametrize("policy", ["standard", "strict"])
-def test_a_410_once_disables_whatever_comes_after(policy: str, receiver: Receiver):
-    """The others were under way; that they were good does not undo it."""
+def test_single_410_disables_despite_later_successes(policy: str, receiver: Receiver):
+    """Successful requests that were already in flight do not enable the endpoint again."""
     endpoint = EndpointFactory(policy=policy)
     receiver.script(endpoint, OK, reply(410), OK, OK)
     waiting(endpoint, 4)
@@ -225,7 +225,7 @@ def test_a_410_once_disables_whatever_comes_after(policy: str, receiver: Receive
     assert Delivery.objects.filter(state="delivered").count() == 3
 
 
-def test_a_410_behind_the_opening_still_disables(receiver: Receiver):
+def test_410_after_breaker_opens_still_disables(receiver: Receiver):
     endpoint = EndpointFactory(policy="strict", state__window=100)
     receiver.script(endpoint, *[FAILED] * 12, reply(410))
     waiting(endpoint, 13)
@@ -234,10 +234,8 @@ def test_a_410_behind_the_opening_still_disables(receiver: Receiver):
 
 
 @EVERY
-def test_one_that_is_always_refused_does_not_hold_the_others_for_ever(
-    policy: str, receiver: Receiver, clock: Clock
-):
-    """The receiver is well but for one message, which happens to be the oldest that is held."""
+def test_always_rejected_delivery_does_not_keep_breaker_open(policy: str, receiver: Receiver, clock: Clock):
+    """The receiver is healthy, but rejects the oldest held delivery."""
     endpoint = opened(policy)
     poison, *_ = waiting(endpoint, 30)
     bad = poison.event.public_id
@@ -253,10 +251,13 @@ def test_one_that_is_always_refused_does_not_hold_the_others_for_ever(
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 @EVERY
-def test_a_head_that_is_always_refused_does_not_block_its_lane_for_ever(
+def test_always_rejected_head_does_not_block_ordering_group_forever(
     policy: str, ordering: str, receiver: Receiver, clock: Clock
 ):
-    """While it stands back a ping, or another lane, asks; then its schedule ends it and the lane goes on."""
+    """While the head is deferred, a ping or another group is the probe.
+
+    The head then exhausts its retries.
+    """
     several = 1 if ordering == "fifo" else 100
     endpoint = opened(policy, ordering=ordering, max_in_flight=several)
     rows = [row for owner in "ab" for row in waiting(endpoint, 4, owner=("order", owner))]
@@ -277,8 +278,8 @@ def test_a_head_that_is_always_refused_does_not_block_its_lane_for_ever(
 
 @pytest.mark.parametrize("count", [1, 30])
 @EVERY
-def test_it_recovers_from_every_length_of_silence(policy: str, count: int, receiver: Receiver, clock: Clock):
-    """However long nobody looked: the next look probes, and everything in its window arrives once."""
+def test_breaker_recovers_after_any_idle_period(policy: str, count: int, receiver: Receiver, clock: Clock):
+    """The next poll sends a probe, and every delivery still within its retry window arrives once."""
     endpoint = opened(policy)
     waiting(endpoint, count)
     clock.advance(hours=50)
@@ -293,8 +294,9 @@ def test_it_recovers_from_every_length_of_silence(policy: str, count: int, recei
     assert len(receiver.requests) == count + 1 + pings
 
 
-def test_other_endpoints_notice_nothing(receiver: Receiver, clock: Clock, until: Callable[..., Any]):
-    """A breaker is one endpoint's alone."""
+def test_open_breaker_does_not_affect_other_endpoints(
+    receiver: Receiver, clock: Clock, until: Callable[..., Any]
+):
     sick, well = opened("strict", due=False), EndpointFactory(policy="strict")
     for endpoint in (sick, well):
         waiting(endpoint, 10)
@@ -304,8 +306,8 @@ def test_other_endpoints_notice_nothing(receiver: Receiver, clock: Clock, until:
 
 
 @pytest.mark.parametrize("policy", ["quick", "strict", "exponential"])
-def test_a_head_that_always_fails_ends_by_its_schedule(policy: str, receiver: Receiver, clock: Clock):
-    """A 500 for one event alone, which is due again before the breaker lets anything through."""
+def test_always_failing_head_exhausts_its_retry_schedule(policy: str, receiver: Receiver, clock: Clock):
+    """Only one event gets a 500, and its retry is due before the next probe."""
     own = {"waits": [1, 1, 1, 1], "jitter": 0, "breaker": {"failures": 3, "open_seconds": 30}}
     endpoint = EndpointFactory(policy=policy, policy_overrides=own, ordering="fifo", max_in_flight=1)
     rows = waiting(endpoint, 6)
@@ -327,7 +329,7 @@ def test_a_head_that_always_fails_ends_by_its_schedule(policy: str, receiver: Re
 
 
 @EVERY
-def test_who_resumes_it_lets_go_what_stands_back_too(policy: str, receiver: Receiver, clock: Clock):
+def test_resume_also_sends_deferred_probe_delivery(policy: str, receiver: Receiver, clock: Clock):
     endpoint = opened(policy)
     (row,) = waiting(endpoint)
     receiver.always(endpoint, FAILED)

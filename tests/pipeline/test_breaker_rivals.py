@@ -1,4 +1,4 @@
-"""Several workers around one breaker: it opens once, few probes are under way, and one disabling is told."""
+"""With concurrent workers, a breaker opens once, probes stay limited, and an endpoint is disabled once."""
 
 import threading
 import time
@@ -45,7 +45,7 @@ EVERY = pytest.mark.parametrize("policy", list(PROBES))
 
 
 class Hanging:
-    """A receiver that keeps everybody waiting until it is let go, and counts who waits."""
+    """A receiver that blocks requests until it is released, and counts them."""
 
     def __init__(self, answer: AttemptResult) -> None:
         self.answer, self.go_on = answer, threading.Event()
@@ -63,7 +63,7 @@ class Hanging:
 
 
 def worker(endpoint: Endpoint, stop: threading.Event) -> Callable[[], int]:
-    """Lease and send again and again, each request in a thread of its own, as the engine does."""
+    """Return a loop that leases and sends, with one thread per request as in the worker."""
 
     def run() -> int:
         sent, threads = 0, []
@@ -89,8 +89,8 @@ def _send(held: Lease) -> None:
 
 
 @EVERY
-def test_eight_workers_have_few_probes_under_way(policy: str, receiver: Receiver, until: Callable[..., None]):
-    """B032: fifty are held, the receiver hangs; the others wait unattempted."""
+def test_eight_workers_respect_probe_limit(policy: str, receiver: Receiver, until: Callable[..., None]):
+    """Fifty deliveries are held and the receiver hangs. Only the probes are attempted."""
     endpoint = opened(policy)
     waiting(endpoint, 50)
     hanging, stop = Hanging(TIMEOUT), threading.Event()
@@ -113,8 +113,8 @@ def test_eight_workers_have_few_probes_under_way(policy: str, receiver: Receiver
 
 
 @EVERY
-def test_two_workers_at_the_threshold_open_it_once(policy: str, receiver: Receiver):
-    """Both have failures enough; the second one's belong to the life before."""
+def test_two_workers_at_threshold_open_breaker_once(policy: str, receiver: Receiver):
+    """Both workers have enough failures. The second worker's results belong to the previous generation."""
     endpoint = EndpointFactory(policy=policy, state__window=100)
     waiting(endpoint, 60)
     receiver.always(endpoint, FAILED)
@@ -136,7 +136,7 @@ def test_two_workers_at_the_threshold_open_it_once(policy: str, receiver: Receiv
     check_books()
 
 
-def test_one_success_among_rival_probes_closes_it_once(receiver: Receiver):
+def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Receiver):
     endpoint = opened("strict")
     waiting(endpoint, 3)
     held = claim(endpoint)
@@ -153,7 +153,7 @@ def _part(held: Lease, place: int) -> Lease:
 
 
 def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):
-    """B028: at the twentieth, whoever records it; also when telling somebody fails."""
+    """The twentieth failure disables the endpoint in either worker, even if the notification fails."""
     rule = {"auto_disable": {"failures": 20, "span": 0}}
     endpoint = EndpointFactory(policy_overrides=rule, state__window=100)
     waiting(endpoint, 21)
@@ -191,8 +191,8 @@ def test_a_hundred_failures_of_one_second_are_a_hundred(receiver: Receiver):
 
 
 @EVERY
-def test_a_lease_that_meets_the_opening_waits_for_it(policy: str, receiver: Receiver):
-    """A lease and the record that opens the breaker at once: whoever is second sees what the first wrote."""
+def test_lease_waits_for_transaction_that_opens_breaker(policy: str, receiver: Receiver):
+    """Whichever transaction runs second sees the changes of the first."""
     for _ in range(5):
         endpoint = EndpointFactory(policy=policy, state__window=30)
         waiting(endpoint, 30)
@@ -208,8 +208,8 @@ def test_a_lease_that_meets_the_opening_waits_for_it(policy: str, receiver: Rece
         assert state_of(endpoint).generation == 2
 
 
-def test_a_crowd_around_a_flapping_receiver_loses_nothing(receiver: Receiver, clock: Clock):
-    """Eight workers, a receiver that dies and comes back: each event arrives, nothing is sent twice."""
+def test_concurrent_workers_lose_nothing_with_flapping_receiver(receiver: Receiver, clock: Clock):
+    """Eight workers send to a receiver that fails and recovers. Each event is delivered exactly once."""
     waits = {
         "waits": [1] * 28,
         "jitter": 0,

@@ -1,4 +1,4 @@
-"""Brokers take many events with one request, which counts as one."""
+"""A batch of events sent to a broker counts as one request."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -30,13 +30,13 @@ def _kind(configure: Callable[..., None]) -> Iterator[None]:
 
 
 def queue(**values: object) -> Endpoint:
-    """Make a webhook at a broker that has taken something before."""
+    """Create a broker endpoint that has already had a successful delivery."""
     known = {"state__latency_ms": 400, **values}
     return EndpointFactory(url="memory://localhost/queue", kind="memory", **known)
 
 
 @pytest.mark.parametrize("values", [{}, {"tenant_id": None}])
-def test_one_request_takes_a_whole_lease(values: dict[str, object]):
+def test_whole_lease_is_sent_in_one_request(values: dict[str, object]):
     endpoint = queue(max_in_flight=2, **values)
     waiting(endpoint, MAX_LEASE_SIZE + 50)
     assert [len(unit) for unit in claim(endpoint).groups] == [MAX_LEASE_SIZE]
@@ -45,7 +45,7 @@ def test_one_request_takes_a_whole_lease(values: dict[str, object]):
     assert not claim(endpoint).groups, "two are as many as it may have"
 
 
-def test_a_new_broker_gets_few_events_first(receiver: Receiver):
+def test_new_broker_endpoint_starts_with_small_batch(receiver: Receiver):
     endpoint = queue(state__latency_ms=None)
     waiting(endpoint, 50)
     attempt(endpoint)
@@ -62,7 +62,7 @@ def test_endpoints_share_evenly():
     assert claimed(claim(broker, https)) == {https.pk: 30, broker.pk: MAX_LEASE_SIZE // 2}
 
 
-def test_priorities_have_their_shares():
+def test_batch_respects_priority_shares():
     endpoint = queue()
     rows = waiting(endpoint, 2 * MAX_LEASE_SIZE)
     for priority, some in enumerate((rows[:150], rows[150:300], rows[300:])):
@@ -72,10 +72,10 @@ def test_priorities_have_their_shares():
     assert counts == [0.7 * MAX_LEASE_SIZE, 0.2 * MAX_LEASE_SIZE, 0.1 * MAX_LEASE_SIZE]
 
 
-def test_lanes_go_beside_each_other_and_what_has_no_order(
+def test_ordering_groups_and_unordered_deliveries_are_sent_concurrently(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
-    """A failure holds up its own lane alone."""
+    """A failure blocks only its own ordering group."""
     endpoint = queue(ordering="subject", max_in_flight=1)
     free = waiting(endpoint, 20)
     lanes = [waiting(endpoint, 3, owner=("order", str(number))) for number in range(30)]
@@ -99,13 +99,13 @@ def test_lanes_go_beside_each_other_and_what_has_no_order(
     assert not EndpointState.objects.get(pk=endpoint.pk).claims
 
 
-def test_retries_keep_their_share_of_a_batch_that_is_cut_short():
+def test_retries_keep_their_share_of_truncated_batch():
     endpoint = queue(rate_limit={"per_second": 20, "burst": 20})
     Delivery.objects.filter(pk__in=[row.pk for row in waiting(endpoint, 60)[:30]]).update(priority=1)
     assert {each.priority for each in claim(endpoint).deliveries} == {0, 1}
 
 
-def test_a_batch_whose_workers_died_twice_goes_in_parts_beside_others():
+def test_batch_is_split_after_two_worker_crashes():
     broker, https = queue(), EndpointFactory()
     waiting(broker, 60)
     Delivery.objects.update(lapses=2)
@@ -113,7 +113,7 @@ def test_a_batch_whose_workers_died_twice_goes_in_parts_beside_others():
     assert claimed(claim(broker, https)) == {broker.pk: 25, https.pk: 1}
 
 
-def test_a_kind_that_takes_few_with_one_call_gets_many_with_one_claim(monkeypatch: pytest.MonkeyPatch):
+def test_destination_with_small_batches_still_claims_many_deliveries(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Memory, "most_events", 10)
     batches_of.cache_clear()
     endpoint = queue()
@@ -123,7 +123,7 @@ def test_a_kind_that_takes_few_with_one_call_gets_many_with_one_claim(monkeypatc
 
 
 @pytest.mark.parametrize("trouble", ["no file left", "no thread before the claim lapses"])
-def test_what_a_broker_has_stored_counts_when_the_rest_cannot_leave(
+def test_stored_events_are_recorded_when_rest_of_batch_cannot_be_sent(
     monkeypatch: pytest.MonkeyPatch, trouble: str
 ):
     def clock() -> float:

@@ -1,4 +1,4 @@
-"""All at once on real threads: fan-outs, deliverers, cancelling, pruning. Nothing is lost or doubled."""
+"""Concurrent fan-out, delivery, cancellation and pruning lose and duplicate nothing."""
 
 import random
 import threading
@@ -54,7 +54,7 @@ FROM webhooks_app_event WHERE public_id LIKE 'evt_old%%'
 
 
 class Mixed:
-    """A receiver in a mood: three quarters of its answers are good."""
+    """An unreliable receiver that accepts three quarters of its requests."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -73,7 +73,7 @@ class Mixed:
 
 
 class Crowd:
-    """The threads, which go on until the events are emitted and worked off."""
+    """Threads that run until all events are emitted and processed."""
 
     def __init__(self, endpoints: list[Endpoint]) -> None:
         self.endpoints = endpoints
@@ -119,8 +119,10 @@ class Crowd:
             time.sleep(0.01)
 
 
-def test_everybody_at_once(receiver: Receiver, clock: Clock, caplog: pytest.LogCaptureFixture):
-    """B133, B038: two fan-outs, four deliverers, cancelling, pruning and the tick."""
+def test_all_pipeline_steps_run_concurrently_without_deadlock_or_lost_update(
+    receiver: Receiver, clock: Clock, caplog: pytest.LogCaptureFixture
+):
+    """Run two fan-out threads, four delivery threads, cancellation, pruning and the periodic sweep."""
     waits = {"waits": [1] * 20, "jitter": 0}
     endpoints = EndpointFactory.create_batch(
         ENDPOINTS, tenant_id="acme", max_in_flight=7, policy_overrides=waits, state__window=7
@@ -155,14 +157,13 @@ def test_everybody_at_once(receiver: Receiver, clock: Clock, caplog: pytest.LogC
 
 
 def check_requests(receiver: Receiver) -> None:
-    """Every request is on record once: none is lost, none is made up."""
+    """Assert that the recorded attempts match the requests exactly."""
     made = Counter((request.url, headers_of(request)["webhook-id"]) for request in receiver.requests)
     kept = Counter(Attempt.objects.values_list("url", "event_id"))
     assert made == kept
 
 
 def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
-    """B038"""
     endpoint = EndpointFactory(state__window=100)
     receiver.always(endpoint, reply(500))
     emit_for(endpoint, 80)
@@ -174,7 +175,6 @@ def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
 
 
 def test_many_workers_at_the_threshold_disable_once(receiver: Receiver):
-    """B028"""
     endpoint = EndpointFactory(
         state__window=100,
         state__consecutive_failures=85,

@@ -1,7 +1,7 @@
-"""The process may die between any two statements of the path: alarms ring for the rest, nothing is lost.
+"""A crash between any two statements of the pipeline loses no event.
 
-A crash is raised in place of each statement in turn, and at each step between them. Then time passes, and
-only that is done which an alarm rings for.
+The tests raise an exception in place of each statement, and between steps. They then advance the clock and
+process only the endpoints that are due for polling.
 """
 
 from collections import Counter
@@ -28,11 +28,11 @@ in_both = pytest.mark.django_db(databases=["default", "second"])
 
 
 class Crash(BaseException):
-    """The process ends here."""
+    """Simulates the death of the process."""
 
 
 class Statements:
-    """Counts the statements of the path, and crashes instead of one of them."""
+    """Counts the pipeline's SQL statements and crashes in place of one."""
 
     def __init__(self, at: int) -> None:
         self.at = at
@@ -56,7 +56,7 @@ def watched(statements: Statements) -> Iterator[None]:
 
 
 class Scene:
-    """Two endpoints of a tenant and three events; one answer is a failure, one endpoint goes for ever."""
+    """Create two endpoints and three events. One request fails, and one endpoint is permanently gone."""
 
     def __init__(self, receiver: Receiver, outbox: str) -> None:
         self.receiver = receiver
@@ -71,7 +71,7 @@ class Scene:
         inline.deliver(keys_of([*self.endpoints, self.gone]))
 
     def recover(self, clock: Clock) -> None:
-        """Do what alarms ring for, round after round; a round is longer than a lease."""
+        """Process the due endpoints in rounds that are each longer than a lease."""
         open_rows = Delivery.objects.filter(endpoint__in=[*self.endpoints, self.gone], state="pending")
         for _ in range(8):
             clock.advance(seconds=41)
@@ -100,7 +100,7 @@ class Scene:
         told = Event.objects.filter(type="webhook.disabled", about_endpoint_id=self.gone.pk)
         assert told.count() == 1
         assert told.get().fanned_out_at is not None
-        # Every request beyond the attempts on record was under way when the process died.
+        # Any request without a recorded attempt was in flight when the process died.
         extra = len(self.receiver.requests) - requests
         recorded = sum(delivery.attempts for delivery in deliveries)
         assert recorded <= extra <= recorded + 12
@@ -115,7 +115,7 @@ def test_a_crash_at_any_statement_loses_nothing(
     outbox: str, receiver: Receiver, clock: Clock, configure: Callable[..., None]
 ):
     configure(OUTBOX_DATABASES=["default", "second"])
-    Scene(receiver, outbox).run()  # the first run ever makes the lock rows
+    Scene(receiver, outbox).run()  # The first run creates the lock rows.
     crashes: Counter[str] = Counter()
     for at in count(1):
         scene, before = Scene(receiver, outbox), len(receiver.requests)
@@ -132,7 +132,7 @@ def test_a_crash_at_any_statement_loses_nothing(
             error.add_note(f"crashed at statement {at}: {statements.crashed_at}")
             raise
         if not statements.crashed_at:
-            break  # the run has fewer statements than that
+            break  # The run has no more statements to crash at.
     assert crashes.total() > 20
     assert {"SELECT", "INSERT", "UPDATE"} <= crashes.keys()
     assert not OutboxEntry.objects.using(outbox).filter(dispatched_at__isnull=True).exists()
@@ -155,7 +155,6 @@ POINTS: list[tuple[Any, str]] = [
 def test_a_crash_between_two_steps_loses_nothing(
     module: Any, name: str, receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
-    """B006, B010"""
     for call in (1, 2, 4):
         scene, before = Scene(receiver, "default"), len(receiver.requests)
         left, real = [call], getattr(module, name)
@@ -177,8 +176,7 @@ def test_a_crash_between_two_steps_loses_nothing(
 
 
 @in_both
-def test_a_crash_after_the_receiver_took_it_sends_the_same_id_again(receiver: Receiver, clock: Clock):
-    """B006"""
+def test_crash_between_request_and_recording_resends_same_id(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     (ref,) = emit_for(endpoint)
 

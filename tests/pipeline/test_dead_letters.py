@@ -1,4 +1,4 @@
-"""What is given up at one webhook goes to another."""
+"""Permanently failed deliveries are forwarded to a dead-letter endpoint."""
 
 import json
 from typing import Any
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.django_db
 
 
 def pair(**values: Any) -> tuple[Endpoint, Endpoint]:
-    """Return a webhook and the one for its dead letters."""
+    """Return an endpoint and its dead-letter endpoint."""
     letters = EndpointFactory(events=[], tenant_id="acme", **values)
     return EndpointFactory(dead_letter_to=letters.public_id, tenant_id="acme"), letters
 
@@ -26,7 +26,7 @@ def pair(**values: Any) -> tuple[Endpoint, Endpoint]:
 FINAL = reply(500, webhook_delivery="abort-message")
 
 
-def test_an_event_that_is_given_up_goes_to_the_other_webhook(receiver: Receiver):
+def test_permanently_failed_event_goes_to_dead_letter_endpoint(receiver: Receiver):
     endpoint, letters = pair()
     receiver.always(endpoint, FINAL)
     waiting(endpoint, 3)
@@ -40,7 +40,7 @@ def test_an_event_that_is_given_up_goes_to_the_other_webhook(receiver: Receiver)
     assert Delivery.objects.filter(endpoint=letters, state="delivered").count() == 3
 
 
-def test_cloudevents_say_so_in_their_attributes(receiver: Receiver):
+def test_cloudevents_attributes_mark_dead_letter(receiver: Receiver):
     formats = [
         {
             "format": "cloudevents",
@@ -62,7 +62,7 @@ def test_cloudevents_say_so_in_their_attributes(receiver: Receiver):
     assert event["specversion"] == "1.0"
 
 
-def test_a_dead_letter_goes_no_further(receiver: Receiver):
+def test_dead_letter_is_not_forwarded_again(receiver: Receiver):
     endpoint, letters = pair()
     Endpoint.objects.filter(pk=letters.pk).update(dead_letter_to=endpoint.public_id)
     for each in (endpoint, letters):
@@ -73,7 +73,7 @@ def test_a_dead_letter_goes_no_further(receiver: Receiver):
     assert set(Delivery.objects.values_list("state", flat=True)) == {"failed_permanent"}
 
 
-def test_who_gets_the_event_anyway_gets_it_once(receiver: Receiver):
+def test_subscribed_dead_letter_endpoint_gets_event_once(receiver: Receiver):
     endpoint, letters = pair()
     Endpoint.objects.filter(pk=letters.pk).update(events=["*"])
     receiver.always(endpoint, FINAL)
@@ -82,7 +82,7 @@ def test_who_gets_the_event_anyway_gets_it_once(receiver: Receiver):
     assert len(receiver.to(letters)) == 1
 
 
-def test_what_waited_at_a_disabled_webhook_is_kept_too(receiver: Receiver):
+def test_pending_deliveries_of_disabled_endpoint_are_forwarded(receiver: Receiver):
     endpoint, letters = pair()
     waiting(endpoint, 5)
     update_endpoint(tenant(endpoint.tenant_id), endpoint, {"enabled": False})
@@ -90,7 +90,7 @@ def test_what_waited_at_a_disabled_webhook_is_kept_too(receiver: Receiver):
     assert len(receiver.to(letters)) == 5
 
 
-def test_only_a_webhook_of_the_same_owner(receiver: Receiver):
+def test_dead_letter_endpoint_must_have_same_owner(receiver: Receiver):
     endpoint, letters = pair()
     other = EndpointFactory(tenant_id="somebody-else")
     owner = tenant(endpoint.tenant_id)

@@ -1,4 +1,4 @@
-"""What is kept of replies: a receiver that fails at length fills no disk, and people still see why."""
+"""Stored attempt details explain a failure, but large error responses cannot fill the disk."""
 
 import os
 from typing import Any
@@ -26,7 +26,7 @@ LARGE = DEFAULT_BOUNDS.max_reply_bytes
 
 
 def attempts(endpoint: Endpoint, count: int) -> None:
-    """Let the endpoint's deliveries be attempted so many times."""
+    """Attempt the endpoint's deliveries repeatedly."""
     for _ in range(count):
         Delivery.objects.filter(state="pending").update(due_at=timezone.now())
         attempt(endpoint)
@@ -36,7 +36,7 @@ def sizes(delivery: Delivery) -> list[int]:
     return [len(bytes(row.reply_body)) for row in attempts_of(delivery)]
 
 
-def test_of_failures_the_first_and_the_last_keep_their_replies(receiver: Receiver, settings: Any):
+def test_first_and_last_failures_keep_their_responses(receiver: Receiver, settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "UNPROVEN_RATE_LIMIT": None}
     endpoint = EndpointFactory(policy_overrides={"waits": [5] * 6, "breaker": False})
     first, second = waiting(endpoint, 2)
@@ -53,8 +53,8 @@ def test_of_failures_the_first_and_the_last_keep_their_replies(receiver: Receive
 
 
 @pytest.mark.pg
-def test_one_event_fills_no_disk(receiver: Receiver, settings: Any):
-    """Twenty webhooks with long URLs, whose receivers fail thirty times with all that is kept of a reply."""
+def test_storage_per_event_is_bounded(receiver: Receiver, settings: Any):
+    """Twenty endpoints with long URLs each fail thirty times with the largest storable response."""
     settings.WEBHOOKS = {**settings.WEBHOOKS, "UNPROVEN_RATE_LIMIT": None}
     long, overrides = "p" * 1_900, {"waits": [5] * 29, "breaker": False, "auto_disable": False}
     urls = [f"https://receiver-{place}.example/{long}" for place in range(20)]
@@ -76,13 +76,13 @@ def failing_at_length(_: Request) -> AttemptResult:
 
 
 def size_of_attempts() -> int:
-    """Return the bytes of the table with its indexes and what is stored beside it."""
+    """Return the table's size in bytes, including indexes and TOAST data."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_total_relation_size('webhooks_app_attempt')")
         return int(cursor.fetchone()[0])
 
 
-def test_of_a_success_and_of_a_ping_the_beginning_is_enough(receiver: Receiver):
+def test_success_and_ping_responses_are_truncated(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(200, body=b"x" * LARGE))

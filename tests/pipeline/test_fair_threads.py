@@ -1,4 +1,4 @@
-"""Threads that wait for brokers: one owner's that hang leave some to all others."""
+"""The thread pool for broker calls keeps threads available when one owner's brokers hang."""
 
 import threading
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ def test_owners_whose_brokers_hang_leave_threads_to_others(threads: FairThreads)
     go_on.set()
 
 
-def test_everything_is_done_once_and_in_its_order(threads: FairThreads):
+def test_each_call_runs_once_in_order(threads: FairThreads):
     found, done = list[int](), threading.Event()
     for number in range(100):
         threads.submit("one" if number % 2 else "two", lambda number=number: found.append(number))
@@ -41,7 +41,7 @@ def test_everything_is_done_once_and_in_its_order(threads: FairThreads):
     assert sorted(found) == list(range(100))
 
 
-def test_work_that_ends_its_thread_ends_no_other(threads: FairThreads):
+def test_call_that_kills_its_thread_does_not_affect_others(threads: FairThreads):
     done = threading.Event()
     for _ in range(20):
         threads.submit("one", lambda: (_ for _ in ()).throw(SystemExit()))
@@ -49,7 +49,7 @@ def test_work_that_ends_its_thread_ends_no_other(threads: FairThreads):
     assert done.wait(PATIENCE)
 
 
-def test_where_no_thread_can_be_started_nothing_is_taken(monkeypatch: pytest.MonkeyPatch):
+def test_call_is_rejected_when_no_thread_can_start(monkeypatch: pytest.MonkeyPatch):
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 

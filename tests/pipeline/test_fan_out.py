@@ -1,4 +1,4 @@
-"""Fan-out: which deliveries an event gets, in which order, once."""
+"""Fan-out creates one delivery per matching endpoint, in outbox order."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -52,7 +52,7 @@ def test_an_entry_becomes_an_event_and_a_delivery(wakes: Wakes):
     assert ringing() == [endpoint.pk]
 
 
-def test_an_event_that_nobody_wants_is_done_with():
+def test_event_without_subscribers_is_marked_dispatched():
     emit_for("nobody")
     inline.fan_out()
     assert Event.objects.get().fanned_out_at is not None
@@ -61,7 +61,7 @@ def test_an_event_that_nobody_wants_is_done_with():
     assert not has_pending_entries(ALIAS)
 
 
-def test_positions_in_a_lane_follow_the_outbox():
+def test_positions_in_ordering_group_follow_outbox_order():
     endpoint = EndpointFactory(ordering="fifo")
     refs = emit_for(endpoint, 20)
     inline.fan_out()
@@ -72,7 +72,7 @@ def test_positions_in_a_lane_follow_the_outbox():
     assert len({row.position for row in rows}) == 25
 
 
-def test_three_scopes_see_an_event():
+def test_tenant_partner_and_platform_endpoints_receive_event():
     partner = PartnerFactory()
     tenant = TenantFactory(partner=partner)
     mine = EndpointFactory(tenant_id=tenant.pk)
@@ -106,7 +106,7 @@ def test_an_unknown_tenant_has_no_partner():
     assert Event.objects.get().partner_id is None
 
 
-def test_tenants_are_told_apart_by_every_character():
+def test_tenant_ids_are_compared_exactly():
     EndpointFactory(tenant_id="Acme")
     EndpointFactory(tenant_id="acme ")
     mine = EndpointFactory(tenant_id="acme")
@@ -127,8 +127,7 @@ def test_environments_do_not_mix(environment: str):
     ("patterns", "wanted"),
     [(["*"], True), (["order.paid"], True), (["order.*"], True), ([], False), (["order"], False)],
 )
-def test_patterns(patterns: list[str], wanted: bool):
-    """B143"""
+def test_event_type_patterns_select_endpoints(patterns: list[str], wanted: bool):
     endpoint = EndpointFactory(events=patterns)
     emit_for(endpoint)
     inline.fan_out()
@@ -147,15 +146,16 @@ def test_patterns(patterns: list[str], wanted: bool):
         ([], None, False),
     ],
 )
-def test_identity_filters(filter_: list[str] | None, identity: str | None, wanted: bool):
-    """B148"""
+def test_identity_filters_exclude_events_of_other_objects(
+    filter_: list[str] | None, identity: str | None, wanted: bool
+):
     endpoint = EndpointFactory(identity_ids=filter_)
     emit_for(endpoint, identity=identity)
     inline.fan_out()
     assert bool(receivers()) is wanted
 
 
-def test_disabled_and_deleted_endpoints_get_nothing_paused_ones_do():
+def test_fan_out_skips_disabled_and_deleted_but_not_paused_endpoints():
     EndpointFactory(tenant_id="acme", state__enabled=False)
     EndpointFactory(tenant_id="acme", deleted_at=timezone.now())
     paused = EndpointFactory(tenant_id="acme", state__paused_at=timezone.now())
@@ -164,8 +164,8 @@ def test_disabled_and_deleted_endpoints_get_nothing_paused_ones_do():
     assert receivers() == {paused.pk}
 
 
-def test_an_endpoint_made_before_the_commit_gets_the_event():
-    """A new endpoint misses nothing that commits after it: there is no cache in between."""
+def test_endpoint_created_before_commit_gets_event():
+    """Endpoints are not cached, so a new endpoint gets every event that commits after it."""
     emit_for("acme")
     inline.fan_out()
     with transaction.atomic():
@@ -175,7 +175,7 @@ def test_an_endpoint_made_before_the_commit_gets_the_event():
     assert list(Delivery.objects.values_list("endpoint_id", flat=True)) == [late.pk]
 
 
-def test_a_second_fan_out_makes_nothing_twice():
+def test_second_fan_out_creates_no_duplicates():
     endpoint = EndpointFactory()
     emit_for(endpoint, 3)
     inline.fan_out()
@@ -185,8 +185,7 @@ def test_a_second_fan_out_makes_nothing_twice():
     assert not has_pending_entries(ALIAS)
 
 
-def test_a_lower_key_that_commits_later_is_not_missed():
-    """B040"""
+def test_lower_primary_key_that_commits_later_is_not_missed():
     endpoint = EndpointFactory()
     emit_for(endpoint, 3)
     late = OutboxEntry.objects.order_by("pk").first()
@@ -197,7 +196,7 @@ def test_a_lower_key_that_commits_later_is_not_missed():
     assert Delivery.objects.count() == 3
 
 
-def test_a_batch_ends_at_its_number_of_events(monkeypatch: pytest.MonkeyPatch):
+def test_batch_respects_event_limit(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(fan_out, "MAX_EVENTS", 4)
     endpoint = EndpointFactory()
     emit_for(endpoint, 10)
@@ -210,8 +209,8 @@ def small_batches(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
     monkeypatch.setattr(fan_out, "plan_batch", lambda items, found: match.plan_batch(items, found, size))
 
 
-def test_a_batch_ends_at_its_number_of_deliveries(monkeypatch: pytest.MonkeyPatch):
-    """The event that does not fit is cut, and goes on with the next batch."""
+def test_batch_respects_delivery_limit(monkeypatch: pytest.MonkeyPatch):
+    """An event that does not fit is split and continues in the next batch."""
     small_batches(monkeypatch, 5)
     endpoints = EndpointFactory.create_batch(2, tenant_id="acme")
     refs = emit_for("acme", 6)
@@ -222,7 +221,7 @@ def test_a_batch_ends_at_its_number_of_deliveries(monkeypatch: pytest.MonkeyPatc
         assert [row.event.public_id for row in rows] == [ref.id for ref in refs]
 
 
-def test_an_event_with_more_endpoints_than_a_batch_is_cut_and_goes_on(monkeypatch: pytest.MonkeyPatch):
+def test_event_with_many_endpoints_is_split_across_batches(monkeypatch: pytest.MonkeyPatch):
     small_batches(monkeypatch, 3)
     endpoints = EndpointFactory.create_batch(8, tenant_id="acme")
     emit_for("acme", 2)
@@ -240,7 +239,7 @@ def test_an_event_with_more_endpoints_than_a_batch_is_cut_and_goes_on(monkeypatc
     assert not has_pending_entries(ALIAS)
 
 
-def test_a_cut_event_goes_on_behind_an_endpoint_that_vanished(monkeypatch: pytest.MonkeyPatch):
+def test_split_event_continues_after_deleted_endpoint(monkeypatch: pytest.MonkeyPatch):
     small_batches(monkeypatch, 3)
     endpoints = EndpointFactory.create_batch(5, tenant_id="acme")
     emit_for("acme")
@@ -265,7 +264,7 @@ def test_tests_and_pings_are_never_fanned_out(kind: str):
 
 
 class Host:
-    """A host's own tenancy."""
+    """A project's custom tenancy class."""
 
     def partner_of(self, tenant_id: str) -> str | None:
         return "house" if tenant_id.startswith("h-") else None
@@ -277,7 +276,7 @@ class Host:
         return 3 if tenant_id == "h-short" else None
 
 
-def test_the_hosts_class_says_who_owns_a_tenant(configure: Callable[..., None]):
+def test_tenancy_class_determines_partner_of_tenant(configure: Callable[..., None]):
     configure(TENANCY="tests.pipeline.test_fan_out.Host")
     TenantFactory(id="h-1", partner=PartnerFactory(id="table"))
     house = EndpointFactory(tenant_id=None, partner_id="house")
@@ -290,7 +289,7 @@ def test_the_hosts_class_says_who_owns_a_tenant(configure: Callable[..., None]):
 
 @committed
 @pytest.mark.pg
-def test_two_at_once_make_nothing_twice_and_lose_nothing():
+def test_concurrent_fan_outs_lose_and_duplicate_nothing():
     endpoints = EndpointFactory.create_batch(3, tenant_id="acme", ordering="fifo")
     for _ in range(30):
         emit_for("acme", 5)
@@ -308,8 +307,8 @@ def test_two_at_once_make_nothing_twice_and_lose_nothing():
 
 @committed
 @pytest.mark.pg
-def test_who_finds_the_lock_taken_goes_home_at_once():
-    inline.fan_out()  # makes the lock rows
+def test_fan_out_returns_immediately_when_lock_is_held():
+    inline.fan_out()  # Create the lock rows.
     emit_for("acme")
     with transaction.atomic():
         assert fan_out_batch(ALIAS, ALIAS).locked

@@ -1,4 +1,4 @@
-"""Fan-out in turns: nobody's backlog delays another's event, and no order that matters is broken."""
+"""Round-robin fan-out keeps one tenant's backlog from delaying others, and preserves required ordering."""
 
 import math
 from collections import defaultdict
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Make batches small: events, deliveries and tenants at most."""
+    """Lower the maximum number of events, deliveries and tenants per batch."""
 
     def change(events: int, *, deliveries: int = 5_000, tenants: int = entries.MAX_TENANTS) -> None:
         monkeypatch.setattr(fan_out, "MAX_EVENTS", events)
@@ -44,7 +44,7 @@ def batch() -> FanOutResult:
 
 
 def batches() -> Iterator[FanOutResult]:
-    """Fan out batch after batch until nothing waits."""
+    """Fan out batches until no entry is pending."""
     while has_pending_entries(ALIAS):
         done = batch()
         assert done.events, "a batch without events, and yet some wait"
@@ -52,7 +52,7 @@ def batches() -> Iterator[FanOutResult]:
 
 
 def indexed() -> list[tuple[str | None, str]]:
-    """Return tenant and id of what was fanned out, in the order of the index."""
+    """Return the tenant and ID of each event, in fan-out order."""
     return list(Event.objects.order_by("pk").values_list("tenant_id", "public_id"))
 
 
@@ -63,7 +63,7 @@ def tenants_of(done: list[tuple[str | None, str]]) -> dict[str | None, int]:
     return dict(counts)
 
 
-def test_what_fits_into_a_batch_keeps_the_order_of_the_outbox(limit: Callable[..., None]):
+def test_single_batch_preserves_outbox_order(limit: Callable[..., None]):
     limit(40)
     everybody = EndpointFactory(tenant_id=None)
     refs = [ref for turn in range(10) for tenant in ("c", "a", None, "b") for ref in emit_for(tenant)]
@@ -86,7 +86,7 @@ def test_one_event_behind_a_backlog_comes_with_the_next_batch(limit: Callable[..
     assert tenants_of(indexed()) == {"a": 39, "b": 1}
 
 
-def test_a_batch_of_turns_is_in_the_order_of_the_outbox(limit: Callable[..., None]):
+def test_round_robin_batch_is_in_outbox_order(limit: Callable[..., None]):
     limit(6)
     everybody = EndpointFactory(tenant_id=None)
     for _ in range(10):
@@ -98,7 +98,7 @@ def test_a_batch_of_turns_is_in_the_order_of_the_outbox(limit: Callable[..., Non
     assert [row.event.tenant_id for row in rows] == ["c", "b", "a", "c", "b", "a"]
 
 
-def test_shares_that_nobody_needs_pass_on(limit: Callable[..., None]):
+def test_unused_shares_go_to_other_tenants(limit: Callable[..., None]):
     limit(20)
     for tenant, count in (("a", 100), ("b", 3), ("c", 5), (None, 1)):
         emit_for(tenant, count)
@@ -117,11 +117,13 @@ def test_shares_that_nobody_needs_pass_on(limit: Callable[..., None]):
         ({}, 7, {}),
     ],
 )
-def test_shares(wanted: dict[str | None, int], limit: int, shares: dict[str | None, int]):
+def test_batch_is_divided_into_tenant_shares(
+    wanted: dict[str | None, int], limit: int, shares: dict[str | None, int]
+):
     assert entries.divide_fairly(wanted, limit) == shares
 
 
-def test_entries_without_tenant_are_one_tenants(limit: Callable[..., None]):
+def test_entries_without_tenant_count_as_one_tenant(limit: Callable[..., None]):
     limit(10)
     EndpointFactory(tenant_id=None)
     emit_for(None, 50)
@@ -132,7 +134,7 @@ def test_entries_without_tenant_are_one_tenants(limit: Callable[..., None]):
     assert sum(done.events for done in batches()) == 80
 
 
-def test_every_owner_keeps_its_order_while_tenants_take_turns(limit: Callable[..., None]):
+def test_round_robin_preserves_order_of_each_owner(limit: Callable[..., None]):
     limit(9, deliveries=25, tenants=4)
     chance = Random(20)
     tenants = [*"abcdefg", None]
@@ -151,8 +153,8 @@ def test_every_owner_keeps_its_order_while_tenants_take_turns(limit: Callable[..
 
 
 @pytest.mark.once
-def test_more_tenants_than_a_batch_has_turns_for():
-    """Each has its turn within as many batches as it takes to go round once."""
+def test_tenants_beyond_batch_limit_are_served_in_later_batches():
+    """Every tenant is served within one full rotation."""
     tenants = [f"tenant-{number:03}" for number in range(450)]
     for _ in range(2):
         with transaction.atomic():
@@ -165,7 +167,7 @@ def test_more_tenants_than_a_batch_has_turns_for():
     assert set(tenants_of(indexed()).values()) == {2}
 
 
-def test_tenants_that_always_have_more_cannot_hide_the_others(limit: Callable[..., None]):
+def test_busy_tenants_do_not_starve_others(limit: Callable[..., None]):
     limit(8, tenants=3)
     for tenant in "abcdefgh":
         emit_for(tenant, 10)
@@ -177,7 +179,7 @@ def test_tenants_that_always_have_more_cannot_hide_the_others(limit: Callable[..
 
 
 def test_a_tenants_many_deliveries_do_not_delay_another(limit: Callable[..., None]):
-    """A batch that is full of the deliveries of one event goes on with the next tenant."""
+    """After one event fills a batch, the next batch starts with the next tenant."""
     limit(100, deliveries=5)
     many = EndpointFactory.create_batch(12, tenant_id="a")
     mine = EndpointFactory(tenant_id="b")
@@ -206,7 +208,7 @@ def test_many_small_tenants_behind_one_with_many_deliveries(limit: Callable[...,
     assert tenants_of(indexed()) == dict.fromkeys("abcdef", 1) | {"b": 2}
 
 
-def test_whoever_starts_in_the_middle_says_that_there_is_more(limit: Callable[..., None]):
+def test_batch_starting_mid_rotation_reports_more_work(limit: Callable[..., None]):
     limit(7)
     for tenant in "abc":
         emit_for(tenant, 3)
@@ -215,7 +217,7 @@ def test_whoever_starts_in_the_middle_says_that_there_is_more(limit: Callable[..
     assert (done.events, done.more) == (3, True)
 
 
-def test_a_full_batch_says_that_there_is_more_whatever_comes_behind(limit: Callable[..., None]):
+def test_full_batch_always_reports_more_work(limit: Callable[..., None]):
     limit(100, deliveries=3)
     EndpointFactory.create_batch(4, tenant_id="a", events=["order.paid"])
     emit_for("a")
@@ -226,7 +228,7 @@ def test_a_full_batch_says_that_there_is_more_whatever_comes_behind(limit: Calla
 
 
 @pytest.mark.parametrize("after", [None, "", "b", "nobody", "zzz"])
-def test_wherever_it_starts_nothing_is_left_out(after: str | None, limit: Callable[..., None]):
+def test_no_entry_is_skipped_from_any_starting_position(after: str | None, limit: Callable[..., None]):
     limit(7)
     for tenant in ("a", "b", None, "c"):
         emit_for(tenant, 6)
@@ -239,8 +241,8 @@ def test_wherever_it_starts_nothing_is_left_out(after: str | None, limit: Callab
     assert not has_pending_entries(ALIAS)
 
 
-def test_what_commits_late_in_a_backlog_is_not_skipped(limit: Callable[..., None]):
-    """B040: lower keys may commit after higher ones were fanned out."""
+def test_late_commit_during_backlog_is_not_skipped(limit: Callable[..., None]):
+    """Lower primary keys can commit after higher ones were fanned out."""
     limit(5)
     for tenant in "abc":
         emit_for(tenant, 12)
@@ -252,10 +254,10 @@ def test_what_commits_late_in_a_backlog_is_not_skipped(limit: Callable[..., None
     assert 15 + sum(done.events for done in batches()) == 36
 
 
-def test_what_commits_while_shares_are_counted_breaks_no_order(
+def test_commit_during_share_calculation_preserves_order(
     limit: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ):
-    """An owner's two entries that become visible after the first look are taken both, or the first alone."""
+    """If two entries of one owner commit after the first query, the second never overtakes the first."""
     limit(6)
     EndpointFactory(tenant_id="a")
     early = emit_for("a", 2, owner=("order", "1"))
@@ -280,7 +282,9 @@ def test_what_commits_while_shares_are_counted_breaks_no_order(
 
 
 @pytest.mark.django_db(databases=["default", "second"])
-def test_another_databases_tenants_take_turns_too(limit: Callable[..., None], configure: Callable[..., None]):
+def test_second_outbox_database_also_uses_round_robin(
+    limit: Callable[..., None], configure: Callable[..., None]
+):
     configure(OUTBOX_DATABASES=["default", "second"])
     limit(10)
     mine = EndpointFactory(tenant_id="b")
@@ -296,7 +300,7 @@ def test_another_databases_tenants_take_turns_too(limit: Callable[..., None], co
 
 @committed
 @pytest.mark.pg
-def test_two_at_once_in_a_backlog_make_nothing_twice_and_keep_the_order(limit: Callable[..., None]):
+def test_concurrent_fan_outs_of_backlog_preserve_order_without_duplicates(limit: Callable[..., None]):
     limit(7, deliveries=20, tenants=3)
     tenants = "abcde"
     for tenant in tenants:
@@ -320,7 +324,7 @@ def test_two_at_once_in_a_backlog_make_nothing_twice_and_keep_the_order(limit: C
 
 @committed
 @pytest.mark.pg
-def test_an_entry_that_commits_after_its_neighbours_were_fanned_out(limit: Callable[..., None]):
+def test_entry_committed_after_adjacent_entries_is_fanned_out(limit: Callable[..., None]):
     limit(4)
     EndpointFactory(tenant_id="a")
     emit_for("b", 20)
@@ -337,7 +341,7 @@ def test_an_entry_that_commits_after_its_neighbours_were_fanned_out(limit: Calla
 
 
 @pytest.mark.skipif("connection.vendor != 'sqlite'")
-def test_sqlite_reads_what_waits_by_its_index(limit: Callable[..., None]):
+def test_sqlite_reads_pending_entries_by_index(limit: Callable[..., None]):
     limit(5)
     for tenant in ("a", "b", None):
         emit_for(tenant, 4)
@@ -359,8 +363,8 @@ def test_sqlite_reads_what_waits_by_its_index(limit: Callable[..., None]):
                 assert "outboxentry" not in row[3] or "webhooks_outbox_by_tenant" in row[3], sql
 
 
-def test_notices_of_one_customers_failures_hold_up_no_others(limit: Callable[..., None]) -> None:
-    """There may be one for each failed delivery; that a webhook was disabled is told before all of them."""
+def test_failure_events_of_one_tenant_do_not_delay_others(limit: Callable[..., None]) -> None:
+    """Each failed delivery can cause an operational event. `webhook.disabled` takes priority over those."""
     limit(events=2)
     listener = EndpointFactory(tenant_id=None, events=["webhook.*"])
     now = timezone.now()

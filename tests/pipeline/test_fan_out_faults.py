@@ -1,4 +1,4 @@
-"""Fan-out in trouble: entries that raise, a second database, databases that are down, crashes in between."""
+"""Fan-out error handling: failing entries, a second database, database outages and crashes."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -29,12 +29,12 @@ in_both = pytest.mark.django_db(databases=["default", "second"])
 
 
 class Crash(BaseException):
-    """The process ends here."""
+    """Simulates the death of the process."""
 
 
 @pytest.fixture
 def both(configure: Callable[..., None]) -> None:
-    """Take outbox entries from both databases."""
+    """Configure both databases as outbox databases."""
     configure(OUTBOX_DATABASES=["default", "second"])
 
 
@@ -55,7 +55,7 @@ def poison(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
 
 @pytest.mark.django_db
-def test_an_entry_that_raises_blocks_nobody(poison: Callable[..., None]):
+def test_failing_entry_does_not_block_others(poison: Callable[..., None]):
     endpoint = EndpointFactory()
     refs = emit_for(endpoint, 5)
     poison(refs[2].id)
@@ -67,7 +67,7 @@ def test_an_entry_that_raises_blocks_nobody(poison: Callable[..., None]):
 
 
 @pytest.mark.django_db
-def test_an_entry_that_raises_is_set_aside_after_three_tries(
+def test_failing_entry_is_quarantined_after_three_tries(
     poison: Callable[..., None], caplog: pytest.LogCaptureFixture
 ):
     told = []
@@ -108,7 +108,7 @@ def failures() -> list[int]:
 
 
 @pytest.mark.django_db
-def test_several_that_raise_are_counted_though_nobody_else_passes(
+def test_failures_are_counted_when_no_entry_succeeds(
     poison: Callable[..., None], caplog: pytest.LogCaptureFixture
 ):
     refs = [*emit_for(EndpointFactory(), 2), *emit_for(None)]
@@ -121,7 +121,7 @@ def test_several_that_raise_are_counted_though_nobody_else_passes(
 
 
 @pytest.mark.django_db
-def test_the_control_leaves_nothing_behind(poison: Callable[..., None]):
+def test_control_fan_out_of_healthy_entry_leaves_no_rows(poison: Callable[..., None]):
     endpoint = EndpointFactory()
     emit_for(endpoint)
     inline.fan_out()
@@ -135,7 +135,7 @@ def test_the_control_leaves_nothing_behind(poison: Callable[..., None]):
 
 
 class Away:
-    """A host's tenancy that does not answer."""
+    """A custom tenancy class that is unavailable."""
 
     def partner_of(self, tenant_id: str) -> str | None:
         raise ConnectionError("away")
@@ -146,10 +146,10 @@ class Away:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("count", [1, 3])
-def test_what_every_event_has_is_no_entrys_fault(
+def test_error_affecting_all_events_is_not_counted_against_entries(
     count: int, configure: Callable[..., None], caplog: pytest.LogCaptureFixture
 ):
-    """It may last for days: nothing is set aside, and all of it goes on by itself."""
+    """Such an outage can last for days. No entry is quarantined, and fan-out resumes automatically."""
     emit_for(EndpointFactory(tenant_id="acme\x1b[2J\nERROR"), count)
     configure(TENANCY="tests.pipeline.test_fan_out_faults.Away")
     for _ in range(4):
@@ -165,7 +165,7 @@ def test_what_every_event_has_is_no_entrys_fault(
 def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
     monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]
 ):
-    """The next batch starts with the next tenant, even when nothing came of this one."""
+    """The next batch starts with the next tenant, even if this batch made no progress."""
 
     def partner_of(self: object, tenant_id: str) -> str | None:
         if tenant_id == "z":
@@ -185,10 +185,10 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
 
 
 @pytest.mark.django_db
-def test_one_by_one_is_still_the_order_of_the_outbox(
+def test_single_entry_fallback_preserves_outbox_order(
     poison: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ):
-    """Also for an event with more endpoints than a batch: it ends before the next one begins."""
+    """An event that is split across batches also finishes before the next event starts."""
     real = batch.plan_batch
     monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     endpoints = EndpointFactory.create_batch(5, tenant_id=None)
@@ -201,7 +201,7 @@ def test_one_by_one_is_still_the_order_of_the_outbox(
 
 
 @pytest.mark.django_db
-def test_the_same_id_from_another_row_is_set_aside_and_told(caplog: pytest.LogCaptureFixture):
+def test_duplicate_id_from_another_row_is_quarantined_and_reported(caplog: pytest.LogCaptureFixture):
     endpoint = EndpointFactory()
     (ref,) = emit_for(endpoint, event_id="mine")
     inline.fan_out()
@@ -220,8 +220,8 @@ def test_the_same_id_from_another_row_is_set_aside_and_told(caplog: pytest.LogCa
 @in_both
 @pytest.mark.usefixtures("both")
 @pytest.mark.parametrize("using", ["default", "second"])
-def test_a_removed_payload_does_not_come_back_with_a_repeated_id(using: str, receiver: Receiver):
-    """A caller that tries again after an erasure means no new event."""
+def test_duplicate_id_does_not_restore_erased_payload(using: str, receiver: Receiver):
+    """A caller that retries after an erasure does not intend to create a new event."""
     endpoint = EndpointFactory()
     emit_for(endpoint, event_id="mine", using=using)
     run_path()
@@ -250,7 +250,9 @@ def test_entries_of_both_databases_are_delivered(receiver: Receiver):
 
 @in_both
 @pytest.mark.usefixtures("both")
-def test_the_same_id_from_another_database_is_set_aside(receiver: Receiver, caplog: pytest.LogCaptureFixture):
+def test_duplicate_id_from_another_database_is_quarantined(
+    receiver: Receiver, caplog: pytest.LogCaptureFixture
+):
     endpoint = EndpointFactory()
     emit_for(endpoint, event_id="mine")
     emit_for(endpoint, event_id="mine", using="second")
@@ -265,7 +267,7 @@ def test_the_same_id_from_another_database_is_set_aside(receiver: Receiver, capl
 
 @in_both
 @pytest.mark.usefixtures("both")
-def test_who_listens_hears_of_a_taken_id_after_the_commit():
+def test_duplicate_id_signal_is_sent_after_commit():
     endpoint = EndpointFactory()
     emit_for(endpoint, event_id="mine", using="second")
     emit_for(endpoint, event_id="mine")
@@ -285,7 +287,7 @@ def test_who_listens_hears_of_a_taken_id_after_the_commit():
 
 @in_both
 @pytest.mark.usefixtures("both")
-def test_a_crash_between_the_two_commits_makes_nothing_twice(
+def test_crash_between_the_two_commits_creates_no_duplicates(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     endpoint = EndpointFactory()
@@ -301,7 +303,8 @@ def test_a_crash_between_the_two_commits_makes_nothing_twice(
     assert has_pending_entries("second")
     assert Delivery.objects.count() == 3
     Delivery.objects.update(state="delivered", due_at=None, finished_at=timezone.now())
-    EndpointFactory(tenant_id=endpoint.tenant_id)  # made after the events; it gets them by replay only
+    # Created after the events, so it gets them only through a replay.
+    EndpointFactory(tenant_id=endpoint.tenant_id)
     run_path()
     assert not has_pending_entries("second")
     assert (Event.objects.count(), Delivery.objects.count()) == (len(refs), 3)
@@ -310,7 +313,7 @@ def test_a_crash_between_the_two_commits_makes_nothing_twice(
 
 @in_both
 @pytest.mark.usefixtures("both")
-def test_a_cut_event_of_the_other_database_goes_on(monkeypatch: pytest.MonkeyPatch):
+def test_split_event_from_second_database_continues(monkeypatch: pytest.MonkeyPatch):
     real = batch.plan_batch
     monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     EndpointFactory.create_batch(5, tenant_id="acme")
@@ -323,7 +326,7 @@ def test_a_cut_event_of_the_other_database_goes_on(monkeypatch: pytest.MonkeyPat
 
 
 def fails(alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let every statement on one database fail, as when its server is down."""
+    """Make every statement on one database fail, as in an outage."""
     real = batch.run_transaction
 
     def short(used: str, work: Callable[[Any], Any], **options: Any) -> Any:
@@ -338,7 +341,7 @@ def fails(alias: str, monkeypatch: pytest.MonkeyPatch) -> None:
 @in_both
 @pytest.mark.usefixtures("both")
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_delivery_database_that_is_down_sets_nothing_aside(count: int, monkeypatch: pytest.MonkeyPatch):
+def test_delivery_database_outage_quarantines_nothing(count: int, monkeypatch: pytest.MonkeyPatch):
     EndpointFactory(tenant_id="acme")
     emit_for("acme", count, using="second")
     with monkeypatch.context() as patch:
@@ -353,7 +356,7 @@ def test_a_delivery_database_that_is_down_sets_nothing_aside(count: int, monkeyp
 
 @in_both
 @pytest.mark.usefixtures("both")
-def test_a_body_that_cannot_be_read_now_waits_and_holds_up_nobody(
+def test_temporarily_unreadable_body_does_not_block_others(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, clock: Clock
 ):
     endpoint = EndpointFactory()
@@ -382,7 +385,7 @@ def test_a_body_that_cannot_be_read_now_waits_and_holds_up_nobody(
 
 @pytest.fixture
 def lose() -> Iterator[Callable[[str], None]]:
-    """End the session of this thread's connection to a database, as a restart of the server does."""
+    """Terminate this thread's database session, as a server restart does."""
 
     def end(alias: str) -> None:
         with connections[alias].cursor() as cursor:
@@ -401,7 +404,7 @@ def lose() -> Iterator[Callable[[str], None]]:
 @in_both
 @pytest.mark.pg
 @pytest.mark.usefixtures("both")
-def test_times_are_carried_from_a_database_in_another_time_zone():
+def test_timestamps_are_preserved_from_database_in_another_time_zone():
     with connections["second"].cursor() as cursor:
         cursor.execute("SET LOCAL TimeZone = 'Asia/Kolkata'")
     moment = timezone.now() - timedelta(days=2)
@@ -415,7 +418,7 @@ def test_times_are_carried_from_a_database_in_another_time_zone():
 @committed_in_both
 @pytest.mark.pg
 @pytest.mark.usefixtures("both")
-def test_a_lost_connection_to_the_other_database_is_dialled_anew(
+def test_lost_connection_to_second_database_is_reopened(
     receiver: Receiver, clock: Clock, lose: Callable[[str], None]
 ):
     endpoint = EndpointFactory()
@@ -432,7 +435,7 @@ def test_a_lost_connection_to_the_other_database_is_dialled_anew(
 @committed_in_both
 @pytest.mark.pg
 @pytest.mark.usefixtures("both")
-def test_a_look_survives_a_lost_connection_to_the_other_database(lose: Callable[[str], None]):
+def test_poll_survives_lost_connection_to_second_database(lose: Callable[[str], None]):
     emit_for("acme", using="second")
     lose("second")
     poll_database(ALIAS)

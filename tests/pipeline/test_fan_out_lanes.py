@@ -1,4 +1,4 @@
-"""Fan-out gives each delivery its lane, its priority and the start of its schedule."""
+"""Fan-out assigns each delivery its ordering group (`lane`), priority and retry schedule start."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -20,7 +20,7 @@ ORDER = ("order", "7")
 
 
 def rows_of(endpoint: Endpoint) -> list[tuple[str | None, int]]:
-    """Return lane and priority of an endpoint's deliveries in their order."""
+    """Return the ordering group and priority of each of an endpoint's deliveries, in order."""
     rows = Delivery.objects.filter(endpoint=endpoint).order_by("pk")
     return list(rows.values_list("lane", "priority"))
 
@@ -36,7 +36,9 @@ def rows_of(endpoint: Endpoint) -> list[tuple[str | None, int]]:
         ("subject", None, None),
     ],
 )
-def test_the_lane_of_a_delivery(ordering: str, owner: tuple[str, str] | None, lane: str | None):
+def test_delivery_is_assigned_its_ordering_group(
+    ordering: str, owner: tuple[str, str] | None, lane: str | None
+):
     endpoint = EndpointFactory(tenant_id="acme", ordering=ordering)
     emit_for(endpoint, owner=owner)
     inline.fan_out()
@@ -46,7 +48,7 @@ def test_the_lane_of_a_delivery(ordering: str, owner: tuple[str, str] | None, la
     assert (row.state, row.due_at) == ("pending", row.created_at)
 
 
-def test_one_event_at_endpoints_of_every_ordering():
+def test_one_event_fans_out_to_every_ordering_mode():
     owner = {"tenant_id": "acme", "owner_kind": "order", "owner_id": "7"}
     endpoints = {
         ordering: EndpointFactory.create_batch(2, tenant_id="acme", ordering=ordering)
@@ -59,7 +61,7 @@ def test_one_event_at_endpoints_of_every_ordering():
         assert [rows_of(endpoint) for endpoint in pair] == [[(lane, 0 if lane is None else 3)]] * 2
 
 
-def test_owners_of_different_tenants_have_different_lanes():
+def test_owners_of_different_tenants_have_different_ordering_groups():
     platform = EndpointFactory(tenant_id=None, ordering="subject")
     for tenant in ("a", "b", None):
         emit_for(tenant, 2, owner=ORDER)
@@ -89,7 +91,7 @@ def test_fifo_keeps_its_order_over_small_batches(monkeypatch: pytest.MonkeyPatch
     assert [row.event.public_id for row in rows] == [ref.id for ref in refs]
 
 
-def test_a_change_of_ordering_acts_with_the_next_batch():
+def test_ordering_change_applies_to_next_batch():
     endpoint = EndpointFactory()
     for ordering in ("none", "fifo", "none"):
         Endpoint.objects.filter(pk=endpoint.pk).update(ordering=ordering)
@@ -99,7 +101,7 @@ def test_a_change_of_ordering_acts_with_the_next_batch():
 
 
 @pytest.mark.parametrize(("ordering", "expected"), [("fifo", ("", 3)), ("subject", (None, 0))])
-def test_events_of_the_sender_itself(ordering: str, expected: tuple[str | None, int]):
+def test_operational_events_follow_ordering_mode(ordering: str, expected: tuple[str | None, int]):
     endpoint = EndpointFactory(tenant_id=None, ordering=ordering)
     moment = timezone.now() - timedelta(minutes=5)
     Event.objects.create(
@@ -119,7 +121,7 @@ def test_events_of_the_sender_itself(ordering: str, expected: tuple[str | None, 
 
 @pytest.mark.django_db(databases=["default", "second"])
 @pytest.mark.parametrize("outbox", ["default", "second"])
-def test_the_schedule_starts_with_the_recording(outbox: str, configure: Callable[..., None]):
+def test_retry_schedule_starts_when_event_is_recorded(outbox: str, configure: Callable[..., None]):
     configure(OUTBOX_DATABASES=["default", "second"])
     endpoint = EndpointFactory()
     emit_for(endpoint, using=outbox, occurred_at=timezone.now() - timedelta(days=2))
@@ -129,8 +131,8 @@ def test_the_schedule_starts_with_the_recording(outbox: str, configure: Callable
     assert row.started_at > row.occurred_at + timedelta(days=1)
 
 
-def test_rows_go_in_by_parts(monkeypatch: pytest.MonkeyPatch):
-    """A batch may hold more rows than a statement has parameters for."""
+def test_deliveries_are_inserted_in_chunks(monkeypatch: pytest.MonkeyPatch):
+    """A batch can exceed the parameter limit of a single statement."""
     assert write.ROWS_PER_STATEMENT * len(write._COLUMN_TYPES) + 2 < 32_766
     monkeypatch.setattr(write, "ROWS_PER_STATEMENT", 4)
     endpoints = EndpointFactory.create_batch(3, tenant_id="acme", ordering="fifo")
@@ -140,7 +142,7 @@ def test_rows_go_in_by_parts(monkeypatch: pytest.MonkeyPatch):
     assert len(set(Delivery.objects.values_list("position", flat=True))) == 15
 
 
-def test_a_cut_event_keeps_its_lanes(monkeypatch: pytest.MonkeyPatch):
+def test_split_event_keeps_its_ordering_groups(monkeypatch: pytest.MonkeyPatch):
     real: Any = batch.plan_batch
     monkeypatch.setattr(batch, "plan_batch", lambda items, found: real(items, found, 2))
     endpoints = EndpointFactory.create_batch(5, tenant_id="acme", ordering="subject")

@@ -1,4 +1,8 @@
-"""Nobody turns the sender against a stranger: who has taken nothing yet gets a trickle, nobody a flood."""
+"""Customers cannot use the app to flood a third-party host.
+
+Endpoints that have never accepted a request (unproven endpoints) share a low rate limit, and every host has
+an overall limit.
+"""
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -28,13 +32,13 @@ ATTACKER = "mallory"
 VICTIM, OWN = "victim.example", "mallory.example"
 SECONDS = 12
 REFUSED = AttemptResult(error="connect", detail="refused", duration_ms=1)
-# As often as a policy may: every second, whatever the answer. With a breaker, probes go out instead.
+# The most aggressive policy retries every second after any response. With a breaker, probes are sent instead.
 PUSHY = {"waits": [1] * 29, "jitter": 0}
 PROBING = {**PUSHY, "breaker": {"failures": 1, "open_seconds": 1, "probe_seconds": 1, "probes": 100}}
 
 
 class Stranger(Receiver):
-    """A machine that never asked for anything; the customers at the same host and all others answer 200."""
+    """A third-party target. All other endpoints, including those on the same host, respond with 200."""
 
     answer = REFUSED
 
@@ -44,12 +48,12 @@ class Stranger(Receiver):
 
     @property
     def hits(self) -> int:
-        """How many requests it got."""
+        """The number of requests that the target received."""
         return sum(VICTIM in request.url for request in self.requests)
 
 
 class Steps:
-    """A clock that stands still between its steps."""
+    """A clock that only advances explicitly."""
 
     def __init__(self) -> None:
         self.now = timezone.now() + timedelta(hours=1)
@@ -58,7 +62,7 @@ class Steps:
         return self.now
 
     def pass_by(self, seconds: int, meanwhile: Callable[[int], object] = int) -> None:
-        """Let everybody have what is due, every second."""
+        """Send all due deliveries once per simulated second."""
         for second in range(seconds):
             inline.deliver(keys_of(Endpoint.objects.order_by("pk")))
             meanwhile(second)
@@ -74,7 +78,7 @@ def stranger(monkeypatch: pytest.MonkeyPatch) -> Stranger:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]) -> Steps:
-    """Stop the path's clock; retries and probes may come every second, so that the limits alone must hold."""
+    """Freeze the clock and allow retries and probes every second, so that only the rate limits apply."""
     hosts = {host: ["127.0.0.1"] for host in (VICTIM, OWN)}
     configure(
         POLICY_BOUNDS={"min_wait": 1, "min_probe_wait": 1}, STATIC_HOSTS=hosts, ALLOW_NETWORKS=["127.0.0.0/8"]
@@ -85,7 +89,7 @@ def clock(monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]) -> St
 
 
 def make(count: int = 1, host: str = VICTIM, **values: Any) -> list[Endpoint]:
-    """Make endpoints at a host, whose name may hold their number as `{}`."""
+    """Create endpoints on a host. `{}` in the hostname is replaced with the endpoint's number."""
     values = {"tenant_id": ATTACKER, "policy_overrides": PUSHY, **values}
     return [EndpointFactory(url=f"https://{host.format(n)}/{n}", **values) for n in range(count)]
 
@@ -105,45 +109,47 @@ def emit(count: int = 1) -> None:
     ],
     ids=["404", "refused", "probed", "many names"],
 )
-def test_one_event_makes_no_flood(
+def test_one_event_cannot_cause_flood(
     stranger: Stranger, clock: Steps, answer: AttemptResult, policy: dict[str, Any], host: str
 ):
     stranger.answer = answer
     make(20, host, policy_overrides=policy)
     emit()
     clock.pass_by(SECONDS)
-    # Each endpoint's first, a full bucket, and what flows into it.
+    # The first request of each endpoint, plus a full bucket and its refill.
     assert 20 < stranger.hits <= 20 + 10 + SECONDS
 
 
 def switch(endpoint: Endpoint) -> None:
-    """Begin a new life, in which no failure is remembered."""
+    """Start a new generation, which clears the failure history."""
     disable(OPERATOR, endpoint)
     enable(OPERATOR, endpoint)
 
 
 def move(endpoint: Endpoint, host: str = VICTIM) -> None:
-    """Give it a URL that nobody has tried yet, and its backlog with it."""
+    """Move the endpoint and its backlog to an untried URL."""
     url = f"https://{host}/{timezone.now().timestamp()}"
     update_endpoint(OPERATOR, endpoint, {"url": url, "retarget_pending": True})
 
 
 def succeed_elsewhere(endpoint: Endpoint) -> None:
-    """Let the attacker's own server take a few."""
+    """Have the attacker's own server accept a few requests."""
     move(endpoint, OWN)
     attempt(endpoint)
     move(endpoint)
 
 
 @pytest.mark.parametrize("trick", [switch, move, succeed_elsewhere])
-def test_no_trick_gives_the_flood_back(stranger: Stranger, clock: Steps, trick: Callable[[Endpoint], None]):
+def test_endpoint_changes_do_not_bypass_flood_limit(
+    stranger: Stranger, clock: Steps, trick: Callable[[Endpoint], None]
+):
     endpoints = make(20)
     emit(50)
     clock.pass_by(SECONDS, lambda second: trick(endpoints[second % 20]))
     assert stranger.hits <= 20 * 4 + 10 + SECONDS
 
 
-def test_a_late_answer_of_the_old_url_proves_nothing_of_the_new_one(stranger: Stranger, clock: Steps):
+def test_late_response_from_old_url_does_not_prove_new_url(stranger: Stranger, clock: Steps):
     [endpoint] = make(host=OWN)
     emit(100)
     record = send(claim(endpoint))
@@ -153,8 +159,8 @@ def test_a_late_answer_of_the_old_url_proves_nothing_of_the_new_one(stranger: St
     assert stranger.hits <= 4 + 10 + SECONDS
 
 
-def test_new_endpoints_bring_only_their_first_requests(stranger: Stranger, clock: Steps):
-    """The API lets a key make thirty a minute."""
+def test_new_endpoints_add_only_one_request_each(stranger: Stranger, clock: Steps):
+    """An API key can create thirty endpoints per minute."""
     endpoints = make(20)
 
     def replace(second: int) -> None:
@@ -168,7 +174,7 @@ def test_new_endpoints_bring_only_their_first_requests(stranger: Stranger, clock
     assert stranger.hits <= (20 + SECONDS / 2) * 4 + 10 + SECONDS
 
 
-def test_a_customer_at_the_same_host_notices_nothing(stranger: Stranger, clock: Steps):
+def test_healthy_endpoint_on_same_host_is_unaffected(stranger: Stranger, clock: Steps):
     make(20)
     emit(20)
     clock.pass_by(20)
@@ -178,7 +184,7 @@ def test_a_customer_at_the_same_host_notices_nothing(stranger: Stranger, clock: 
     assert Delivery.objects.filter(endpoint=customer, state="delivered").count() == 60
 
 
-def test_the_first_success_ends_the_trickle(stranger: Stranger, clock: Steps):
+def test_first_success_lifts_unproven_limit(stranger: Stranger, clock: Steps):
     [endpoint] = make()
     emit(100)
     clock.pass_by(20)
@@ -189,8 +195,8 @@ def test_the_first_success_ends_the_trickle(stranger: Stranger, clock: Steps):
 
 
 @pytest.mark.parametrize("size", [10, 200_000])
-def test_one_customer_leaves_others_half_of_the_trickle(stranger: Stranger, clock: Steps, size: int):
-    """However many webhooks it has at their host, and whatever it sends there."""
+def test_one_customer_uses_at_most_half_of_unproven_limit(stranger: Stranger, clock: Steps, size: int):
+    """This holds for any number of endpoints and events."""
     make(40)
     [other] = make(host=f"{VICTIM}/other", tenant_id="acme")
     waiting(other, 30)
@@ -200,8 +206,8 @@ def test_one_customer_leaves_others_half_of_the_trickle(stranger: Stranger, cloc
     assert sum("/other" in request.url for request in stranger.requests) >= 15
 
 
-def test_who_shares_a_trickle_gets_a_turn(stranger: Stranger, clock: Steps):
-    """One of twenty that fail is mended: it is found out soon, though it is the last in every order."""
+def test_endpoints_sharing_unproven_limit_are_not_starved(stranger: Stranger, clock: Steps):
+    """One of twenty failing endpoints recovers. It is retried soon, although it sorts last."""
     make(20)
     [mended] = make(host=f"{VICTIM}/late", tenant_id="acme")
     waiting(mended, 5)
@@ -216,20 +222,18 @@ def test_who_shares_a_trickle_gets_a_turn(stranger: Stranger, clock: Steps):
 
 
 @pytest.mark.parametrize("host", [VICTIM, f"shop-{{}}.{VICTIM}"], ids=["one name", "many names"])
-def test_a_stranger_who_says_yes_to_everything_gets_no_flood_either(
-    stranger: Stranger, clock: Steps, host: str
-):
+def test_host_that_accepts_everything_is_still_rate_limited(stranger: Stranger, clock: Steps, host: str):
     stranger.answer = OK
     make(12, host)
     emit(120)
     clock.pass_by(1)
-    # The limit, and the hundredth of it that a process need not ask for.
+    # The limit, plus the 1% that a process can use without consulting the shared bucket.
     assert 1_000 <= stranger.hits <= 1_010
     clock.pass_by(1)
     assert 1_200 <= stranger.hits <= 1_212
 
 
-def test_a_partner_has_the_limit_of_a_tenant(stranger: Stranger, clock: Steps):
+def test_tenant_rate_limit_applies_to_partner(stranger: Stranger, clock: Steps):
     stranger.answer = OK
     make(12, f"shop-{{}}.{VICTIM}")
     umbrella = TenantFactory(id=ATTACKER, partner=PartnerFactory()).partner
@@ -239,7 +243,7 @@ def test_a_partner_has_the_limit_of_a_tenant(stranger: Stranger, clock: Steps):
     assert 1_000 <= stranger.hits <= 1_010
 
 
-def test_hosts_that_get_little_cost_no_rows(stranger: Stranger, clock: Steps):
+def test_low_traffic_hosts_create_no_bucket_rows(stranger: Stranger, clock: Steps):
     make(50, "shop-{}.example")
     emit(3)
     clock.pass_by(1)

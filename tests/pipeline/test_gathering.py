@@ -1,4 +1,4 @@
-"""Destinations such as buckets get many events together, by their age or their number."""
+"""Object storage destinations buffer events until a batch is old enough or large enough."""
 
 from collections.abc import Callable, Iterator
 from datetime import timedelta
@@ -40,7 +40,7 @@ SECONDS, MOST = 60, 5
 
 
 class Heap(Memory):
-    """A kind that wants its events together."""
+    """A destination type that buffers events."""
 
     kind = "heap"
     ports = {"heap": 1}
@@ -78,7 +78,7 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
-def test_enough_events_go_at_once_and_in_their_order(receiver: Receiver, ordering: str):
+def test_full_batch_is_sent_immediately_in_order(receiver: Receiver, ordering: str):
     endpoint = heap(ordering=ordering)
     rows = waiting(endpoint, 2 * MOST + 2)
     run_path()
@@ -95,14 +95,14 @@ def test_a_batch_is_one_request_in_flight(receiver: Receiver):
     assert not claim(endpoint).groups
 
 
-def test_a_url_may_say_that_events_go_at_once(receiver: Receiver):
+def test_url_option_disables_buffering(receiver: Receiver):
     endpoint = EndpointFactory(url="heap://localhost/heap?every=0", kind="heap")
     waiting(endpoint, 2)
     run_path()
     assert len(memory.records_in("heap")) == 2
 
 
-def test_nothing_waits_until_it_is_too_late(receiver: Receiver, clock: Clock):
+def test_events_are_not_buffered_past_their_deadline(receiver: Receiver, clock: Clock):
     endpoint = heap()
     waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=30))
     run_path()
@@ -111,7 +111,7 @@ def test_nothing_waits_until_it_is_too_late(receiver: Receiver, clock: Clock):
     assert len(claim(endpoint).deliveries) == 1
 
 
-def test_what_fails_together_is_repeated_together(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
+def test_failed_batch_is_retried_as_a_whole(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap()
     monkeypatch.setattr(Heap, "send", lambda *_: (_ for _ in ()).throw(ConnectionResetError()))
     waiting(endpoint, MOST)
@@ -120,8 +120,10 @@ def test_what_fails_together_is_repeated_together(receiver: Receiver, monkeypatc
 
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
-def test_nothing_overtakes_a_failure(receiver: Receiver, monkeypatch: pytest.MonkeyPatch, ordering: str):
-    """A batch that is too large for one call goes in portions."""
+def test_later_events_do_not_overtake_failed_batch(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, ordering: str
+):
+    """A batch that is too large for one call is sent in parts."""
     endpoint = heap(ordering=ordering)
     monkeypatch.setattr(Heap, "most_bytes", 1)
     rows = waiting(endpoint, MOST, owner=("order", "1"))
@@ -138,7 +140,7 @@ def test_nothing_overtakes_a_failure(receiver: Receiver, monkeypatch: pytest.Mon
     assert [Delivery.objects.get(pk=row.pk).attempts for row in rows] == [1, 1, 0, 0, 0]
 
 
-def test_only_so_many_bytes_are_read_at_once(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
+def test_bytes_per_read_are_limited(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap()
     monkeypatch.setattr(objects, "MAX_BATCH_BYTES", 600)
     waiting(endpoint, MOST)
@@ -148,7 +150,7 @@ def test_only_so_many_bytes_are_read_at_once(receiver: Receiver, monkeypatch: py
 
 
 def written_to(monkeypatch: pytest.MonkeyPatch, *answers: bool) -> list[list[str]]:
-    """Return the ids in each object that is written from now on; `answers` says whose answers arrive."""
+    """Capture the event IDs of each written object. `answers` selects the writes that get a response."""
     written, arrives, whole = list[list[str]](), iter(answers), Heap.send
 
     def send(self: Heap, place: Any, records: Any, results: Any, budget: Any) -> None:
@@ -162,7 +164,7 @@ def written_to(monkeypatch: pytest.MonkeyPatch, *answers: bool) -> list[list[str
 
 
 @pytest.mark.parametrize("ordering", ["none", "fifo"])
-def test_after_a_lost_answer_the_same_object_is_written(
+def test_same_object_is_rewritten_after_lost_response(
     receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch, ordering: str
 ):
     endpoint = heap(ordering=ordering)
@@ -171,7 +173,7 @@ def test_after_a_lost_answer_the_same_object_is_written(
     ids = [row.event.public_id for row in rows]
     clock.advance(seconds=SECONDS + 1)
     attempt(endpoint)
-    waiting(endpoint, MOST)  # many enough to go at once, but for what has an order
+    waiting(endpoint, MOST)  # Enough to be sent immediately, unless they are ordered.
     clock.advance(seconds=3_600)
     run_path()
     assert written[:2] == [ids, ids], "whatever else waits"
@@ -189,7 +191,7 @@ def test_after_a_crash_the_same_object_is_written(
     written = written_to(monkeypatch)
     waiting(endpoint, 3)
     clock.advance(seconds=SECONDS + 1)
-    send(claim(endpoint))  # nobody records what became of it
+    send(claim(endpoint))  # The result is never recorded.
     waiting(endpoint, 2)
     clock.advance(seconds=120)
     run_path()
@@ -207,15 +209,15 @@ def test_a_breaker_is_probed_with_a_whole_object(receiver: Receiver, monkeypatch
 
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
-def test_one_lane_can_fill_an_object(monkeypatch: pytest.MonkeyPatch, ordering: str):
+def test_one_ordering_group_can_fill_an_object(monkeypatch: pytest.MonkeyPatch, ordering: str):
     monkeypatch.setattr(Heap, "most_events", 2 * MAX_GROUP_SIZE)
     endpoint = heap(ordering=ordering)
     waiting(endpoint, 2 * MAX_GROUP_SIZE, owner=("order", "1"))
     assert [len(unit) for unit in claim(endpoint).groups] == [2 * MAX_GROUP_SIZE]
 
 
-def test_an_object_that_fills_up_later_does_not_wait_for_its_time(clock: Clock):
-    """New events set no alarm where others are due already."""
+def test_object_that_fills_up_is_written_before_buffer_timeout(clock: Clock):
+    """New events do not change the next poll time when other deliveries are already due."""
     endpoint = heap()
     waiting(endpoint)
     inline.run()
@@ -225,7 +227,7 @@ def test_an_object_that_fills_up_later_does_not_wait_for_its_time(clock: Clock):
     assert len(memory.records_in("heap")) == MOST
 
 
-def test_what_waits_is_not_read_again_for_each_new_event():
+def test_buffered_deliveries_are_not_reread_for_each_new_event():
     endpoint = heap()
     waiting(endpoint)
     inline.run()
@@ -238,7 +240,7 @@ def test_what_waits_is_not_read_again_for_each_new_event():
     assert EndpointState.objects.get().next_at == alarm
 
 
-def test_a_replayed_event_has_left_its_old_object(clock: Clock, monkeypatch: pytest.MonkeyPatch):
+def test_replayed_event_is_detached_from_its_old_object(clock: Clock, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap(ordering="fifo")
     written = written_to(monkeypatch, True, False)
     waiting(endpoint, 2 * MOST)
@@ -251,7 +253,7 @@ def test_a_replayed_event_has_left_its_old_object(clock: Clock, monkeypatch: pyt
 
 
 def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.MonkeyPatch):
-    """Else a crash in between would leave a part of it, to be written again under another name."""
+    """Otherwise, a crash could leave part of the object to be written again under another name."""
     monkeypatch.setattr(in_flight, "RECORD_BATCH_SIZE", 2)
     endpoint, configs, counts = heap(), ConfigCache(), list[int]()
     waiting(endpoint, MOST)
@@ -265,7 +267,7 @@ def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("ordering", ["none", "fifo", "subject"])
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
+def test_each_event_is_in_one_object_in_order_despite_failures(
     clock: Clock, monkeypatch: pytest.MonkeyPatch, ordering: str, seed: int
 ):
     chance, endpoint = Random(seed), heap(ordering=ordering)
@@ -277,13 +279,13 @@ def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
         rows += waiting(endpoint, chance.randint(0, 2), owner=("order", chance.choice("abc")))
         clock.advance(seconds=chance.choice([0, 10, SECONDS]))
         record = send(claim(endpoint))
-        if turn % 4:  # else its worker dies
+        if turn % 4:  # Otherwise, the worker dies before recording.
             record()
     for _ in answers:
         clock.advance(hours=13)
         run_path()
     assert set(Delivery.objects.values_list("state", flat=True)) == {"delivered"}
-    # An object counts from when it was written for the last time.
+    # Objects are ordered by their last write.
     stored = list(chain.from_iterable(reversed(dict.fromkeys(map(tuple, reversed(written))))))
     assert sorted(stored) == sorted(row.event.public_id for row in rows)
     for lane in {row.lane for row in rows} - {None}:
@@ -292,7 +294,7 @@ def test_whatever_is_lost_each_event_is_in_one_object_and_in_order(
 
 
 @pytest.mark.parametrize("make", [EndpointFactory, opened])
-def test_an_object_stays_whole_however_often_its_workers_die(
+def test_object_is_not_split_after_repeated_worker_crashes(
     clock: Clock, monkeypatch: pytest.MonkeyPatch, make: Callable[..., Endpoint]
 ):
     endpoint, written = make(url="heap://localhost/heap", kind="heap"), written_to(monkeypatch)
@@ -317,7 +319,7 @@ def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch:
     assert [each.id for each in memory.records_in("heap")] == [row.event.public_id for row in rows]
 
 
-def test_buckets_follow_each_other_without_a_rest_and_past_those_without_senders():
+def test_buffers_are_leased_without_delay_and_skip_owners_without_slots():
     endpoints, room = [heap() for _ in range(4 * objects.MAX_BUFFERS_PER_LEASE)], Capacity(40, 40)
     for endpoint in endpoints:
         waiting(endpoint, MOST)
@@ -330,8 +332,8 @@ def test_buckets_follow_each_other_without_a_rest_and_past_those_without_senders
     ]
 
 
-def test_an_object_pays_for_its_bytes(configure: Callable[..., None]):
-    """Else a token would buy 16 MB of a worker's memory."""
+def test_object_consumes_rate_tokens_by_size(configure: Callable[..., None]):
+    """Otherwise, a single token could occupy 16 MB of a worker's memory."""
     configure(TENANT_RATE_LIMIT={"per_second": 0.1, "burst": 4})
     endpoint = heap()
     waiting(endpoint, 2 * MOST, data={"text": "x" * 60_000})

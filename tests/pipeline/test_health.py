@@ -1,4 +1,4 @@
-"""An endpoint's health: the window, failures in a row, disabling by 410, by request, by lasting failure."""
+"""Endpoint health: adaptive concurrency, consecutive failures and automatic disabling."""
 
 import json
 from collections.abc import Callable
@@ -47,7 +47,7 @@ def failing(failures: int, **ago: float) -> dict[str, Any]:
     }
 
 
-def test_the_window_doubles_up_to_the_cap(receiver: Receiver):
+def test_concurrency_limit_doubles_up_to_maximum(receiver: Receiver):
     endpoint = EndpointFactory(max_in_flight=20)
     sizes = []
     for _ in range(5):
@@ -59,7 +59,7 @@ def test_the_window_doubles_up_to_the_cap(receiver: Receiver):
     assert sizes == [4, 8, 16, 20, 20]
 
 
-def test_silence_halves_the_window(receiver: Receiver):
+def test_missing_response_halves_concurrency_limit(receiver: Receiver):
     endpoint = EndpointFactory(state__window=16)
     waiting(endpoint, 3)
     receiver.script(endpoint, OK, TIMEOUT)
@@ -72,7 +72,7 @@ def test_silence_halves_the_window(receiver: Receiver):
     assert state_of(endpoint).window == 1
 
 
-def test_the_time_of_answers_is_smoothed(receiver: Receiver):
+def test_response_time_is_smoothed(receiver: Receiver):
     endpoint = EndpointFactory()
     told = []
     for duration in (100, 1_100, 1_100):
@@ -86,7 +86,7 @@ def test_the_time_of_answers_is_smoothed(receiver: Receiver):
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
 @pytest.mark.parametrize("slow", [reply(200, duration_ms=1001), reply(500, duration_ms=9000)])
-def test_slow_answers_lead_to_a_window_of_seven(slow: Any, window: int, receiver: Receiver):
+def test_slow_responses_lead_to_concurrency_limit_of_seven(slow: Any, window: int, receiver: Receiver):
     endpoint = EndpointFactory(state__window=window)
     for _ in range(6):
         waiting(endpoint)
@@ -96,7 +96,7 @@ def test_slow_answers_lead_to_a_window_of_seven(slow: Any, window: int, receiver
 
 
 @pytest.mark.parametrize("quick", [reply(200, duration_ms=1000), reply(500)])
-def test_a_quick_answer_is_not_slow_even_a_failure(quick: Any, receiver: Receiver):
+def test_fast_failure_is_not_classified_as_slow(quick: Any, receiver: Receiver):
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.script(endpoint, quick)
@@ -104,8 +104,7 @@ def test_a_quick_answer_is_not_slow_even_a_failure(quick: Any, receiver: Receive
     assert state_of(endpoint).window == 8
 
 
-def test_failures_in_a_row_are_counted_and_a_success_forgets_them(receiver: Receiver, clock: Clock):
-    """B038"""
+def test_consecutive_failures_are_counted_and_reset_by_success(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 30)
     receiver.script(endpoint, *[FAILED] * 30)
@@ -137,7 +136,7 @@ def test_only_failures_after_the_last_success_count(order: Any, expected: int, r
     assert state_of(endpoint).consecutive_failures == expected
 
 
-def test_outcomes_count_in_the_order_in_which_they_came_in(receiver: Receiver):
+def test_results_are_counted_in_arrival_order(receiver: Receiver):
     endpoint = EndpointFactory(state__consecutive_failures=50)
     waiting(endpoint, 2)
     receiver.script(endpoint, FAILED, OK)
@@ -147,7 +146,6 @@ def test_outcomes_count_in_the_order_in_which_they_came_in(receiver: Receiver):
 
 
 def test_the_hundredth_failure_over_a_day_disables(receiver: Receiver, wakes: Wakes):
-    """B028"""
     endpoint = EndpointFactory(**failing(98, hours=25))
     told = []
 
@@ -191,7 +189,7 @@ def test_a_hundred_failures_within_a_day_do_not_disable(receiver: Receiver, cloc
 
 
 def test_two_workers_at_the_threshold_disable_once(receiver: Receiver):
-    """B028, B038: the second one's results belong to the life before."""
+    """The second worker's results belong to the previous generation."""
     endpoint = EndpointFactory(**failing(99, hours=25))
     receiver.always(endpoint, FAILED)
     waiting(endpoint, 2)
@@ -205,8 +203,7 @@ def test_two_workers_at_the_threshold_disable_once(receiver: Receiver):
     assert set(Delivery.objects.values_list("attempts", flat=True)) == {1}
 
 
-def test_enabling_again_forgets_and_one_failure_does_not_disable(receiver: Receiver):
-    """B025"""
+def test_reenabled_endpoint_is_not_disabled_by_one_failure(receiver: Receiver):
     endpoint = EndpointFactory(**failing(99, hours=25))
     receiver.always(endpoint, FAILED)
     waiting(endpoint)
@@ -219,7 +216,7 @@ def test_enabling_again_forgets_and_one_failure_does_not_disable(receiver: Recei
 
 
 @pytest.mark.parametrize("answer", [FAILED, OK, reply(410), reply(429, retry_after="9000"), TIMEOUT])
-def test_late_results_of_an_earlier_life_change_nothing(answer: Any, receiver: Receiver):
+def test_late_results_from_previous_generation_are_ignored(answer: Any, receiver: Receiver):
     endpoint = EndpointFactory(state__consecutive_failures=3, state__window=16)
     waiting(endpoint)
     receiver.always(endpoint, answer)
@@ -232,7 +229,7 @@ def test_late_results_of_an_earlier_life_change_nothing(answer: Any, receiver: R
     assert Delivery.objects.get().attempts == 1
 
 
-def test_a_410_disables_and_ends(receiver: Receiver, clock: Clock):
+def test_410_disables_endpoint_and_ends_delivery(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     gone, due, later = waiting(endpoint, 3)
     receiver.script(endpoint, reply(410))
@@ -254,7 +251,7 @@ def test_a_410_disables_and_ends(receiver: Receiver, clock: Clock):
 
 
 @pytest.mark.parametrize(("status", "state"), [(200, "delivered"), (500, "pending")])
-def test_the_consumer_may_ask_to_be_disabled(status: int, state: str, receiver: Receiver):
+def test_receiver_can_request_disabling(status: int, state: str, receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(status, webhook_delivery="disable"))
@@ -264,8 +261,8 @@ def test_the_consumer_may_ask_to_be_disabled(status: int, state: str, receiver: 
     assert delivery.state == state
 
 
-def test_the_disabled_event_says_what_and_why_and_nothing_more(receiver: Receiver):
-    """B146"""
+def test_disabled_event_identifies_endpoint_and_reason(receiver: Receiver):
+    """The event does not expose secrets in the endpoint's URL."""
     endpoint = EndpointFactory(url="https://receiver.example/S3CRET?token=S3CRET")
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(410))
@@ -287,7 +284,7 @@ def test_the_disabled_event_says_what_and_why_and_nothing_more(receiver: Receive
     assert "token" not in row.url
 
 
-def test_the_disabled_event_is_named_after_the_attempt_that_caused_it(receiver: Receiver):
+def test_disabled_event_id_derives_from_causing_attempt(receiver: Receiver):
     endpoint = EndpointFactory()
     cause, other = waiting(endpoint, 2)
     receiver.script(endpoint, reply(410), FAILED)
@@ -312,7 +309,7 @@ def disable_by_410(endpoint: Endpoint, receiver: Receiver) -> None:
     inline.fan_out()
 
 
-def test_platform_and_partner_hear_of_it_never_the_subject_nor_the_tenant(receiver: Receiver):
+def test_disabled_event_goes_only_to_platform_and_partner(receiver: Receiver):
     partner = PartnerFactory()
     tenant = TenantFactory(partner=partner)
     subject = EndpointFactory(tenant_id=tenant.pk)
@@ -328,14 +325,14 @@ def test_platform_and_partner_hear_of_it_never_the_subject_nor_the_tenant(receiv
     assert any("webhook.disabled" in request.body.decode() for request in receiver.to(platform))
 
 
-def test_a_platform_endpoint_never_hears_of_itself(receiver: Receiver):
+def test_platform_endpoint_does_not_get_its_own_disabled_event(receiver: Receiver):
     subject, other = EndpointFactory(tenant_id=None), EndpointFactory(tenant_id=None)
     disable_by_410(subject, receiver)
     set_state(subject, enabled=True)
     assert heard(subject) == {other.pk}
 
 
-def test_a_partners_other_endpoints_hear_of_it(receiver: Receiver):
+def test_other_partner_endpoints_get_disabled_event(receiver: Receiver):
     partner = PartnerFactory()
     subject, other = (EndpointFactory(tenant_id=None, partner_id=partner.pk) for _ in range(2))
     waiting(EndpointFactory(tenant_id=TenantFactory(partner=partner).pk))
@@ -345,7 +342,7 @@ def test_a_partners_other_endpoints_hear_of_it(receiver: Receiver):
     assert heard(subject) == {other.pk}
 
 
-def test_the_tenants_other_endpoints_hear_of_it_where_the_policy_says_so(
+def test_other_tenant_endpoints_get_disabled_event_if_policy_allows(
     receiver: Receiver, configure: Callable[..., None]
 ):
     configure(POLICIES={"loud": {"base": "standard", "notify_tenant": True}})
@@ -356,7 +353,7 @@ def test_the_tenants_other_endpoints_hear_of_it_where_the_policy_says_so(
     assert heard(subject) == {other.pk}
 
 
-def test_the_hosts_partner_hears_of_it(receiver: Receiver, configure: Callable[..., None]):
+def test_partner_from_tenancy_class_gets_disabled_event(receiver: Receiver, configure: Callable[..., None]):
     configure(TENANCY="tests.pipeline.test_fan_out.Host")
     subject = EndpointFactory(tenant_id="h-1")
     house = EndpointFactory(tenant_id=None, partner_id="house")
@@ -364,7 +361,7 @@ def test_the_hosts_partner_hears_of_it(receiver: Receiver, configure: Callable[.
     assert heard(subject) == {house.pk}
 
 
-def test_a_record_that_is_repeated_writes_the_event_once(receiver: Receiver):
+def test_retried_recording_creates_disabled_event_once(receiver: Receiver):
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(410))

@@ -1,4 +1,4 @@
-"""Leases that lapse: a worker that dies loses nothing, a delivery that kills workers ends by its policy."""
+"""Lease expiry: a worker crash loses nothing, and a delivery that keeps crashing workers eventually fails."""
 
 from datetime import timedelta
 
@@ -20,8 +20,7 @@ def lapse(clock: Clock) -> None:
     clock.advance(seconds=31)
 
 
-def test_a_claim_that_nobody_ends_is_claimed_again(receiver: Receiver, clock: Clock):
-    """B006"""
+def test_expired_lease_is_claimed_again(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint, 3)
     claim(endpoint)
@@ -34,7 +33,7 @@ def test_a_claim_that_nobody_ends_is_claimed_again(receiver: Receiver, clock: Cl
     check_books()
 
 
-def test_lapses_count_and_a_suspect_goes_alone(receiver: Receiver, clock: Clock):
+def test_expired_leases_are_counted_and_suspect_delivery_is_isolated(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 2)
     claim(endpoint)
@@ -53,7 +52,7 @@ def test_lapses_count_and_a_suspect_goes_alone(receiver: Receiver, clock: Clock)
     assert len(claim(endpoint).deliveries) == 5
 
 
-def test_the_third_lapse_is_a_failed_attempt(receiver: Receiver, clock: Clock):
+def test_third_expired_lease_counts_as_failed_attempt(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(state__window=100)
     (delivery,) = waiting(endpoint)
     for _ in range(3):
@@ -76,7 +75,7 @@ def test_the_third_lapse_is_a_failed_attempt(receiver: Receiver, clock: Clock):
     check_books()
 
 
-def test_a_lost_worker_says_nothing_about_the_receiver(receiver: Receiver, clock: Clock):
+def test_worker_crash_does_not_affect_endpoint_health(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(state__consecutive_failures=7)
     waiting(endpoint)
     for _ in range(3):
@@ -86,7 +85,7 @@ def test_a_lost_worker_says_nothing_about_the_receiver(receiver: Receiver, clock
     assert EndpointState.objects.get().consecutive_failures == 7
 
 
-def test_a_delivery_that_kills_every_worker_ends_by_its_policy(clock: Clock, receiver: Receiver):
+def test_delivery_that_crashes_every_worker_exhausts_its_retries(clock: Clock, receiver: Receiver):
     endpoint = EndpointFactory(policy_overrides={"waits": [1, 1]})
     (delivery,) = waiting(endpoint)
     for _ in range(3):
@@ -100,7 +99,7 @@ def test_a_delivery_that_kills_every_worker_ends_by_its_policy(clock: Clock, rec
     check_books()
 
 
-def test_an_attempt_that_is_recorded_forgets_the_lapses(receiver: Receiver, clock: Clock):
+def test_recorded_attempt_resets_expired_lease_count(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     claim(endpoint)
@@ -111,8 +110,7 @@ def test_an_attempt_that_is_recorded_forgets_the_lapses(receiver: Receiver, cloc
     assert delivery.lapses == 0
 
 
-def test_a_worker_that_wakes_up_too_late_records_nothing(receiver: Receiver, clock: Clock):
-    """B006"""
+def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(500), OK)
@@ -130,7 +128,7 @@ def test_a_worker_that_wakes_up_too_late_records_nothing(receiver: Receiver, clo
     assert EndpointState.objects.get().consecutive_failures == 0
 
 
-def test_a_worker_that_wakes_up_too_late_gives_nothing_back(receiver: Receiver, clock: Clock):
+def test_worker_that_lost_its_lease_releases_nothing(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint)
     zombie = send(claim(endpoint), stopping=True)
@@ -141,8 +139,7 @@ def test_a_worker_that_wakes_up_too_late_gives_nothing_back(receiver: Receiver, 
     assert not claim(endpoint).deliveries
 
 
-def test_what_is_given_back_is_due_at_once_and_uses_no_attempt(receiver: Receiver):
-    """B021"""
+def test_released_delivery_is_due_immediately_and_uses_no_attempt(receiver: Receiver):
     endpoint = EndpointFactory()
     waiting(endpoint, 3)
     before = list(Delivery.objects.order_by("pk").values())
@@ -152,7 +149,7 @@ def test_what_is_given_back_is_due_at_once_and_uses_no_attempt(receiver: Receive
     assert not receiver.requests
 
 
-def test_a_late_worker_whose_claim_nobody_took_records(receiver: Receiver, clock: Clock):
+def test_late_worker_records_result_if_lease_was_not_reclaimed(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint)
     late = send(claim(endpoint))
@@ -161,8 +158,7 @@ def test_a_late_worker_whose_claim_nobody_took_records(receiver: Receiver, clock
     check_books()
 
 
-def test_recording_twice_changes_nothing_the_second_time(receiver: Receiver):
-    """B014, B141"""
+def test_recording_is_idempotent(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(500))
@@ -175,7 +171,7 @@ def test_recording_twice_changes_nothing_the_second_time(receiver: Receiver):
     assert len(attempts_of(delivery)) == 1
 
 
-def test_nothing_is_sent_when_the_claim_could_lapse_before_the_reply(
+def test_nothing_is_sent_if_lease_could_expire_before_response(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     endpoint = EndpointFactory()

@@ -1,4 +1,4 @@
-"""How much bulk work a lease takes, and who must not be asked again at once."""
+"""Limits on bulk deliveries in a lease, and when throttled endpoints are polled again."""
 
 import pytest
 
@@ -33,14 +33,14 @@ def taken(held: Lease, priority: int) -> int:
     return sum(each.priority == priority for each in held.deliveries)
 
 
-def test_bulk_work_beyond_the_allowance_rests_and_live_work_has_its_places():
+def test_excess_bulk_work_is_throttled_and_live_work_keeps_its_slots():
     endpoint = due(live=60, bulk=60)
     held = take(endpoint, bulk=0)
     assert (taken(held, LIVE), taken(held, BULK)) == (50, 0)
     assert next_look(endpoint, held) == pytest.approx(0.05)
 
 
-def test_the_allowance_is_for_all_endpoints_together():
+def test_bulk_allowance_is_shared_by_all_endpoints():
     endpoints = [due(bulk=8) for _ in range(3)]
     held = take(*endpoints, bulk=10)
     assert taken(held, BULK) == 10
@@ -48,15 +48,15 @@ def test_the_allowance_is_for_all_endpoints_together():
     assert not claim(*endpoints).deliveries
 
 
-def test_who_has_no_more_bulk_work_does_not_rest():
+def test_endpoint_without_remaining_bulk_work_is_not_throttled():
     endpoint = due(live=1, bulk=5)
     held = take(endpoint, bulk=5)
     assert (taken(held, LIVE), taken(held, BULK)) == (1, 5)
     assert next_look(endpoint) == pytest.approx(30, abs=2), "when the claim lapses"
 
 
-def test_without_a_sender_it_is_looked_at_later_and_not_at_once():
-    """Whoever rests is leased for again as soon as bulk work may go: in vain, and without an end."""
+def test_poll_is_delayed_when_no_request_slot_is_free():
+    """A throttled endpoint is polled as soon as bulk work is allowed, which would cause a busy loop here."""
     endpoint = due(bulk=20)
     EndpointState.objects.update(window=5)
     held = take(endpoint, bulk=2, cautious=0)
@@ -64,14 +64,14 @@ def test_without_a_sender_it_is_looked_at_later_and_not_at_once():
     assert next_look(endpoint, held) == pytest.approx(0.05)
 
 
-def test_without_a_token_it_is_looked_at_later_and_not_at_once():
+def test_poll_is_delayed_when_no_rate_token_is_available():
     endpoint = due(bulk=20, rate_limit={"per_second": 0.1, "burst": 2})
     held = take(endpoint, bulk=10)
     assert (taken(held, BULK), held.more) == (2, False)
     assert next_look(endpoint) == pytest.approx(10, abs=1)
 
 
-def test_a_probe_leaves_whatever_it_is():
+def test_probe_ignores_bulk_allowance():
     endpoint = opened("exponential")
     Delivery.objects.filter(pk__in=[row.pk for row in waiting(endpoint, 3)]).update(priority=BULK)
     held = take(endpoint, bulk=0)
@@ -79,11 +79,11 @@ def test_a_probe_leaves_whatever_it_is():
 
 
 @pytest.mark.parametrize(("live", "bulk", "said"), [(1, 0, True), (1, 5, True), (0, 5, False)])
-def test_live_work_is_told_from_bulk_work(live: int, bulk: int, said: bool):
+def test_lease_distinguishes_live_from_bulk_work(live: int, bulk: int, said: bool):
     assert claim(due(live=live, bulk=bulk)).is_live is said
 
 
-def test_a_ping_is_no_live_work():
+def test_ping_does_not_count_as_live_work():
     held = claim(opened("exponential"))
     assert [each.is_ping for each in held.deliveries] == [True]
     assert not held.is_live

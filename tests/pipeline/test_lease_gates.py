@@ -1,4 +1,4 @@
-"""The gates of a lease: what is held, what is ended, and how much leaves at once."""
+"""Admission checks decide which deliveries a lease holds back, ends or sends."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -60,7 +60,7 @@ def open_again() -> None:
 
 
 @pytest.mark.parametrize("close", [pause, hold, suspend_tenant, suspend_partner])
-def test_a_closed_gate_leaves_the_rows_untouched(close: Callable[[Endpoint], None], receiver: Receiver):
+def test_deliveries_of_held_endpoint_are_unchanged(close: Callable[[Endpoint], None], receiver: Receiver):
     endpoint = EndpointFactory(tenant_id=TenantFactory(partner=PartnerFactory()).pk)
     waiting(endpoint, 3)
     before = list(Delivery.objects.order_by("pk").values())
@@ -93,7 +93,7 @@ def test_a_suspended_tenant_does_not_hold_its_partners_endpoints():
     assert claimed(claim(of_partner, mine)) == {of_partner.pk: 1}
 
 
-def test_the_hosts_class_may_suspend(configure: Callable[..., None]):
+def test_tenancy_class_can_suspend_delivery(configure: Callable[..., None]):
     configure(TENANCY="tests.pipeline.test_fan_out.Host")
     bad, good = EndpointFactory(tenant_id="h-bad"), EndpointFactory(tenant_id="h-good")
     for endpoint in (bad, good):
@@ -101,7 +101,7 @@ def test_the_hosts_class_may_suspend(configure: Callable[..., None]):
     assert claimed(claim(bad, good)) == {good.pk: 1}
 
 
-def test_a_hold_ends_by_itself(clock: Clock):
+def test_hold_expires_automatically(clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint)
     hold(endpoint)
@@ -112,8 +112,7 @@ def test_a_hold_ends_by_itself(clock: Clock):
 
 
 @pytest.mark.parametrize("name", ["disabled", "deleted"])
-def test_the_end_of_an_endpoint_ends_what_is_due(name: str, receiver: Receiver, clock: Clock):
-    """B013, B022"""
+def test_disabling_or_deleting_endpoint_ends_due_deliveries(name: str, receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     due, later = waiting(endpoint, 2)
     Delivery.objects.filter(pk=later.pk).update(due_at=timezone.now() + timedelta(hours=1))
@@ -139,8 +138,7 @@ def test_the_end_of_an_endpoint_ends_what_is_due(name: str, receiver: Receiver, 
     check_books()
 
 
-def test_what_was_not_due_lives_on_when_enabled_again(receiver: Receiver, clock: Clock):
-    """B022"""
+def test_deliveries_not_yet_due_survive_disable_and_enable(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint)
     Delivery.objects.update(due_at=timezone.now() + timedelta(hours=1))
@@ -152,7 +150,7 @@ def test_what_was_not_due_lives_on_when_enabled_again(receiver: Receiver, clock:
     assert len(receiver.requests) == 1
 
 
-def test_many_deliveries_of_a_dead_endpoint_end_in_portions(
+def test_backlog_of_dead_endpoint_is_ended_in_batches(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     monkeypatch.setattr(choice, "MAX_FINISHED_PER_LEASE", 4)
@@ -166,7 +164,7 @@ def test_many_deliveries_of_a_dead_endpoint_end_in_portions(
     assert len([line for line in caplog.messages if "endpoint_disabled" in line]) == 6
 
 
-def test_a_request_under_way_is_recorded_after_a_disable(receiver: Receiver):
+def test_in_flight_request_is_recorded_after_disabling(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     held = claim(endpoint)
@@ -181,7 +179,7 @@ def test_a_request_under_way_is_recorded_after_a_disable(receiver: Receiver):
 @pytest.mark.parametrize(
     ("window", "cap", "expected"), [(4, 100, 4), (1, 100, 1), (50, 100, 12), (50, 3, 3), (100, 1, 1)]
 )
-def test_the_window_and_the_cap_bound_a_lease(window: int, cap: int, expected: int):
+def test_lease_respects_concurrency_limit_and_max_in_flight(window: int, cap: int, expected: int):
     endpoint = EndpointFactory(state__window=window, max_in_flight=cap)
     waiting(endpoint, 12)
     held = claim(endpoint)
@@ -189,7 +187,7 @@ def test_the_window_and_the_cap_bound_a_lease(window: int, cap: int, expected: i
     assert held.more is False, "its places are taken, or nothing is left"
 
 
-def test_live_leases_use_up_the_window_until_they_lapse(clock: Clock):
+def test_active_leases_count_toward_concurrency_limit_until_expiry(clock: Clock):
     endpoint = EndpointFactory(state__window=5)
     waiting(endpoint, 12)
     assert [len(claim(endpoint).deliveries) for _ in range(3)] == [5, 0, 0]
@@ -198,8 +196,7 @@ def test_live_leases_use_up_the_window_until_they_lapse(clock: Clock):
     assert len(claim(endpoint).deliveries) == 5
 
 
-def test_a_live_lease_is_never_taken(clock: Clock):
-    """B008"""
+def test_active_lease_is_never_reclaimed(clock: Clock):
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 3)
     first = claim(endpoint)
@@ -212,7 +209,7 @@ def test_a_live_lease_is_never_taken(clock: Clock):
     assert again.token != first.token
 
 
-def test_the_lease_fits_the_longest_attempt():
+def test_lease_outlasts_longest_attempt():
     endpoint = EndpointFactory(policy_overrides={"total_timeout": 60})
     waiting(endpoint)
     held = claim(endpoint)
@@ -249,7 +246,7 @@ def test_events_older_than_the_retention_end(
     assert not receiver.requests
 
 
-def test_a_heap_of_expired_events_does_not_hold_up_the_others(receiver: Receiver, clock: Clock):
+def test_many_expired_events_do_not_delay_others(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint, 50, expires_at=timezone.now() + timedelta(minutes=1))
     clock.advance(minutes=2)
@@ -260,8 +257,7 @@ def test_a_heap_of_expired_events_does_not_hold_up_the_others(receiver: Receiver
     assert Delivery.objects.filter(state="expired").count() == 50
 
 
-def test_a_vanished_body_ends_in_one_step(receiver: Receiver):
-    """B013"""
+def test_delivery_with_missing_body_ends_without_retry(receiver: Receiver):
     endpoint = EndpointFactory()
     gone, kept = waiting(endpoint, 2)
     OutboxEntry.objects.filter(event_id=gone.event.public_id).delete()
@@ -272,8 +268,7 @@ def test_a_vanished_body_ends_in_one_step(receiver: Receiver):
     check_books()
 
 
-def test_a_vanished_event_row_ends_in_one_step(receiver: Receiver):
-    """B013"""
+def test_delivery_with_missing_event_ends_without_retry(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     delivery.event.delete()
@@ -282,8 +277,7 @@ def test_a_vanished_event_row_ends_in_one_step(receiver: Receiver):
     assert not receiver.requests
 
 
-def test_the_oldest_due_goes_first():
-    """B016"""
+def test_oldest_due_delivery_is_sent_first():
     endpoint = EndpointFactory(state__window=2)
     first, second, third = waiting(endpoint, 3)
     now = timezone.now()
@@ -292,7 +286,7 @@ def test_the_oldest_due_goes_first():
     assert [each.id for each in claim(endpoint).deliveries] == [third.pk, first.pk]
 
 
-def test_nothing_that_is_not_due_leaves(clock: Clock):
+def test_delivery_is_not_sent_before_it_is_due(clock: Clock):
     endpoint = EndpointFactory()
     waiting(endpoint)
     Delivery.objects.update(due_at=timezone.now() + timedelta(seconds=60))
@@ -301,7 +295,7 @@ def test_nothing_that_is_not_due_leaves(clock: Clock):
     assert len(claim(endpoint).deliveries) == 1
 
 
-def test_ended_deliveries_are_never_claimed():
+def test_finished_deliveries_are_never_claimed():
     endpoint = EndpointFactory()
     waiting(endpoint)
     for state in ("delivered", "failed_permanent", "exhausted", "expired", "dead_lettered", "cancelled"):
@@ -314,7 +308,7 @@ def test_unknown_endpoints_are_ignored():
     assert not claim_deliveries("default", Capacity(10, 10), timezone.now(), []).deliveries
 
 
-def test_a_place_that_becomes_free_rings_for_who_waits(receiver: Receiver):
+def test_freed_slot_marks_waiting_endpoint_due(receiver: Receiver):
     endpoint = EndpointFactory(state__window=2, max_in_flight=2)
     waiting(endpoint, 4)
 

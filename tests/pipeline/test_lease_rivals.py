@@ -1,4 +1,4 @@
-"""Many workers at the same rows: caps hold, nothing is claimed twice, one locked row holds up nobody."""
+"""Concurrent leases respect limits, claim each delivery once, and skip locked rows."""
 
 import random
 import threading
@@ -28,7 +28,7 @@ CAP = 7
 
 
 class Counting:
-    """A receiver that counts how many requests are open at once, per URL."""
+    """A receiver that counts concurrent requests per URL."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -59,8 +59,7 @@ def work_off(endpoints: list[Endpoint], seconds: float = PATIENCE) -> Callable[[
     return run
 
 
-def test_eight_workers_never_exceed_the_cap(receiver: Receiver):
-    """B038"""
+def test_eight_workers_never_exceed_max_in_flight(receiver: Receiver):
     endpoints = [EndpointFactory(state__window=100, max_in_flight=CAP) for _ in range(2)]
     counting = Counting()
     for endpoint in endpoints:
@@ -72,8 +71,8 @@ def test_eight_workers_never_exceed_the_cap(receiver: Receiver):
     assert set(Delivery.objects.values_list("attempts", "state")) == {(1, "delivered")}
 
 
-def test_live_leases_never_exceed_the_cap():
-    """Counted in the database, while eight workers lease at the same moment."""
+def test_active_leases_never_exceed_max_in_flight():
+    """Leases are counted in the database while eight workers claim concurrently."""
     endpoint = EndpointFactory(state__window=100, max_in_flight=CAP)
     waiting(endpoint, 60)
     for _ in range(5):
@@ -124,7 +123,7 @@ def test_a_locked_row_does_not_hold_up_the_leases_of_the_others():
     assert [each.endpoint_id for each in claim(busy).deliveries] == [busy.pk]
 
 
-def test_a_short_wait_for_a_row_is_no_lost_wake():
+def test_short_lock_wait_does_not_lose_wakeup():
     endpoint = EndpointFactory()
     waiting(endpoint)
     locked, done = threading.Event(), threading.Event()
@@ -138,8 +137,8 @@ def test_a_short_wait_for_a_row_is_no_lost_wake():
     assert len(held.deliveries) == 1
 
 
-def test_the_time_of_a_lease_is_read_after_the_wait_for_its_lock():
-    """Else the claim would be shorter in the database than its worker believes."""
+def test_lease_time_is_read_after_lock_is_acquired():
+    """Otherwise, the lease would expire earlier than the worker expects."""
     endpoint = EndpointFactory()
     waiting(endpoint)
     locked, done = threading.Event(), threading.Event()
@@ -173,7 +172,7 @@ def test_a_pause_that_commits_while_a_lease_waits_is_seen():
     assert not held.deliveries
 
 
-def test_a_locked_row_keeps_only_its_own_outcomes_back(receiver: Receiver):
+def test_locked_row_defers_only_its_own_results(receiver: Receiver):
     busy, free = EndpointFactory(), EndpointFactory()
     for endpoint in (busy, free):
         waiting(endpoint)

@@ -1,4 +1,4 @@
-"""Who gets how much of a lease: endpoints in turn, priorities by share, no more than there are senders."""
+"""How a lease divides the available request slots between endpoints, priorities and owners."""
 
 from collections import Counter
 
@@ -46,8 +46,8 @@ def by_priority(endpoint: Endpoint, *counts: int) -> None:
         ((5, 60, 60), [5, 30, 15]),
     ],
 )
-def test_priorities_have_shares_and_unused_ones_pass_on(due: tuple[int, ...], expected: list[int]):
-    """Live may take 70 %, retries are sure of 20 %, bulk of 10 %."""
+def test_unused_priority_shares_are_redistributed(due: tuple[int, ...], expected: list[int]):
+    """Live deliveries get 70%. Retries are guaranteed 20%, and bulk deliveries 10%."""
     endpoint = open_endpoint(max_in_flight=50)
     by_priority(endpoint, *due)
     taken = Delivery.objects.filter(pk__in=[each.id for each in claim(endpoint).deliveries])
@@ -56,7 +56,7 @@ def test_priorities_have_shares_and_unused_ones_pass_on(due: tuple[int, ...], ex
     assert all(abs(count - want) <= 1 for count, want in zip(counts, expected, strict=True))
 
 
-def test_a_failed_delivery_becomes_a_retry_and_stays_one(receiver: Receiver, clock: Clock):
+def test_failed_delivery_keeps_retry_priority(receiver: Receiver, clock: Clock):
     endpoint = open_endpoint()
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
@@ -68,7 +68,7 @@ def test_a_failed_delivery_becomes_a_retry_and_stays_one(receiver: Receiver, clo
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 10])
-def test_even_a_tiny_grant_leaves_nobody_out_for_ever(size: int):
+def test_small_grant_starves_no_priority(size: int):
     many = [["live"] * 20, ["retry"] * 20, ["bulk"] * 20]
     picked = Counter(name for turn in range(1000) for name in pick_by_priority(size, many, turn / 1000))
     assert picked == {"live": 700 * size, "retry": 200 * size, "bulk": 100 * size}
@@ -84,12 +84,12 @@ def test_a_grant_is_always_used_up(turn: float):
             assert all(picked.count(place) <= count for place, count in enumerate(counts))
 
 
-def test_turns():
+def test_round_robin_allocation():
     assert pick_round_robin([[1, 1, 1], [2], [3, 3]], 4) == [1, 2, 3, 1]
     assert pick_round_robin([], 4) == []
 
 
-def test_every_endpoint_gets_its_turn_beside_a_busy_one():
+def test_busy_endpoint_does_not_starve_others():
     busy, *quiet = [open_endpoint() for _ in range(5)]
     waiting(busy, 250)
     for endpoint in quiet:
@@ -99,7 +99,7 @@ def test_every_endpoint_gets_its_turn_beside_a_busy_one():
     assert counts[busy.pk] >= 20
 
 
-def test_a_quick_endpoint_gets_several_for_each_of_its_places():
+def test_fast_endpoint_gets_several_deliveries_per_slot():
     quick = open_endpoint(state__latency_ms=5, max_in_flight=20)
     rows = waiting(quick, 70)
     held = claim(quick)
@@ -119,15 +119,15 @@ def test_a_quick_endpoint_gets_several_for_each_of_its_places():
         {},
     ],
 )
-def test_others_get_one_for_each_place(values: dict[str, object]):
-    """Who is slow, unknown, still being tried or shared by tenants."""
+def test_other_endpoints_get_one_delivery_per_slot(values: dict[str, object]):
+    """This applies to endpoints that are slow, new, unproven or shared by tenants."""
     endpoint = EndpointFactory(**{"state__window": 100, "max_in_flight": 20, **values})
     waiting(endpoint, 70)
     held = claim(endpoint)
     assert len(held.deliveries) == len(held.groups) <= 20
 
 
-def test_a_failure_within_a_series_gives_the_rest_back_unattempted(receiver: Receiver):
+def test_failure_in_send_group_releases_remaining_deliveries(receiver: Receiver):
     quick = open_endpoint(state__latency_ms=5, max_in_flight=1)
     rows = waiting(quick, 4)
     receiver.script(quick, reply(200), reply(500))
@@ -148,7 +148,7 @@ def test_two_busy_endpoints_share_evenly():
     assert held.more
 
 
-def test_a_lease_has_a_size():
+def test_lease_size_is_limited():
     endpoints = [open_endpoint() for _ in range(4)]
     for endpoint in endpoints:
         waiting(endpoint, 70)
@@ -159,7 +159,7 @@ def test_a_lease_has_a_size():
     assert held.more
 
 
-def test_no_more_is_claimed_than_there_are_senders():
+def test_lease_does_not_exceed_free_request_slots():
     one, two = open_endpoint(), open_endpoint()
     for endpoint in (one, two):
         waiting(endpoint, 20)
@@ -168,7 +168,7 @@ def test_no_more_is_claimed_than_there_are_senders():
     assert held.more
 
 
-def test_cautious_endpoints_leave_half_of_the_senders_to_others():
+def test_slow_and_new_endpoints_use_at_most_half_of_slots():
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 20)
@@ -177,8 +177,8 @@ def test_cautious_endpoints_leave_half_of_the_senders_to_others():
 
 
 @pytest.mark.parametrize("owner", [{"tenant_id": "acme"}, {"tenant_id": None}])
-def test_no_owner_takes_all_senders(owner: dict[str, str | None]):
-    """All of his receivers may begin to hang at once, and then nobody else's events would leave."""
+def test_one_owner_cannot_use_all_slots(owner: dict[str, str | None]):
+    """Otherwise, no other events could be sent if all of that owner's receivers started to hang."""
     his, other = [open_endpoint(**owner) for _ in range(5)], open_endpoint()
     for endpoint in (*his, other):
         waiting(endpoint, 20)
@@ -189,8 +189,8 @@ def test_no_owner_takes_all_senders(owner: dict[str, str | None]):
 
 @pytest.mark.once
 @pytest.mark.parametrize(("window", "webhooks"), [(100, 1), (4, 10)])
-def test_several_owners_together_do_not_take_all_senders_either(window: int, webhooks: int):
-    """Each would get a share of what the others leave, until nothing is left for one with a single event."""
+def test_several_busy_owners_cannot_use_all_slots(window: int, webhooks: int):
+    """If each took a share of the remainder, no slot would be left for an owner with a single event."""
     room = Capacity(64, 32, reserved=4)
     for owner in range(6):
         his = [EndpointFactory(state__window=window, tenant_id=f"hanging-{owner}") for _ in range(webhooks)]
@@ -204,7 +204,7 @@ def test_several_owners_together_do_not_take_all_senders_either(window: int, web
     assert claimed(claim_deliveries(ALIAS, room, db_now(ALIAS), [other.pk])) == {other.pk: 1}
 
 
-def test_a_tenant_whose_receivers_hang_leaves_a_sender_to_each_other_of_its_partner():
+def test_hanging_tenant_leaves_slot_for_each_other_tenant_of_partner():
     umbrella = PartnerFactory()
     tenants = [TenantFactory(partner=umbrella).pk for _ in range(4)]
     room = Capacity(64, 64, reserved=8)
@@ -223,7 +223,7 @@ def test_a_tenant_whose_receivers_hang_leaves_a_sender_to_each_other_of_its_part
 
 
 def test_a_partner_and_its_tenants_are_one_owner():
-    """Its key may make webhooks for all of them, and each would else get a share of what is left."""
+    """A partner's key can create endpoints for all its tenants, which must not multiply its share."""
     umbrella = PartnerFactory()
     tenants = [TenantFactory(partner=umbrella) for _ in range(4)]
     his = [
@@ -237,14 +237,16 @@ def test_a_partner_and_its_tenants_are_one_owner():
 
 @pytest.mark.parametrize(("latency_ms", "cautious"), [(None, True), (5, False), (1_001, True)])
 @pytest.mark.parametrize("cap", [1, 4])
-def test_a_small_cap_does_not_make_an_endpoint_known(cap: int, latency_ms: int | None, cautious: bool):
-    """Hundreds of strictly ordered endpoints that hang would have all senders."""
+def test_low_max_in_flight_does_not_exempt_new_endpoint_from_slot_limit(
+    cap: int, latency_ms: int | None, cautious: bool
+):
+    """Otherwise, hundreds of hanging FIFO endpoints could occupy all request slots."""
     endpoint = EndpointFactory(max_in_flight=cap, state__latency_ms=latency_ms)
     waiting(endpoint, 6)
     assert bool(claim(endpoint, senders=10, cautious=0).deliveries) is not cautious
 
 
-def test_without_a_sender_nothing_is_claimed_and_the_wake_is_not_lost():
+def test_poll_is_rescheduled_when_no_slot_is_free():
     endpoint = open_endpoint()
     waiting(endpoint)
     held = claim(endpoint, senders=0)
@@ -252,8 +254,8 @@ def test_without_a_sender_nothing_is_claimed_and_the_wake_is_not_lost():
     assert next_look(endpoint, held) == pytest.approx(0.1)
 
 
-def test_who_finds_no_sender_is_looked_at_in_a_moment():
-    """Not at once: that would be in vain, as fast as the database can."""
+def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
+    """Polling again immediately would cause a busy loop."""
     slow, quick = EndpointFactory(state__window=4), open_endpoint()
     for endpoint in (slow, quick):
         waiting(endpoint, 3)
@@ -264,8 +266,7 @@ def test_who_finds_no_sender_is_looked_at_in_a_moment():
     assert claimed(claim(slow)) == {slow.pk: 3}
 
 
-def test_one_at_a_time_goes_in_order_and_waiting_costs_no_attempt(receiver: Receiver):
-    """B042"""
+def test_serial_delivery_keeps_order_and_waiting_uses_no_attempt(receiver: Receiver):
     endpoint = EndpointFactory(max_in_flight=1)
     refs = emit_for(endpoint, 10)
     inline.fan_out()
@@ -275,7 +276,7 @@ def test_one_at_a_time_goes_in_order_and_waiting_costs_no_attempt(receiver: Rece
 
 
 @pytest.mark.once
-def test_hundreds_of_endpoints_are_delivered_in_one_go(receiver: Receiver):
+def test_hundreds_of_endpoints_are_served_in_one_run(receiver: Receiver):
     endpoints = EndpointFactory.create_batch(230, tenant_id="acme")
     emit_for("acme")
     inline.fan_out()

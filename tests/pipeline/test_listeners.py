@@ -1,4 +1,4 @@
-"""Functions of the host that hear of events."""
+"""In-process event listeners that a project registers."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def _own_listeners(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "_waiting", listeners.queue.Queue())
 
 
-def test_listeners_hear_of_the_types_that_they_asked_for(receiver: Receiver):
+def test_listeners_receive_subscribed_event_types(receiver: Receiver):
     endpoint, heard = EndpointFactory(), list[tuple[str, int, Any]]()
 
     @on_event("order.*")
@@ -38,7 +38,7 @@ def test_listeners_hear_of_the_types_that_they_asked_for(receiver: Receiver):
     assert all(isinstance(data, dict) for *_, data in heard)
 
 
-def test_a_listener_that_fails_harms_nothing(receiver: Receiver, caplog: pytest.LogCaptureFixture):
+def test_listener_error_is_isolated(receiver: Receiver, caplog: pytest.LogCaptureFixture):
     endpoint = EndpointFactory()
 
     @on_event("*")
@@ -53,7 +53,7 @@ def test_a_listener_that_fails_harms_nothing(receiver: Receiver, caplog: pytest.
     assert "secret" not in line
 
 
-def test_too_many_for_slow_listeners_are_dropped(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
+def test_excess_calls_to_slow_listeners_are_dropped(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint, heard = EndpointFactory(), list[FannedOut]()
     monkeypatch.setattr(listeners, "_waiting", listeners.queue.Queue(2))
     on_event()(heard.append)
@@ -63,6 +63,6 @@ def test_too_many_for_slow_listeners_are_dropped(receiver: Receiver, monkeypatch
     assert Delivery.objects.filter(state="delivered").count() == 5
 
 
-def test_a_pattern_that_is_none_is_refused():
+def test_invalid_pattern_is_rejected():
     with pytest.raises(ConfigurationError, match="on_event"):
         on_event("order paid")

@@ -1,4 +1,4 @@
-"""The whole path against real receivers on loopback."""
+"""The full pipeline with real receivers on loopback."""
 
 import socket
 import threading
@@ -27,7 +27,7 @@ HOST = "hooks.customer.com"
 
 @pytest.fixture
 def serve(configure: Callable[..., None]) -> Iterator[Callable[..., Server]]:
-    """Start receivers and let endpoints reach them."""
+    """Start receivers and allow endpoints to connect to them."""
     servers: list[Server] = []
 
     def start(behaviour: Behaviour) -> Server:
@@ -63,7 +63,7 @@ def only_attempt() -> Any:
 
 @pytest.mark.django_db
 def test_a_delivery_over_a_socket(serve: Callable[..., Server]):
-    """B062, B067, B116"""
+    """The signature is valid for the raw bytes received, and the HTTP client adds no hidden defaults."""
     server = serve(answers(reply(body=b"thanks")))
     endpoint = endpoint_at(server)
     emit_for(endpoint, data={"text": "😊 \u2028 \x1b"})
@@ -99,7 +99,7 @@ def test_a_delivery_over_a_socket(serve: Callable[..., Server]):
 def test_one_request_on_the_wire_per_attempt(
     behaviour: Behaviour, error: str, status: int | None, serve: Callable[..., Server], clock: Clock
 ):
-    """B084, B098, B101, B102"""
+    """Redirects, slow responses, invalid HTTP and dropped connections do not cause a second request."""
     server = serve(behaviour)
     endpoint = endpoint_at(server, policy_overrides={"total_timeout": 0.3, "connect_timeout": 0.3})
     (delivery,) = waiting(endpoint)
@@ -125,7 +125,7 @@ def test_a_closed_port_is_a_failed_attempt(serve: Callable[..., Server]):
 
 
 @pytest.mark.django_db
-def test_an_address_that_is_refused_is_never_dialled(
+def test_blocked_address_is_never_connected_to(
     serve: Callable[..., Server], configure: Callable[..., None], loopback_only: list[str]
 ):
     server = serve(answers(reply()))
@@ -140,13 +140,12 @@ def test_an_address_that_is_refused_is_never_dialled(
 
 
 @pytest.mark.django_db
-def test_a_name_that_does_not_resolve_is_tried_again(
+def test_dns_failure_is_retried(
     serve: Callable[..., Server],
     configure: Callable[..., None],
     clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
 ):
-    """B092"""
     server = serve(answers(reply()))
     configure(STATIC_HOSTS={})
     https.reset()
@@ -168,8 +167,7 @@ def test_a_name_that_does_not_resolve_is_tried_again(
 
 
 @pytest.mark.django_db
-def test_a_connection_is_used_again_and_a_stale_one_costs_no_attempt(serve: Callable[..., Server]):
-    """B103"""
+def test_connection_is_reused_and_stale_connection_uses_no_attempt(serve: Callable[..., Server]):
     closed = threading.Event()
 
     def polite(connection: Any) -> None:
@@ -194,10 +192,9 @@ def test_a_connection_is_used_again_and_a_stale_one_costs_no_attempt(serve: Call
 
 
 @committed
-def test_a_worker_delivers_over_sockets_beside_a_hanging_receiver(
+def test_worker_delivers_while_another_receiver_hangs(
     worker: Callable[[], Worker], serve: Callable[..., Server], until: Callable[..., None]
 ):
-    """B122, B136"""
     hanging, healthy = serve(hangs), serve(answers(reply()))
     limits = {"total_timeout": 1, "connect_timeout": 1}
     slow, quick = (endpoint_at(server, policy_overrides=limits) for server in (hanging, healthy))
@@ -211,13 +208,13 @@ def test_a_worker_delivers_over_sockets_beside_a_hanging_receiver(
 
 
 @committed
-def test_silent_name_servers_of_one_tenant_hold_up_no_other(
+def test_unresponsive_dns_of_one_tenant_does_not_delay_others(
     worker: Callable[[], Worker],
     serve: Callable[..., Server],
     configure: Callable[..., None],
     until: Callable[..., None],
 ):
-    """Each reply ends its connection, so that each event of the healthy tenant needs a look-up."""
+    """Each response closes its connection, so every event of the healthy tenant needs a DNS lookup."""
     server = serve(answers_once(reply()))
     configure(STATIC_HOSTS={})
     https.reset()
@@ -246,7 +243,7 @@ def test_silent_name_servers_of_one_tenant_hold_up_no_other(
 
 
 @committed
-def test_a_wake_delivers_over_sockets(
+def test_wakeup_message_triggers_delivery_over_sockets(
     worker: Callable[[], Worker], serve: Callable[..., Server], until: Callable[..., None]
 ):
     server = serve(answers(reply()))

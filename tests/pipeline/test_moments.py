@@ -1,4 +1,4 @@
-"""A claimed delivery has the moments of its row, to the microsecond: ids and deadlines are made of them."""
+"""A claimed delivery keeps its timestamps to the microsecond, because IDs and deadlines derive from them."""
 
 from datetime import UTC, datetime
 
@@ -19,7 +19,7 @@ MOMENTS = [
 
 
 @pytest.mark.parametrize("moment", MOMENTS, ids=lambda moment: f"{moment:%f}")
-def test_moments_of_a_job(moment: datetime):
+def test_claimed_delivery_has_exact_timestamps(moment: datetime):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     Delivery.objects.update(created_at=moment, started_at=None, expires_at=datetime(2090, 1, 1, tzinfo=UTC))

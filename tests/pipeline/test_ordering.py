@@ -1,4 +1,8 @@
-"""Strict order (`fifo`): one request at a time, oldest first; a failing head blocks, waiting is free."""
+"""Strict ordering (`fifo`) sends one request at a time, oldest first.
+
+The head is the oldest pending delivery of an ordering group. A failing head blocks the deliveries behind it,
+which use no attempts while they wait. A send group is a run of deliveries that are leased together.
+"""
 
 import threading
 from collections.abc import Callable
@@ -49,8 +53,8 @@ def facts(rows: list[Delivery], *names: str) -> list[Any]:
     return [tuple(found[row.pk][name] for name in names) for row in rows]
 
 
-def test_large_bodies_do_not_wait_in_memory_for_their_turn(receiver: Receiver):
-    """A chain of fifty could hold 12 MB while its first request hangs, and a process has hundreds of them."""
+def test_large_bodies_are_not_preloaded_for_whole_send_group(receiver: Receiver):
+    """A send group of fifty could hold 12 MB while its first request hangs, and a process has hundreds."""
     endpoint = ordered("fifo")
     refs = emit_for(endpoint, 9, data={"text": "x" * 100_000})
     inline.fan_out()
@@ -66,7 +70,7 @@ def test_large_bodies_do_not_wait_in_memory_for_their_turn(receiver: Receiver):
 
 
 @pytest.mark.once
-def test_a_chain_goes_out_at_a_time_and_nothing_beside_it(receiver: Receiver):
+def test_only_one_send_group_is_in_flight(receiver: Receiver):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 2 * MAX_GROUP_SIZE + 7)
     keys = [row.pk for row in rows]
@@ -80,7 +84,7 @@ def test_a_chain_goes_out_at_a_time_and_nothing_beside_it(receiver: Receiver):
     check_books()
 
 
-def test_the_oldest_position_goes_first_whatever_came_due_before():
+def test_lowest_position_is_sent_first_regardless_of_due_time():
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 4)
     now = timezone.now()
@@ -89,8 +93,7 @@ def test_the_oldest_position_goes_first_whatever_came_due_before():
     assert units_of(claim(endpoint)) == [[row.pk for row in rows]]
 
 
-def test_a_failing_head_blocks_and_who_waits_behind_it_uses_nothing(receiver: Receiver, clock: Clock):
-    """B042"""
+def test_failing_head_blocks_later_deliveries_without_using_their_attempts(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 6)
     receiver.script(endpoint, OK, OK, reply(500))
@@ -113,7 +116,7 @@ def test_a_failing_head_blocks_and_who_waits_behind_it_uses_nothing(receiver: Re
 
 
 @pytest.mark.parametrize("answer", [TIMEOUT, reply(302), reply(404), reply(503, retry_after="60")])
-def test_whatever_is_no_success_ends_the_chain(answer: Any, receiver: Receiver):
+def test_any_failure_stops_send_group(answer: Any, receiver: Receiver):
     endpoint = ordered("fifo")
     waiting(endpoint, 3)
     receiver.script(endpoint, answer)
@@ -121,7 +124,7 @@ def test_whatever_is_no_success_ends_the_chain(answer: Any, receiver: Receiver):
     assert len(receiver.requests) == 1
 
 
-def test_the_next_goes_when_the_head_has_ended_by_its_policy(receiver: Receiver, clock: Clock):
+def test_next_delivery_is_sent_after_head_exhausts_retries(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo", policy_overrides={"waits": [60, 60], "jitter": 0})
     bad, *good = waiting(endpoint, 3)
     receiver.script(endpoint, *[reply(500)] * 3)
@@ -133,7 +136,7 @@ def test_the_next_goes_when_the_head_has_ended_by_its_policy(receiver: Receiver,
     assert facts([bad, *good], "state", "attempts") == [("exhausted", 3), *[("delivered", 1)] * 2]
 
 
-def test_a_head_that_ends_at_once_lets_the_next_go_at_once(receiver: Receiver):
+def test_permanent_failure_of_head_unblocks_next_immediately(receiver: Receiver):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
     receiver.script(endpoint, ABORT)
@@ -142,8 +145,8 @@ def test_a_head_that_ends_at_once_lets_the_next_go_at_once(receiver: Receiver):
     assert [state for (state,) in facts(rows, "state")] == ["failed_permanent", "delivered", "delivered"]
 
 
-def test_a_failed_chain_is_left_to_the_retry_of_its_head(receiver: Receiver):
-    """What is released is looked at once more, and then left to the head's retry."""
+def test_failed_send_group_waits_for_retry_of_head(receiver: Receiver):
+    """Released deliveries are polled once more, and then wait for the head's retry."""
     endpoint = ordered("fifo")
     waiting(endpoint, 5)
     receiver.script(endpoint, reply(500))
@@ -154,7 +157,9 @@ def test_a_failed_chain_is_left_to_the_retry_of_its_head(receiver: Receiver):
 
 
 @pytest.mark.parametrize("places", [[0], [1], [3], [0, 1, 3], [0, 1, 2, 3]])
-def test_expired_rows_end_and_do_not_stop_a_chain(places: list[int], receiver: Receiver, clock: Clock):
+def test_expired_deliveries_end_without_stopping_send_group(
+    places: list[int], receiver: Receiver, clock: Clock
+):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 4)
     expired = [rows[place] for place in places]
@@ -173,7 +178,7 @@ def test_expired_rows_end_and_do_not_stop_a_chain(places: list[int], receiver: R
 
 
 def test_a_backlog_that_waited_too_long_ends_and_the_rest_is_sent(receiver: Receiver, clock: Clock):
-    """More than a chain of rows that are too late, before one that is not."""
+    """More expired deliveries than fit in a send group precede one that is still valid."""
     endpoint = ordered("fifo", policy_overrides={"time_to_live": 3600})
     old = waiting(endpoint, 3 * MAX_GROUP_SIZE + 1)
     clock.advance(hours=2)
@@ -187,7 +192,7 @@ def test_a_backlog_that_waited_too_long_ends_and_the_rest_is_sent(receiver: Rece
     assert Delivery.objects.filter(state="expired").count() == len(old)
 
 
-def test_the_chain_of_a_killed_worker_is_claimed_again_in_order(receiver: Receiver, clock: Clock):
+def test_send_group_of_killed_worker_is_reclaimed_in_order(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 5)
     keys = [row.pk for row in rows]
@@ -204,7 +209,7 @@ def test_the_chain_of_a_killed_worker_is_claimed_again_in_order(receiver: Receiv
     check_books()
 
 
-def test_a_worker_that_wakes_up_too_late_records_nothing(receiver: Receiver, clock: Clock):
+def test_worker_that_lost_its_lease_records_nothing(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
     frozen = send(claim(endpoint))
@@ -216,8 +221,8 @@ def test_a_worker_that_wakes_up_too_late_records_nothing(receiver: Receiver, clo
     check_books()
 
 
-def test_who_killed_its_worker_twice_goes_alone(receiver: Receiver, clock: Clock):
-    """Nobody can tell which of a chain it was, so every one of them goes alone, in order."""
+def test_deliveries_are_isolated_after_two_worker_crashes(receiver: Receiver, clock: Clock):
+    """Any delivery in the send group could be the cause, so each is sent separately, in order."""
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
     for _ in range(2):
@@ -233,7 +238,7 @@ def test_who_killed_its_worker_twice_goes_alone(receiver: Receiver, clock: Clock
     assert receiver.ids() == ids_of(rows)
 
 
-def test_who_killed_its_worker_three_times_has_failed_and_blocks(receiver: Receiver, clock: Clock):
+def test_third_worker_crash_counts_as_failure_and_blocks(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo", policy_overrides={"waits": [60], "jitter": 0})
     rows = waiting(endpoint, 2)
     for _ in range(3):
@@ -250,7 +255,7 @@ def test_who_killed_its_worker_three_times_has_failed_and_blocks(receiver: Recei
     check_books()
 
 
-def test_an_unreadable_body_stops_its_lane_for_a_moment(
+def test_unreadable_body_briefly_delays_its_ordering_group(
     receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     endpoint = ordered("fifo")
@@ -266,7 +271,7 @@ def test_an_unreadable_body_stops_its_lane_for_a_moment(
     assert receiver.ids() == ids_of(rows)
 
 
-def test_a_stopping_process_gives_the_whole_chain_back():
+def test_shutdown_releases_whole_send_group():
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 4)
     recorded = send(claim(endpoint), stopping=True)()
@@ -275,10 +280,10 @@ def test_a_stopping_process_gives_the_whole_chain_back():
     assert len(claim(endpoint).deliveries) == 4
 
 
-def test_a_slow_receiver_costs_a_chain_no_more_than_its_claim_lasts(
+def test_send_group_to_slow_receiver_stops_before_lease_expires(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
-    """The rest is given back before the claim could lapse, and claimed again."""
+    """The remaining deliveries are released and claimed again."""
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 8)
     held = claim(endpoint)
@@ -296,15 +301,15 @@ def test_a_slow_receiver_costs_a_chain_no_more_than_its_claim_lasts(
     check_books()
 
 
-def test_a_place_for_one_is_enough_for_a_chain():
-    """`max_in_flight` counts a chain as one: its requests go one after another."""
+def test_send_group_needs_only_one_slot():
+    """A send group counts once toward `max_in_flight`, because its requests are sequential."""
     endpoint = ordered("fifo", max_in_flight=1)
     rows = waiting(endpoint, 4)
     assert units_of(claim(endpoint)) == [[row.pk for row in rows]]
     assert not claim(endpoint).deliveries
 
 
-def test_arrivals_while_a_chain_is_out_wait_for_its_end_and_no_longer(receiver: Receiver):
+def test_new_deliveries_are_sent_as_soon_as_active_send_group_ends(receiver: Receiver):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 3)
     held = claim(endpoint)
@@ -317,8 +322,8 @@ def test_arrivals_while_a_chain_is_out_wait_for_its_end_and_no_longer(receiver: 
     assert receiver.ids() == ids_of(rows)
 
 
-def test_a_chain_under_way_wakes_nobody_who_waits_for_its_end(receiver: Receiver, until: Callable[..., None]):
-    """What is recorded of it frees no place, so a look at the endpoint would be in vain."""
+def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, until: Callable[..., None]):
+    """Recording part of a send group frees no slot, so a poll would find nothing to send."""
     endpoint = ordered("fifo")
     waiting(endpoint, 3)
     held, configs, go_on = claim(endpoint), ConfigCache(), threading.Event()
@@ -339,7 +344,7 @@ def test_a_chain_under_way_wakes_nobody_who_waits_for_its_end(receiver: Receiver
     assert len(sending.record(ALIAS).attempts) == 1
 
 
-def test_what_waits_behind_a_failed_head_does_not_keep_a_worker_busy(receiver: Receiver, clock: Clock):
+def test_deliveries_behind_failed_head_cause_no_busy_loop(receiver: Receiver, clock: Clock):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 5)
     receiver.script(endpoint, reply(500))
@@ -354,15 +359,15 @@ def test_what_waits_behind_a_failed_head_does_not_keep_a_worker_busy(receiver: R
     assert receiver.ids() == ids_of([rows[0], *rows])
 
 
-def test_a_chain_that_was_full_is_followed_by_the_next(receiver: Receiver):
+def test_full_send_group_is_followed_by_next(receiver: Receiver):
     endpoint = ordered("fifo")
     rows = waiting(endpoint, MAX_GROUP_SIZE + 1)
     claim(endpoint)
     assert len(rows) == MAX_GROUP_SIZE + 1
 
 
-def test_rows_with_and_without_a_lane_go_side_by_side(receiver: Receiver):
-    """As after a change of the endpoint's ordering."""
+def test_ordered_and_unordered_deliveries_are_sent_concurrently(receiver: Receiver):
+    """An endpoint has both kinds after its ordering mode changes."""
     endpoint = ordered("none")
     loose = waiting(endpoint, 3)
     Endpoint.objects.update(ordering="fifo")
@@ -379,7 +384,7 @@ def test_rows_with_and_without_a_lane_go_side_by_side(receiver: Receiver):
 
 
 @pytest.mark.parametrize("kind", ["loose", "strict"])
-def test_neither_kind_blocks_the_other(kind: str, receiver: Receiver):
+def test_ordered_and_unordered_deliveries_do_not_block_each_other(kind: str, receiver: Receiver):
     endpoint = ordered("none")
     loose = waiting(endpoint, 3)
     Endpoint.objects.update(ordering="fifo")
@@ -394,8 +399,8 @@ def test_neither_kind_blocks_the_other(kind: str, receiver: Receiver):
 
 
 @pytest.mark.parametrize("blocked", ["waiting", "being sent"])
-def test_a_blocked_strict_lane_does_not_hide_the_lanes_of_owners(blocked: str, receiver: Receiver):
-    """As after a change from `fifo` to `subject` while the receiver was down."""
+def test_blocked_fifo_group_does_not_starve_owner_groups(blocked: str, receiver: Receiver):
+    """This happens after a change from `fifo` to `subject` while the receiver is down."""
     endpoint = ordered("fifo", state__window=4)
     (head,) = waiting(endpoint)
     if blocked == "waiting":
@@ -412,7 +417,7 @@ def test_a_blocked_strict_lane_does_not_hide_the_lanes_of_owners(blocked: str, r
     assert Delivery.objects.get(pk=head.pk).attempts == 0
 
 
-def test_a_replayed_event_takes_its_turn_at_the_end(receiver: Receiver, replay: Callable[[Delivery], None]):
+def test_replayed_event_joins_end_of_queue(receiver: Receiver, replay: Callable[[Delivery], None]):
     endpoint = ordered("fifo")
     first, second = waiting(endpoint, 2)
     run_path()
@@ -428,7 +433,7 @@ def test_a_replayed_event_takes_its_turn_at_the_end(receiver: Receiver, replay: 
 
 @pytest.fixture
 def replay() -> Callable[[Delivery], None]:
-    """Make an ended delivery due again, as a replay does."""
+    """Make a finished delivery due again, as a replay does."""
 
     def again(row: Delivery) -> None:
         event, endpoint = row.event, row.endpoint

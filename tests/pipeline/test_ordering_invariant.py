@@ -1,4 +1,4 @@
-"""Whatever happens in whatever order: a lane's oldest pending row is due, and what is sent is that row."""
+"""After any sequence of operations, an ordering group's oldest pending delivery is scheduled and goes first."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -33,7 +33,7 @@ ANSWERS = {"ok": OK, "fail": reply(500), "abort": ABORT, "hold": reply(503, retr
 
 
 class Model:
-    """An endpoint, the leases that are out, and what the receiver may be sent next."""
+    """A model of an endpoint, its active leases and the deliveries that may be sent next."""
 
     def __init__(self, ordering: str, receiver: Receiver, clock: Clock) -> None:
         self.clock = clock
@@ -49,7 +49,7 @@ class Model:
         return timezone.now() + self.clock.ahead
 
     def receive(self, request: Request) -> AttemptResult:
-        """Check that it is its lane's turn; rows of this chain that are not recorded yet have had theirs."""
+        """Assert that the delivery is next in its ordering group, allowing for sent but unrecorded ones."""
         row = Delivery.objects.get(event__public_id=headers_of(request)["webhook-id"])
         rows = Delivery.objects.filter(lane=row.lane, state="pending").exclude(pk__in=self.sent)
         first = rows.order_by("position").first()
@@ -65,7 +65,7 @@ class Model:
         inline.fan_out()
 
     def claim(self) -> Lease:
-        """Lease; nothing that is out or waits for its time may be taken."""
+        """Take a lease, which must not include deliveries that are in flight or not yet due."""
         pending = Delivery.objects.filter(state="pending")
         busy = set(pending.filter(lease_until__gte=self.now).values_list("pk", flat=True))
         early = set(pending.filter(due_at__gt=self.now).values_list("pk", flat=True))
@@ -81,7 +81,7 @@ class Model:
             self.out.append(held)
 
     def work(self, moods: list[str]) -> None:
-        """Lease, send and record in one go."""
+        """Lease, send and record in one step."""
         self._end(self.claim(), moods)
 
     def finish(self, which: int, moods: list[str]) -> None:
@@ -91,7 +91,7 @@ class Model:
     def _end(self, held: Lease, moods: list[str]) -> None:
         self.sent.clear()
         self.moods = iter(moods)
-        # Who kept it beyond its end sends nothing more and records nothing.
+        # A worker whose lease has expired neither sends nor records.
         send(held, stopping=held.until < self.now)()
 
     def wait(self, seconds: int) -> None:
@@ -130,7 +130,7 @@ class Model:
             self._move(row, lambda tx: requeue.restart(tx, row.endpoint_id, waiting, self.now))
 
     def resend(self, which: int, mood: str) -> None:
-        """Beside the schedule, so out of turn."""
+        """Resend a delivery, which bypasses the schedule and the ordering."""
         row = self.some(which)
         if row is None:
             return
@@ -155,7 +155,7 @@ class Model:
         assert all(len(each) == 1 for each in tokens.values()), "a lane is out twice"
 
     def settle(self) -> None:
-        """Let everything come to its end, with a receiver that is well."""
+        """Finish all deliveries with a healthy receiver."""
         self.switch("open")
         self.out.clear()
         leases = 0
@@ -173,7 +173,7 @@ def _queue(tx: Any, endpoint_id: int, places: list[requeue.Place], now: Any) -> 
     return requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now, delivered_too=True)
 
 
-# The lowest are the heads of their lanes, where the most is at stake.
+# The lowest values select the heads of ordering groups, where bugs matter most.
 which = st.one_of(st.integers(0, 1), st.integers(0, 30))
 moods = st.lists(st.sampled_from(["ok", *ANSWERS]), min_size=1, max_size=4)
 WORK = st.tuples(st.just("work"), moods)
@@ -196,10 +196,10 @@ MOVES = st.one_of(
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
 @pytest.mark.parametrize("examples", [4, pytest.param(50, marks=pytest.mark.chaos)])
-def test_a_lane_is_never_stuck_and_never_out_of_turn(
+def test_ordering_group_never_stalls_or_reorders(
     examples: int, ordering: str, receiver: Receiver, clock: Clock
 ):
-    """The examples are others in each run."""
+    """Each run generates different examples."""
 
     @settings(max_examples=examples, deadline=None)
     @given(moves=st.lists(MOVES, min_size=25, max_size=50))

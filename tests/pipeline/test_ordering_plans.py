@@ -1,4 +1,4 @@
-"""What the statements about lanes read: the heads and what is due, however much is parked."""
+"""Ordering queries read only group heads and due deliveries, however many deliveries are parked."""
 
 from datetime import timedelta
 
@@ -23,7 +23,7 @@ TABLE = "webhooks_app_delivery"
 
 @pytest.fixture
 def held() -> Endpoint:
-    """An endpoint with a blocked lane of thousands of parked rows."""
+    """An endpoint with a blocked ordering group of thousands of parked deliveries."""
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
     crowd(endpoint, head.lane or "", PARKED)
@@ -34,7 +34,7 @@ def held() -> Endpoint:
     return endpoint
 
 
-def test_a_lease(held: Endpoint):
+def test_lease_does_not_scan_parked_deliveries(held: Endpoint):
     owned(held, "blocked", 2)
     for owner in ("a", "b", "c"):
         owned(held, owner, 3)
@@ -45,19 +45,19 @@ def test_a_lease(held: Endpoint):
     assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
 
 
-def test_a_record_and_what_comes_next(held: Endpoint, receiver: Receiver):
+def test_recording_and_advancing_do_not_scan_parked_deliveries(held: Endpoint, receiver: Receiver):
     rows = owned(held, "a", MAX_GROUP_SIZE)
     receiver.script(held, *[reply(200)] * 5, reply(500))
     with explained() as plans:
         inline.deliver([held.pk])
     assert len(receiver.requests) == 6
-    # The other tables are small here, and small ones are read as a whole.
+    # The other tables are small here, so the planner scans them sequentially.
     plans.statements = [each for each in plans.statements if TABLE in each[0]]
     plans.check()
     assert Delivery.objects.get(pk=rows[6].pk).due_at is None
 
 
-def test_a_retry_of_the_head_takes_a_chain_and_no_more(held: Endpoint):
+def test_retry_of_head_reads_only_one_send_group(held: Endpoint):
     Delivery.objects.exclude(due_at=None).update(due_at=timezone.now())
     with explained(analyze=True) as plans:
         assert len(claim(held).deliveries) == MAX_GROUP_SIZE
@@ -65,7 +65,7 @@ def test_a_retry_of_the_head_takes_a_chain_and_no_more(held: Endpoint):
     assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
 
 
-def test_the_tick_does_not_look_at_what_is_parked(held: Endpoint):
+def test_sweep_does_not_scan_parked_deliveries(held: Endpoint):
     with explained(analyze=True) as plans:
         inline.deliver()
         assert ringing() == []
@@ -73,12 +73,12 @@ def test_the_tick_does_not_look_at_what_is_parked(held: Endpoint):
     assert plans.most_read(TABLE) <= MAX_GROUP_SIZE
 
 
-def test_a_blocked_strict_lane_is_asked_for_others_by_its_index(held: Endpoint):
+def test_groups_behind_blocked_fifo_group_are_found_by_index(held: Endpoint):
     Endpoint.objects.update(ordering="fifo")
     owned(held, "any", 3)
     assert len(claim(held).groups) == 1
     owned(held, "any", 3)
-    Endpoint.objects.update(ordering="subject")  # in strict order it has no place, and nothing is read
+    Endpoint.objects.update(ordering="subject")  # With strict ordering, no slot is free and nothing is read.
     with explained(analyze=True) as plans:
         assert not claim(held).deliveries
     plans.check()

@@ -1,4 +1,4 @@
-"""Order while many are at work: no two requests of a lane overlap, none overtakes another."""
+"""With concurrent workers, requests in an ordering group never overlap or overtake each other."""
 
 import random
 import threading
@@ -36,18 +36,18 @@ def lanes_of(ordering: str, emitted: dict[str, list[str]]) -> dict[str, str]:
 
 
 def order_of(lane: str) -> list[str]:
-    """Return the event ids of a lane in the order of their positions."""
+    """Return the event IDs of an ordering group, sorted by position."""
     rows = Delivery.objects.filter(lane=lane).select_related("event").order_by("position")
     return [row.event.public_id for row in rows]
 
 
 def check_order(watch: Watch) -> None:
-    """Check that each lane's first requests came in order, and no request before its predecessor's end."""
+    """Assert that each group's requests arrived in order, each after the previous one finished."""
     assert watch.overlaps == []
     for lane in Delivery.objects.values_list("lane", flat=True).distinct():
         expected = order_of(lane)
         seen = watch.seen[watch.lanes[expected[0]]]
-        # A failed one is repeated before the next one goes: runs of the same id, in order.
+        # A failed delivery is retried before the next is sent, so equal IDs are consecutive.
         runs = [event_id for place, event_id in enumerate(seen) if not place or seen[place - 1] != event_id]
         assert runs == expected
 
@@ -55,7 +55,7 @@ def check_order(watch: Watch) -> None:
 @pytest.mark.pg
 @pytest.mark.parametrize("ordering", [pytest.param("fifo", marks=pytest.mark.chaos), "subject"])
 def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver: Receiver):
-    """Each leases, sends and records as it likes; some requests fail and block their lane for a second."""
+    """The workers run independently. Some requests fail and block their ordering group for a second."""
     endpoint = ordered(ordering, policy_overrides=QUICK_RETRY)
     emitted = {owner: emit_owned(endpoint, owner, 60) for owner in OWNERS}
     watch = Watch(lanes_of(ordering, emitted), pause=0.001)
@@ -78,7 +78,7 @@ def test_eight_workers_never_overlap_and_never_overtake(ordering: str, receiver:
 
 
 class Bustle:
-    """Events that keep coming, workers, and a hand that cancels what it likes."""
+    """Threads that continuously emit, deliver and cancel."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
@@ -117,8 +117,8 @@ class Bustle:
 
 
 @pytest.mark.pg
-def test_a_lane_stays_whole_while_events_keep_coming(receiver: Receiver):
-    """Fan-out, six workers, a cancelling hand: the invariant holds whenever somebody looks."""
+def test_ordering_invariant_holds_during_continuous_traffic(receiver: Receiver):
+    """The invariant is checked repeatedly while fan-out, six workers and cancellation run."""
     endpoint = ordered("subject", policy_overrides=QUICK_RETRY)
     bustle = Bustle(endpoint)
     receiver.always(endpoint, bustle.watch)
@@ -131,17 +131,17 @@ def test_a_lane_stays_whole_while_events_keep_coming(receiver: Receiver):
         assert set(emitted) - set(seen) <= cancelled
 
 
-# In one statement: one snapshot, so that nobody changes a lane between two looks.
+# Use one statement to get a consistent snapshot.
 _HEADLESS = """SELECT lane FROM (SELECT lane, due_at, row_number() OVER (PARTITION BY endpoint_id, lane
 ORDER BY position) AS place FROM webhooks_app_delivery WHERE state = 'pending' AND lane IS NOT NULL) AS rows
 WHERE place = 1 AND due_at IS NULL"""
 
 
 @pytest.mark.parametrize("ordering", ["fifo", "subject"])
-def test_the_worker_keeps_the_order_and_needs_no_tick(
+def test_worker_preserves_order_without_periodic_sweep(
     ordering: str, receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
-    """What arrives while chains are out is sent when they end: the record's alarm is enough."""
+    """Recording a send group schedules the poll for the deliveries that arrived while it was in flight."""
     endpoint = ordered(ordering, state__window=4)
     watch = Watch({}, pause=0.002)
     receiver.always(endpoint, watch)
@@ -150,13 +150,13 @@ def test_the_worker_keeps_the_order_and_needs_no_tick(
             watch.emit(endpoint, owner, count, lane="" if ordering == "fifo" else owner)
             worker().wake()
     total = len(watch.lanes)
-    # Well below the five seconds after which the worker's tick looks.
+    # Well below the five-second interval of the periodic sweep.
     until(lambda: Delivery.objects.filter(state="delivered").count() == total, 4.5)
     check_order(watch)
     check_books()
 
 
-def test_owners_are_sent_at_the_same_time(
+def test_different_owners_are_sent_concurrently(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
     endpoint = ordered("subject")
@@ -173,7 +173,7 @@ def test_owners_are_sent_at_the_same_time(
     assert sorted(receiver.ids()[:3]) == sorted(mine[0] for mine in ids.values())
 
 
-def test_a_worker_that_stops_gives_back_what_it_has_not_sent(
+def test_stopping_worker_releases_unsent_deliveries(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
     endpoint = ordered("fifo")
@@ -193,7 +193,7 @@ def test_a_worker_that_stops_gives_back_what_it_has_not_sent(
 
 
 def test_an_outbox_with_many_owners_is_fanned_out_in_their_order(receiver: Receiver):
-    """Whatever order the owners' events are committed in, each owner's own go by sequence."""
+    """Each owner's events follow their sequence numbers, however the owners' commits interleave."""
     endpoint = ordered("subject")
     for _ in range(5):
         for owner in random.sample(OWNERS, len(OWNERS)):
@@ -207,7 +207,7 @@ def test_an_outbox_with_many_owners_is_fanned_out_in_their_order(receiver: Recei
     assert not Delivery.objects.exclude(state="delivered").exists()
 
 
-def test_endpoints_of_different_orders_get_the_same_events(receiver: Receiver):
+def test_endpoints_with_different_ordering_modes_get_same_events(receiver: Receiver):
     endpoints: dict[str, Endpoint] = {
         ordering: ordered(ordering, tenant_id="acme") for ordering in ("none", "fifo", "subject")
     }

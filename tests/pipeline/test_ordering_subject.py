@@ -1,4 +1,4 @@
-"""Order by owner (`subject`): one request at a time for each owner; whoever is blocked blocks nobody else."""
+"""Ordering by owner (`subject`) sends one request at a time per owner. Owners do not block each other."""
 
 from datetime import timedelta
 from typing import Any
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 
 
 def block(row: Delivery, **wait: float) -> None:
-    """As after a failed attempt."""
+    """Postpone a delivery, as a failed attempt does."""
     Delivery.objects.filter(pk=row.pk).update(due_at=timezone.now() + timedelta(**wait or {"hours": 1}))
 
 
@@ -37,7 +37,7 @@ def parked() -> int:
     return Delivery.objects.filter(state="pending", due_at=None).count()
 
 
-def test_owners_go_side_by_side_and_each_one_after_another(receiver: Receiver):
+def test_delivery_is_concurrent_across_owners_and_sequential_per_owner(receiver: Receiver):
     endpoint = ordered("subject")
     rows = {owner: owned(endpoint, owner, 3) for owner in ("a", "b", "c")}
     held = claim(endpoint)
@@ -54,8 +54,8 @@ def test_events_without_an_owner_are_not_ordered():
     assert len(claim(endpoint).groups) == 3
 
 
-def test_what_has_no_owner_hides_nobody_who_has_one(receiver: Receiver):
-    """At a webhook that tenants share, a flood of one without owners stopped the others' lanes for hours."""
+def test_unordered_backlog_does_not_starve_ordered_deliveries(receiver: Receiver):
+    """On a shared endpoint, one tenant's unordered events must not stall other tenants' ordering groups."""
     endpoint = ordered("subject", max_in_flight=2)
     waiting(endpoint, 20)
     [row] = owned(endpoint, "any")
@@ -64,7 +64,7 @@ def test_what_has_no_owner_hides_nobody_who_has_one(receiver: Receiver):
     assert len(held.groups) == 2
 
 
-def test_owners_of_several_tenants_are_not_taken_for_one(receiver: Receiver):
+def test_same_owner_name_in_different_tenants_is_distinct(receiver: Receiver):
     endpoint = ordered("subject", tenant_id=None)
     for tenant in ("acme", "globex"):
         emit_for(tenant, 2, owner=("order", "1"))
@@ -73,7 +73,7 @@ def test_owners_of_several_tenants_are_not_taken_for_one(receiver: Receiver):
 
 
 def test_many_owners_share_a_lease():
-    """Every lane gets a part of the lease's size: no chain takes the others' places."""
+    """Every ordering group gets a share of the lease."""
     endpoint = ordered("subject")
     for number in range(20):
         owned(endpoint, str(number), 1)
@@ -86,7 +86,7 @@ def test_many_owners_share_a_lease():
 
 
 @pytest.mark.parametrize(("window", "most"), [(1, 100), (3, 100), (100, 1), (100, 3)])
-def test_lanes_in_flight_are_bounded_and_each_counts_once(window: int, most: int, receiver: Receiver):
+def test_each_ordering_group_counts_once_toward_concurrency_limit(window: int, most: int, receiver: Receiver):
     endpoint = ordered("subject", state__window=window, max_in_flight=most)
     for number in range(5):
         owned(endpoint, str(number))
@@ -101,7 +101,7 @@ def test_lanes_in_flight_are_bounded_and_each_counts_once(window: int, most: int
     assert len(claim(endpoint).groups) == min(window, most, 5 - len(first.groups))
 
 
-def test_a_failing_owner_blocks_itself_alone(receiver: Receiver, clock: Clock):
+def test_failing_owner_blocks_only_itself(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     bad, good = owned(endpoint, "bad", 4), owned(endpoint, "good", 4)
     receiver.script(endpoint, OK, reply(500))
@@ -119,7 +119,7 @@ def test_a_failing_owner_blocks_itself_alone(receiver: Receiver, clock: Clock):
 
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1, 4, 100])
-def test_ten_thousand_rows_behind_a_blocked_head_hide_nobody(window: int, receiver: Receiver):
+def test_large_backlog_behind_blocked_head_does_not_starve_others(window: int, receiver: Receiver):
     endpoint = ordered("subject", state__window=window)
     (head,) = owned(endpoint, "blocked")
     block(head)
@@ -137,7 +137,7 @@ def test_ten_thousand_rows_behind_a_blocked_head_hide_nobody(window: int, receiv
     check_lanes()
 
 
-def test_what_comes_into_a_blocked_lane_is_parked_alone(receiver: Receiver):
+def test_new_delivery_in_blocked_group_is_parked(receiver: Receiver):
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
     block(head)
@@ -150,8 +150,8 @@ def test_what_comes_into_a_blocked_lane_is_parked_alone(receiver: Receiver):
     assert not receiver.requests
 
 
-def test_what_a_dead_worker_held_behind_a_blocked_head_hides_nobody(receiver: Receiver, clock: Clock):
-    """Its claims have lapsed; they come due again with the lane, and count as lapsed then."""
+def test_expired_leases_behind_blocked_head_do_not_starve_others(receiver: Receiver, clock: Clock):
+    """These deliveries become due with their ordering group, and the expiry is counted then."""
     endpoint = ordered("subject", state__window=4)
     rows = owned(endpoint, "blocked", MAX_GROUP_SIZE)
     assert len(claim(endpoint).deliveries) == MAX_GROUP_SIZE
@@ -168,7 +168,7 @@ def test_what_a_dead_worker_held_behind_a_blocked_head_hides_nobody(receiver: Re
     assert receiver.ids() == ids_of(others + rows)
 
 
-def test_a_lane_that_is_being_sent_hides_nobody(receiver: Receiver):
+def test_group_in_flight_does_not_starve_others(receiver: Receiver):
     endpoint = ordered("subject", state__window=4)
     busy = owned(endpoint, "busy", 3 * MAX_GROUP_SIZE)
     held = claim(endpoint)
@@ -182,7 +182,7 @@ def test_a_lane_that_is_being_sent_hides_nobody(receiver: Receiver):
     assert [one for one in receiver.ids() if one in ids_of(busy)] == ids_of(busy)
 
 
-def test_arrivals_while_their_lane_is_out_go_when_it_ends(receiver: Receiver):
+def test_new_deliveries_are_sent_after_active_send_group_ends(receiver: Receiver):
     endpoint = ordered("subject")
     rows = owned(endpoint, "a", 2)
     held = claim(endpoint)
@@ -197,7 +197,7 @@ def test_arrivals_while_their_lane_is_out_go_when_it_ends(receiver: Receiver):
 
 
 def park_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
-    """Make a lane whose head waits for its retry and whose other rows are parked."""
+    """Create an ordering group whose head awaits a retry and whose other deliveries are parked."""
     rows = owned(endpoint, "a", count)
     block(rows[0])
     claim(endpoint)
@@ -205,7 +205,7 @@ def park_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
     return rows
 
 
-def test_a_cancelled_head_brings_the_next_at_once(receiver: Receiver):
+def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
     endpoint = ordered("subject")
     head, *others = park_behind(endpoint)
     end_open(ALIAS, endpoint.pk, End(CANCELLED), only=[head.pk])
@@ -215,7 +215,7 @@ def test_a_cancelled_head_brings_the_next_at_once(receiver: Receiver):
     check_books()
 
 
-def test_an_expired_head_brings_the_next_at_once(receiver: Receiver, clock: Clock):
+def test_expired_head_unblocks_next_immediately(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     head, *others = park_behind(endpoint)
     Delivery.objects.filter(pk=head.pk).update(expires_at=timezone.now() + timedelta(minutes=1))
@@ -226,7 +226,7 @@ def test_an_expired_head_brings_the_next_at_once(receiver: Receiver, clock: Cloc
     check_books()
 
 
-def test_a_parked_row_that_expires_ends_when_its_lane_goes_on(receiver: Receiver, clock: Clock):
+def test_expired_parked_delivery_ends_when_group_resumes(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     rows = park_behind(endpoint)
     Delivery.objects.filter(pk=rows[1].pk).update(expires_at=timezone.now() + timedelta(minutes=1))
@@ -237,7 +237,7 @@ def test_a_parked_row_that_expires_ends_when_its_lane_goes_on(receiver: Receiver
 
 
 @pytest.mark.parametrize("answer", [TIMEOUT, reply(400, webhook_delivery="abort-message")])
-def test_a_head_that_ends_by_its_answer_brings_the_next(answer: Any, receiver: Receiver, clock: Clock):
+def test_permanently_rejected_head_unblocks_next(answer: Any, receiver: Receiver, clock: Clock):
     endpoint = ordered("subject", policy_overrides={"waits": [3600], "jitter": 0})
     head, *others = owned(endpoint, "a", 3)
     receiver.script(endpoint, reply(500), answer)
@@ -250,9 +250,7 @@ def test_a_head_that_ends_by_its_answer_brings_the_next(answer: Any, receiver: R
     assert receiver.ids() == ids_of([head, head, *others])
 
 
-def test_a_retry_of_the_head_is_found_by_the_tick_and_takes_the_parked_along(
-    receiver: Receiver, clock: Clock
-):
+def test_sweep_finds_retry_of_head_and_resumes_parked_deliveries(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     rows = park_behind(endpoint)
     assert ringing() == []
@@ -264,10 +262,10 @@ def test_a_retry_of_the_head_is_found_by_the_tick_and_takes_the_parked_along(
 
 @pytest.mark.parametrize("name", ["disabled", "deleted"])
 @pytest.mark.parametrize("lanes", [1, 3])
-def test_the_end_of_an_endpoint_ends_what_is_parked(
+def test_parked_deliveries_end_with_their_endpoint(
     name: str, lanes: int, receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
-    """A few rows in each transaction, and no end without one."""
+    """Deliveries are ended in small batches, each in a transaction."""
     monkeypatch.setattr(choice, "MAX_FINISHED_PER_LEASE", 6)
     endpoint = ordered("subject")
     for number in range(lanes):
@@ -292,10 +290,8 @@ def test_the_end_of_an_endpoint_ends_what_is_parked(
     check_books()
 
 
-def test_parked_rows_of_a_disabled_endpoint_live_on_when_it_is_enabled_in_time(
-    receiver: Receiver, clock: Clock
-):
-    """Nothing of the lane came due: its head waits for its retry."""
+def test_parked_deliveries_survive_if_endpoint_is_reenabled_in_time(receiver: Receiver, clock: Clock):
+    """No delivery became due while the endpoint was disabled, because the head was awaiting its retry."""
     endpoint = ordered("subject")
     rows = park_behind(endpoint)
     EndpointState.objects.update(enabled=False)
@@ -307,7 +303,7 @@ def test_parked_rows_of_a_disabled_endpoint_live_on_when_it_is_enabled_in_time(
     assert receiver.ids() == ids_of(rows)
 
 
-def test_a_paused_lane_goes_on_in_order(receiver: Receiver, clock: Clock):
+def test_paused_ordering_group_resumes_in_order(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     rows = park_behind(endpoint)
     EndpointState.objects.update(paused_at=timezone.now())
@@ -320,7 +316,7 @@ def test_a_paused_lane_goes_on_in_order(receiver: Receiver, clock: Clock):
     assert set(Delivery.objects.values_list("attempts", flat=True)) == {1}
 
 
-def test_a_change_to_no_order_leaves_the_old_lanes_in_order(receiver: Receiver, clock: Clock):
+def test_existing_groups_stay_ordered_after_ordering_is_turned_off(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
     rows = park_behind(endpoint)
     Endpoint.objects.update(ordering="none")

@@ -1,4 +1,4 @@
-"""The pace of bulk work: full speed alone, small steps and rests beside live work."""
+"""Bulk work runs at full speed unless there is live traffic, which throttles it."""
 
 import pytest
 
@@ -15,13 +15,13 @@ from webhooks_app.worker.throttle import (
 
 @pytest.fixture
 def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Hold the process's clock; set its first value to move it."""
+    """Freeze the process clock. Set the first item of the returned list to change the time."""
     held = [1_000.0]
     monkeypatch.setattr(paces.time, "monotonic", lambda: held[0])
     return held
 
 
-def test_bulk_work_is_slowed_beside_live_work_only(now: list[float]):
+def test_bulk_work_is_throttled_only_during_live_traffic(now: list[float]):
     pace = BulkThrottle()
     assert (pace.bulk_limit, pace.get_delay(5.0)) == (MAX_LEASE_SIZE, 0)
     pace.record_live_traffic()
@@ -30,7 +30,7 @@ def test_bulk_work_is_slowed_beside_live_work_only(now: list[float]):
     assert pace.get_delay(60.0) == LONGEST_REST, "a rest has an end, however long the step was"
 
 
-def test_without_new_events_full_speed_returns_after_some_seconds(now: list[float]):
+def test_throttling_ends_after_period_without_new_events(now: list[float]):
     pace = BulkThrottle()
     pace.record_live_traffic()
     now[0] += 5.0

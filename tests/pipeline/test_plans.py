@@ -1,4 +1,4 @@
-"""Every hot statement of the path uses an index, however many rows there are."""
+"""Every frequent query in the pipeline uses an index."""
 
 from collections.abc import Callable
 
@@ -47,7 +47,7 @@ SELECT gen_random_uuid(), d.id, d.endpoint_id, 'evt', 'order.paid', 1, 'schedule
 
 @pytest.fixture
 def crowd() -> list[Endpoint]:
-    """Fill the tables: 6,000 events, 18,000 deliveries at 50 endpoints, a third of them open but not due."""
+    """Create 6,000 events and 18,000 deliveries for 50 endpoints. A third are pending but not due."""
     endpoints = EndpointFactory.create_batch(50)
     sql = ROWS.format(events=EVENTS, endpoints=len(endpoints), each=PER_EVENT - 1)
     with connection.cursor() as cursor:
@@ -56,7 +56,7 @@ def crowd() -> list[Endpoint]:
     return endpoints
 
 
-def test_the_fan_out(crowd: list[Endpoint]):
+def test_fan_out_uses_indexes(crowd: list[Endpoint]):
     emit_for(crowd[0], 5)
     with explained() as plans:
         inline.fan_out()
@@ -64,7 +64,7 @@ def test_the_fan_out(crowd: list[Endpoint]):
     assert {"webhooks_outbox_by_tenant", "webhooks_event_unfanned"} <= plans.indexes()
 
 
-def test_the_fan_out_in_turns(crowd: list[Endpoint], monkeypatch: pytest.MonkeyPatch):
+def test_round_robin_fan_out_uses_indexes(crowd: list[Endpoint], monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(batch, "MAX_EVENTS", 5)
     for tenant in (*(endpoint.tenant_id for endpoint in crowd[:4]), None):
         emit_for(tenant, 4)
@@ -77,10 +77,10 @@ def test_the_fan_out_in_turns(crowd: list[Endpoint], monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("tenants", ["tenant_id", "'the only one'"])
-def test_statistics_of_a_backlog_that_is_gone(
+def test_stale_backlog_statistics_do_not_cause_scan(
     tenants: str, crowd: list[Endpoint], monkeypatch: pytest.MonkeyPatch
 ):
-    """Who believes that everything waits looks for it in the order of keys, and walks what was dispatched."""
+    """If the planner assumes that all entries are pending, it may scan dispatched ones by primary key."""
     with connection.cursor() as cursor:
         cursor.execute(f"UPDATE webhooks_app_outboxentry SET dispatched_at = NULL, tenant_id = {tenants}")
         cursor.execute("ANALYZE webhooks_app_outboxentry")
@@ -95,15 +95,15 @@ def test_statistics_of_a_backlog_that_is_gone(
     assert "webhooks_app_outboxentry_pkey" not in plans.indexes_read()
 
 
-def test_long_lists_of_identities_are_searched_by_a_hash():
-    """A thousand at each of hundreds of webhooks, for hundreds of events: all others waited for seconds."""
+def test_long_identity_lists_use_hash_lookup():
+    """A linear search of 1,000 identities for hundreds of endpoints and events would take seconds."""
     with reading(ALIAS) as tx:
         expression, values = tx.dialect.texts_among("identity_ids", [f"u{n}" for n in range(500)])
         tx.execute(f"EXPLAIN SELECT {expression} FROM webhooks_app_endpoint", values)
         assert "hashed SubPlan" in str(tx.rows())
 
 
-def test_what_waits_is_counted_and_listed_by_its_index(crowd: list[Endpoint]):
+def test_pending_work_is_counted_and_listed_by_index(crowd: list[Endpoint]):
     emit_for(crowd[0], 3)
     with explained() as plans:
         (finding, *_) = check_outbox()
@@ -114,7 +114,7 @@ def test_what_waits_is_counted_and_listed_by_its_index(crowd: list[Endpoint]):
     assert plans.indexes() == {"webhooks_outbox_by_tenant"}
 
 
-def test_the_lease(crowd: list[Endpoint]):
+def test_lease_uses_indexes(crowd: list[Endpoint]):
     for endpoint in (crowd[0], crowd[10], crowd[30]):
         waiting(endpoint, 5)
     for endpoints in (crowd[:1], crowd[1:20], crowd[20:]):
@@ -124,7 +124,7 @@ def test_the_lease(crowd: list[Endpoint]):
         assert "webhooks_delivery_due" in plans.indexes()
 
 
-def test_the_end_of_an_endpoint(crowd: list[Endpoint]):
+def test_ending_deliveries_of_endpoint_uses_indexes(crowd: list[Endpoint]):
     waiting(crowd[0], 5)
     crowd[0].state.enabled = False
     crowd[0].state.save()
@@ -133,7 +133,7 @@ def test_the_end_of_an_endpoint(crowd: list[Endpoint]):
     plans.check()
 
 
-def test_the_record(crowd: list[Endpoint], receiver: Receiver, configure: Callable[..., None]):
+def test_recording_uses_indexes(crowd: list[Endpoint], receiver: Receiver, configure: Callable[..., None]):
     configure(UNPROVEN_RATE_LIMIT=None)
     waiting(crowd[0], 40)
     receiver.script(crowd[0], *[reply(500)] * 20)
@@ -143,18 +143,18 @@ def test_the_record(crowd: list[Endpoint], receiver: Receiver, configure: Callab
     plans.check()
 
 
-def test_the_look_and_the_tick(crowd: list[Endpoint]):
+def test_poll_and_sweep_use_indexes(crowd: list[Endpoint]):
     waiting(crowd[0], 2)
     EndpointState.objects.filter(pk=crowd[1].pk).update(next_at=None, due_at=None)
-    add_up(ALIAS)  # once a minute; it reads the few audit entries of these tests without an index
+    add_up(ALIAS)  # This runs once a minute, and scans the few audit entries in these tests without an index.
     with explained() as plans:
         assert poll_database(ALIAS).next_at is not None
         tick.tick(ALIAS)
     plans.check()
 
 
-def test_the_lists_that_people_look_at(crowd: list[Endpoint]):
-    """B129: an endpoint's deliveries and attempts, a delivery's attempts, an event by its id."""
+def test_user_facing_lists_use_indexes(crowd: list[Endpoint]):
+    """This covers an endpoint's deliveries and attempts, a delivery's attempts, and event lookup by ID."""
     endpoint, delivery = crowd[0], Delivery.objects.order_by("pk").first()
     with explained() as plans:
         list(Attempt.objects.filter(endpoint=endpoint).order_by("-pk")[:25])
@@ -174,7 +174,7 @@ def test_the_lists_that_people_look_at(crowd: list[Endpoint]):
         ("webhooks_state_alarm", "next_at <= now() ORDER BY next_at"),
     ],
 )
-def test_endpoints_that_are_due_are_found_without_walking_the_others(index: str, rows: str):
+def test_due_endpoints_are_found_without_scanning_others(index: str, rows: str):
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_seqscan = off")
         cursor.execute(f"EXPLAIN SELECT endpoint_id FROM webhooks_app_endpointstate WHERE {rows} LIMIT 100")

@@ -1,4 +1,4 @@
-"""Wakes: a caller goes on at once, whatever the broker does, and workers find the work all the same."""
+"""Publishing wake-up messages does not block the caller, even when the broker fails."""
 
 import json
 import socket
@@ -36,7 +36,7 @@ from .receiver import OK, Receiver, reply
 
 
 class Broker:
-    """Notes what it is sent, and fails or hangs when told to."""
+    """A fake broker that records messages and can be made to fail or hang."""
 
     def __init__(self) -> None:
         self.published: list[str] = []
@@ -63,7 +63,7 @@ def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
     fake.open.set()
 
 
-def test_wakes_that_wait_become_one(broker: Broker, until: Callable[..., None]):
+def test_pending_wakeups_are_coalesced(broker: Broker, until: Callable[..., None]):
     mine = Publisher(broker)
     broker.open.clear()
     mine.wake(FAN_OUT)
@@ -75,7 +75,7 @@ def test_wakes_that_wait_become_one(broker: Broker, until: Callable[..., None]):
     assert broker.published == [FAN_OUT, FAN_OUT, RUN_JOBS]
 
 
-def test_there_is_a_gap_between_two_messages(broker: Broker):
+def test_messages_have_minimum_interval(broker: Broker):
     mine = Publisher(broker)
     for _ in range(20):
         mine.wake(FAN_OUT)
@@ -89,8 +89,7 @@ def test_there_is_a_gap_between_two_messages(broker: Broker):
 
 
 @pytest.mark.parametrize("trouble", ["down", "frozen"])
-def test_the_caller_goes_on_at_once(trouble: str, broker: Broker, caplog: pytest.LogCaptureFixture):
-    """B011"""
+def test_caller_does_not_wait_for_broker(trouble: str, broker: Broker, caplog: pytest.LogCaptureFixture):
     mine = Publisher(broker)
     broker.error = ConnectionError("amqp://user:password@host") if trouble == "down" else None
     if trouble == "frozen":
@@ -108,7 +107,7 @@ def test_the_caller_goes_on_at_once(trouble: str, broker: Broker, caplog: pytest
     assert "password" not in caplog.text
 
 
-def test_a_dead_broker_is_asked_again_after_a_pause_only(broker: Broker, monkeypatch: pytest.MonkeyPatch):
+def test_unavailable_broker_is_retried_only_after_delay(broker: Broker, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(publisher, "RETRY_SECONDS", 0.1)
     mine = Publisher(broker)
     broker.error = ConnectionError()
@@ -122,10 +121,9 @@ def test_a_dead_broker_is_asked_again_after_a_pause_only(broker: Broker, monkeyp
     assert min(after - before for before, after in pairwise(tries)) >= 0.1
 
 
-def test_without_threads_the_caller_publishes_and_leaves_a_dead_broker_alone(
+def test_without_threads_caller_publishes_and_backs_off_from_unavailable_broker(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, until: Callable[..., None]
 ):
-    """B011"""
     monkeypatch.setattr(publisher, "threads_work", lambda: False)
     monkeypatch.setattr(publisher, "PAUSE_SECONDS", 0.2)
     mine = Publisher(broker)
@@ -141,9 +139,7 @@ def test_without_threads_the_caller_publishes_and_leaves_a_dead_broker_alone(
     assert broker.times[2] - broker.times[1] >= 0.2
 
 
-def test_where_no_thread_can_start_the_caller_publishes_and_gets_one_later(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch
-):
+def test_caller_publishes_until_thread_can_be_started(broker: Broker, monkeypatch: pytest.MonkeyPatch):
     def none_left(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -159,7 +155,7 @@ def test_where_no_thread_can_start_the_caller_publishes_and_gets_one_later(
 @pytest.mark.parametrize(
     ("options", "works"), [(None, True), ({}, False), ({"enable-threads": True}, True), ({"x": 1}, False)]
 )
-def test_threads_need_an_option_of_uwsgi(
+def test_uwsgi_needs_threads_enabled(
     options: dict[str, object] | None, works: bool, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.delitem(sys.modules, "uwsgi", raising=False)
@@ -173,7 +169,6 @@ def test_threads_need_an_option_of_uwsgi(
 def test_emit_and_commit_do_not_wait_for_the_broker(
     trouble: str, broker: Broker, monkeypatch: pytest.MonkeyPatch
 ):
-    """B011"""
     mine = Publisher(broker)
     monkeypatch.setattr(publisher, "publisher", lambda: mine)
     broker.error = ConnectionError() if trouble == "down" else None
@@ -191,7 +186,7 @@ def test_emit_and_commit_do_not_wait_for_the_broker(
 
 
 @committed
-def test_outside_a_transaction_the_wake_comes_at_once(wakes: Wakes):
+def test_wakeup_is_immediate_outside_transaction(wakes: Wakes):
     with transaction.atomic():
         publisher.wake_on_commit("default")
         assert wakes.take() == []
@@ -202,7 +197,7 @@ def test_outside_a_transaction_the_wake_comes_at_once(wakes: Wakes):
 
 @pytest.fixture
 def messages() -> Iterator[Callable[[], list[Any]]]:
-    """Return what lies in the broker's queue, raw."""
+    """Return the raw messages in the broker's queue."""
     with app.connection_for_read() as connection:
         box = connection.SimpleQueue("webhooks", no_ack=True)
         box.clear()
@@ -215,8 +210,8 @@ def messages() -> Iterator[Callable[[], list[Any]]]:
         box.close()
 
 
-def test_a_message_names_a_task_and_nothing_else(messages: Callable[[], list[Any]]):
-    """B001, B003, B058: no payload, no countdown, and one that nobody reads ends by itself."""
+def test_message_contains_only_task_name(messages: Callable[[], list[Any]]):
+    """The message has no payload, and expires if unread. A countdown could exceed the broker's timeouts."""
     publisher.CeleryQueue().publish(FAN_OUT)
     (message,) = messages()
     assert message.headers["task"] == "webhooks_app.fan_out"
@@ -228,7 +223,7 @@ def test_a_message_names_a_task_and_nothing_else(messages: Callable[[], list[Any
 
 
 @pytest.mark.parametrize("bulk", [None, "webhooks.bulk"])
-def test_jobs_are_called_for_in_the_bulk_queue(
+def test_job_wakeups_use_bulk_queue(
     bulk: str | None, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ):
     configure(BULK_QUEUE_NAME=bulk)
@@ -238,7 +233,9 @@ def test_jobs_are_called_for_in_the_bulk_queue(
     assert sent == [("webhooks_app.run_jobs", bulk or "webhooks")]
 
 
-def test_after_a_failure_it_dials_anew(messages: Callable[[], list[Any]], monkeypatch: pytest.MonkeyPatch):
+def test_publisher_reconnects_after_failure(
+    messages: Callable[[], list[Any]], monkeypatch: pytest.MonkeyPatch
+):
     sender = publisher.CeleryQueue()
     sender.publish(FAN_OUT)
     first = sender._producer
@@ -252,8 +249,8 @@ def test_after_a_failure_it_dials_anew(messages: Callable[[], list[Any]], monkey
 
 
 @pytest.mark.parametrize("transport", ["redis", "rediss", "amqp"])
-def test_a_frozen_redis_holds_the_publisher_for_a_moment_only(transport: str):
-    """B011: the broker's options are the host's, so the sender brings its own."""
+def test_frozen_redis_blocks_publisher_only_briefly(transport: str):
+    """The project controls the broker options, so the publisher sets its own timeouts."""
     asked: list[dict[str, Any]] = []
 
     class App:
@@ -281,7 +278,7 @@ def other_app(monkeypatch: pytest.MonkeyPatch) -> celery.Celery:
     return other
 
 
-def test_reaching_the_broker(other_app: celery.Celery, monkeypatch: pytest.MonkeyPatch):
+def test_ping_raises_only_if_broker_is_unreachable(other_app: celery.Celery, monkeypatch: pytest.MonkeyPatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         other_app.conf.broker_url = f"redis://127.0.0.1:{closed.getsockname()[1]}/0"
@@ -291,7 +288,7 @@ def test_reaching_the_broker(other_app: celery.Celery, monkeypatch: pytest.Monke
     publisher.ping(1.0)
 
 
-def test_the_hosts_periodic_tasks(other_app: celery.Celery):
+def test_scheduled_tasks_are_read_from_beat_schedule(other_app: celery.Celery):
     other_app.conf.beat_schedule = beat_schedule()
     assert publisher.scheduled_tasks() == {
         "webhooks_app.tick",
@@ -307,14 +304,14 @@ def test_the_hosts_periodic_tasks(other_app: celery.Celery):
 
 @pytest.fixture
 def inline(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Work at once in the caller's thread, as the setting QUEUE `inline` does."""
+    """Run work synchronously in the caller's thread, as the `inline` queue does."""
     mine = Publisher(InlineQueue())
     monkeypatch.setattr(publisher, "publisher", lambda: mine)
 
 
 @committed
 @pytest.mark.usefixtures("inline")
-def test_inline_everything_is_done_when_the_commit_returns(receiver: Receiver):
+def test_inline_queue_delivers_before_commit_returns(receiver: Receiver):
     endpoint, listener = EndpointFactory(), EndpointFactory(tenant_id=None, events=["webhook.disabled"])
     receiver.script(endpoint, OK, reply(410))
     with transaction.atomic():
@@ -329,8 +326,7 @@ def test_inline_everything_is_done_when_the_commit_returns(receiver: Receiver):
 
 @committed
 @pytest.mark.usefixtures("inline")
-def test_inline_from_two_threads(receiver: Receiver):
-    """B136"""
+def test_inline_queue_works_from_two_threads(receiver: Receiver):
     endpoint = EndpointFactory()
 
     def write() -> None:
@@ -344,7 +340,7 @@ def test_inline_from_two_threads(receiver: Receiver):
 
 @committed
 @pytest.mark.usefixtures("inline")
-def test_inline_jobs_are_done_and_what_they_queue_is_sent_when_the_commit_returns(receiver: Receiver):
+def test_inline_queue_runs_jobs_and_their_deliveries_before_commit_returns(receiver: Receiver):
     endpoint = EndpointFactory(policy_overrides={"waits": []})
     receiver.script(endpoint, reply(500))
     emit_for(endpoint)
@@ -359,8 +355,8 @@ def test_inline_jobs_are_done_and_what_they_queue_is_sent_when_the_commit_return
 
 @committed
 @pytest.mark.usefixtures("inline")
-def test_inline_may_emit_from_a_receiver(receiver: Receiver):
-    """What follows from the work is queued behind it, however deep."""
+def test_inline_queue_allows_emit_from_receiver(receiver: Receiver):
+    """Nested work is queued after the current work, at any depth."""
     first, second = EndpointFactory(), EndpointFactory()
 
     def answer(request: Any) -> Any:
@@ -374,7 +370,7 @@ def test_inline_may_emit_from_a_receiver(receiver: Receiver):
 
 @pytest.fixture
 def unset(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Let the process find its publisher anew, as at its start."""
+    """Reset the publisher to its state at process startup."""
     monkeypatch.undo()
     publisher.reset()
     yield
@@ -383,7 +379,7 @@ def unset(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.mark.usefixtures("unset")
 @pytest.mark.parametrize("kind", ["celery", "inline", "poll"])
-def test_the_setting_names_the_queue(kind: str, settings: Any):
+def test_queue_setting_selects_queue(kind: str, settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "QUEUE": kind}
     assert type(publisher.publisher()._queue).__name__.lower() == f"{kind}queue"
 
@@ -391,8 +387,8 @@ def test_the_setting_names_the_queue(kind: str, settings: Any):
 @pytest.mark.once
 @committed
 @pytest.mark.usefixtures("unset")
-def test_one_process_runs_it_all(receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Any):
-    """B136: `webhooks_run`, without Celery and a broker."""
+def test_run_command_runs_whole_pipeline(receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Any):
+    """`webhooks_run` needs neither Celery nor a broker."""
     monkeypatch.setattr(https, "transport", lambda: receiver)
     endpoint = EndpointFactory(policy_overrides={"waits": [1], "jitter": 0})
     receiver.script(endpoint, reply(500))
@@ -455,18 +451,18 @@ def run_script(body: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_after_a_fork_the_child_has_a_publisher_of_its_own():
+def test_forked_child_gets_its_own_publisher():
     *published, told, _ = run_script(_FORK)
     _, child, _, parent, _, status = told.split()
     assert status == "0"
     assert sorted(published) == sorted([f"published by {parent}", f"published by {child}"])
 
 
-def test_the_last_wake_is_published_at_exit():
+def test_last_wakeup_is_published_at_exit():
     published, _ = run_script("publisher.wake()")
     assert published.startswith("published by")
 
 
-def test_a_frozen_broker_holds_up_the_exit_for_half_a_second_at_most():
+def test_frozen_broker_delays_exit_by_at_most_half_a_second():
     took = float(run_script(_FROZEN)[-1].rpartition(" ")[2])
     assert 0.4 < took < 10

@@ -1,4 +1,4 @@
-"""Rate limits: never more than the bucket allows, never less while there is work, shared without harm."""
+"""Token bucket rate limits are never exceeded, are fully used under load, and are shared fairly."""
 
 import random
 import threading
@@ -36,7 +36,7 @@ def limited(per_second: float, burst: float, **values: Any) -> Endpoint:
 
 
 def backlog(endpoint: Endpoint, count: int, **values: Any) -> None:
-    """Write due deliveries without events: nothing of them is sent in these tests."""
+    """Insert due deliveries without events. These tests never send them."""
     last = Delivery.objects.order_by("-position").values_list("position", flat=True).first() or 0
     now = timezone.now() - timedelta(seconds=1)
     times = dict.fromkeys(("due_at", "occurred_at", "created_at", "started_at"), now)
@@ -48,7 +48,7 @@ def backlog(endpoint: Endpoint, count: int, **values: Any) -> None:
 
 
 def take(endpoint: Endpoint) -> int:
-    """Lease, and let what was claimed vanish as if it were delivered."""
+    """Take a lease, and remove the claimed deliveries as if they had been delivered."""
     held = claim(endpoint)
     Delivery.objects.filter(pk__in=[each.id for each in held.deliveries]).delete()
     return len(held.deliveries)
@@ -56,7 +56,7 @@ def take(endpoint: Endpoint) -> int:
 
 @pytest.fixture
 def frozen(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Stop the path's clock, and move it by hand."""
+    """Freeze the pipeline's clock so that the test can advance it manually."""
     from webhooks_app.db import transactions
 
     moment = [timezone.now() + timedelta(hours=1)]
@@ -68,7 +68,7 @@ def frozen(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     return advance
 
 
-def test_a_full_bucket_lets_a_burst_go_and_no_more(frozen: Callable[..., None]):
+def test_full_bucket_allows_exactly_one_burst(frozen: Callable[..., None]):
     endpoint = limited(2, 5)
     backlog(endpoint, 20)
     held = claim(endpoint)
@@ -79,10 +79,8 @@ def test_a_full_bucket_lets_a_burst_go_and_no_more(frozen: Callable[..., None]):
 
 @pytest.mark.once
 @pytest.mark.parametrize(("per_second", "burst"), [(1, 1), (0.3, 2), (7, 7), (100 / 3, 10)])
-def test_over_hours_neither_more_nor_less_than_the_rate(
-    per_second: float, burst: float, frozen: Callable[..., None]
-):
-    """Woken when the lease says so it takes every token, and in no span more than rate x span + burst."""
+def test_long_term_throughput_matches_rate(per_second: float, burst: float, frozen: Callable[..., None]):
+    """Polling on schedule uses every token, and never more than rate * duration + burst in any period."""
     endpoint = limited(per_second, burst)
     rounds, spent, taken = 30, 0.0, []
     backlog(endpoint, 60)
@@ -104,15 +102,15 @@ def test_over_hours_neither_more_nor_less_than_the_rate(
 
 
 def wait_of(endpoint: Endpoint) -> float:
-    """Return in how many seconds the lease wants to be asked again."""
+    """Return the seconds until the next poll that the lease scheduled."""
     claim(endpoint)
     return next_look(endpoint) or 0.0
 
 
 @pytest.mark.once
 @pytest.mark.parametrize("every", [0.1, 0.7, 3.0, 11.0, 40.0])
-def test_asking_too_early_or_too_late_gains_nothing(every: float, frozen: Callable[..., None]):
-    """Up to an hour of leases at the wrong moments: fractions of tokens are kept, and none is made up."""
+def test_early_or_late_polls_gain_no_tokens(every: float, frozen: Callable[..., None]):
+    """Over an hour of irregular polls, fractional tokens are preserved and none are added."""
     rate, burst, span = 0.5, 4, 50 * every
     endpoint = limited(rate, burst)
     backlog(endpoint, 400)
@@ -124,7 +122,7 @@ def test_asking_too_early_or_too_late_gains_nothing(every: float, frozen: Callab
     assert full - 1 <= total <= rate * span + burst
 
 
-def test_released_jobs_give_their_tokens_back(frozen: Callable[..., None]):
+def test_released_deliveries_refund_their_tokens(frozen: Callable[..., None]):
     endpoint = limited(1, 10)
     waiting(endpoint, 20)
     held = claim(endpoint)
@@ -134,7 +132,7 @@ def test_released_jobs_give_their_tokens_back(frozen: Callable[..., None]):
     assert len(claim(endpoint).deliveries) == 10
 
 
-def test_what_is_given_back_never_overfills_the_bucket(frozen: Callable[..., None]):
+def test_refund_never_overfills_bucket(frozen: Callable[..., None]):
     endpoint = limited(1, 10)
     waiting(endpoint, 30)
     held = claim(endpoint)
@@ -152,8 +150,8 @@ def test_a_failed_request_has_used_its_token(receiver: Receiver, frozen: Callabl
     assert not claim(endpoint).deliveries
 
 
-def test_suspects_that_are_left_for_later_use_no_token(frozen: Callable[..., None]):
-    """One that killed workers goes alone; what was chosen beside it keeps its tokens."""
+def test_deferred_suspect_deliveries_use_no_tokens(frozen: Callable[..., None]):
+    """A delivery that crashed workers is sent separately. The other candidates keep their tokens."""
     endpoint = limited(0.001, 5)
     backlog(endpoint, 5)
     first = Delivery.objects.earliest("pk")
@@ -174,7 +172,7 @@ def test_suspects_that_are_left_for_later_use_no_token(frozen: Callable[..., Non
         (0.5, 9, 2),
     ],
 )
-def test_quick_rates_are_woken_for_a_handful_at_once(
+def test_high_rate_polls_once_per_several_tokens(
     per_second: float, burst: float, wait: float, frozen: Callable[..., None]
 ):
     endpoint = limited(per_second, burst)
@@ -184,7 +182,7 @@ def test_quick_rates_are_woken_for_a_handful_at_once(
     assert wait_of(endpoint) == pytest.approx(wait, abs=1e-4)
 
 
-def test_no_limit_no_bucket():
+def test_endpoint_without_limit_has_no_bucket():
     endpoint = EndpointFactory()
     backlog(endpoint, 3)
     claim(endpoint)
@@ -193,14 +191,14 @@ def test_no_limit_no_bucket():
 
 
 @pytest.mark.parametrize("text", ['{"per_second": 0}', "[]", "not JSON"])
-def test_a_limit_that_no_action_writes_is_none(text: str):
+def test_invalid_stored_limit_is_ignored(text: str):
     from webhooks_app.pipeline.limits import resolve_rate
 
     assert resolve_rate(text) is None
 
 
-def test_a_strict_lane_keeps_the_rate(receiver: Receiver, frozen: Callable[..., None]):
-    """A chain is as long as there are tokens; the next begins with the next token."""
+def test_fifo_endpoint_respects_rate_limit(receiver: Receiver, frozen: Callable[..., None]):
+    """The available tokens limit the size of a send group. The next group starts with the next token."""
     endpoint = limited(2, 3, ordering="fifo")
     rows = waiting(endpoint, 8)
     held = claim(endpoint)
@@ -219,9 +217,7 @@ def test_a_strict_lane_keeps_the_rate(receiver: Receiver, frozen: Callable[..., 
     check_books()
 
 
-def test_what_a_failing_chain_did_not_send_gives_its_tokens_back(
-    receiver: Receiver, frozen: Callable[..., None]
-):
+def test_failed_send_group_refunds_unused_tokens(receiver: Receiver, frozen: Callable[..., None]):
     endpoint = limited(1, 10, ordering="fifo", policy_overrides={"waits": [1], "jitter": 0})
     waiting(endpoint, 10)
     receiver.script(endpoint, reply(500))
@@ -231,7 +227,7 @@ def test_what_a_failing_chain_did_not_send_gives_its_tokens_back(
 
 @pytest.mark.once
 def test_a_backlog_of_live_events_does_not_starve_retries(frozen: Callable[..., None]):
-    """F6: each priority has its share of the tokens, however few there are at a time."""
+    """Each priority gets its share of the tokens, even when few are available at a time."""
     endpoint = limited(1, 1)
     for priority in (0, 1, 2):
         backlog(endpoint, 300, priority=priority)
@@ -243,14 +239,14 @@ def test_a_backlog_of_live_events_does_not_starve_retries(frozen: Callable[..., 
         rows.delete()
         frozen(1)
     assert sum(sent.values()) == 300
-    # Five standard deviations: chance alone fails it once in a million runs.
+    # The tolerance is five standard deviations, so a random failure happens once in a million runs.
     assert 0.56 <= sent[0] / 300 <= 0.84
     assert 0.08 <= sent[1] / 300 <= 0.32
     assert 0.02 <= sent[2] / 300 <= 0.19
 
 
 @pytest.mark.parametrize("turn", [0.0, 0.35, 0.999])
-def test_however_short_the_tokens_cut_a_grant_it_is_fair(turn: float):
+def test_grant_truncated_by_rate_limit_is_fair(turn: float):
     picked = pick_by_priority(50, [["live"] * 60, ["retry"] * 60, ["bulk"] * 60], turn)
     for size in range(10, 51, 10):
         counts = Counter(picked[:size])
@@ -307,12 +303,12 @@ def test_endpoints_at_one_host_share_its_bucket(configure: Configure, frozen: Ca
         ("https://a.example#x", "a.example"),
     ],
 )
-def test_hosts(url: str, host: str):
+def test_host_is_derived_from_url(url: str, host: str):
     assert get_host(url) == host
 
 
 def test_a_large_body_counts_as_many_requests(configure: Configure, frozen: Callable[..., None]):
-    """A request that says nothing but `replay` would else send megabytes a second at anybody."""
+    """Otherwise, a small replay request could send megabytes per second to any host."""
     configure(HOST_RATE_LIMIT={"per_second": 1, "burst": 50})
     endpoint = EndpointFactory(state__window=100)
     for size, sent in ((200_000, 10), (10, 10)):
@@ -320,11 +316,11 @@ def test_a_large_body_counts_as_many_requests(configure: Configure, frozen: Call
         held = claim(endpoint)
         payloads_of(ALIAS, held)
         assert len(held.deliveries) == sent
-    # Ten requests, thirty tokens for their bytes, and ten.
+    # Ten requests, thirty tokens for their size, and ten more requests.
     assert RateBucket.objects.get(key__startswith="host:").tokens == 0
 
 
-def test_a_bucket_that_was_pruned_is_full_and_counts_again(configure: Configure, frozen: Callable[..., None]):
+def test_pruned_bucket_is_recreated_full(configure: Configure, frozen: Callable[..., None]):
     configure(HOST_RATE_LIMIT={"per_second": 1, "burst": 5})
     endpoint = EndpointFactory(state__window=100)
     backlog(endpoint, 30)
@@ -333,7 +329,7 @@ def test_a_bucket_that_was_pruned_is_full_and_counts_again(configure: Configure,
     assert [take(endpoint) for _ in range(2)] == [5, 0]
 
 
-def test_every_bucket_has_its_say(configure: Configure, frozen: Callable[..., None]):
+def test_every_applicable_bucket_is_enforced(configure: Configure, frozen: Callable[..., None]):
     configure(
         TENANT_RATE_LIMIT={"per_second": 1, "burst": 9}, HOST_RATE_LIMIT={"per_second": 0.1, "burst": 4}
     )
@@ -346,7 +342,7 @@ def test_every_bucket_has_its_say(configure: Configure, frozen: Callable[..., No
     assert RateBucket.objects.get(key="tenant:acme").tokens == pytest.approx(5)
 
 
-def test_a_shared_bucket_gets_back_what_was_not_sent(configure: Configure, frozen: Callable[..., None]):
+def test_unsent_deliveries_refund_shared_bucket(configure: Configure, frozen: Callable[..., None]):
     configure(TENANT_RATE_LIMIT=TENANT_RATE, HOST_RATE_LIMIT=TENANT_RATE)
     endpoint = EndpointFactory(state__window=100)
     waiting(endpoint, 30)
@@ -358,7 +354,7 @@ def test_a_shared_bucket_gets_back_what_was_not_sent(configure: Configure, froze
 @pytest.mark.parametrize(
     ("per_second", "burst", "soonest", "latest"), [(10, 1, 0.1, 0.1), (10, 20, 1, 2), (200, 1_000, 2.5, 5)]
 )
-def test_those_who_wait_for_one_bucket_are_woken_together_for_many_tokens(
+def test_endpoints_waiting_for_shared_bucket_are_polled_together(
     per_second: float,
     burst: float,
     soonest: float,
@@ -366,7 +362,7 @@ def test_those_who_wait_for_one_bucket_are_woken_together_for_many_tokens(
     configure: Configure,
     frozen: Callable[..., None],
 ):
-    """Each for itself would look in vain, as often as there are tokens."""
+    """Otherwise, each endpoint would poll for every new token, mostly without getting it."""
     configure(TENANT_RATE_LIMIT={"per_second": per_second, "burst": burst})
     RateBucket.objects.create(key="tenant:acme", tokens=0, updated_at=timezone.now() + timedelta(hours=1))
     endpoints = EndpointFactory.create_batch(5, tenant_id="acme", state__window=100)
@@ -377,10 +373,10 @@ def test_those_who_wait_for_one_bucket_are_woken_together_for_many_tokens(
     assert soonest <= wait <= latest + 1e-4
 
 
-def test_a_lease_that_waited_for_the_lock_does_not_turn_the_clock_back(
+def test_delayed_lease_does_not_move_bucket_time_backward(
     configure: Configure, monkeypatch: pytest.MonkeyPatch
 ):
-    """Its time is that of its own state rows' lock: another may have used the bucket at a later moment."""
+    """A lease reads the time when it locks its state rows. Another lease may have used the bucket since."""
     configure(TENANT_RATE_LIMIT={"per_second": 10, "burst": 10})
     endpoint = EndpointFactory(tenant_id="acme", state__window=100)
     backlog(endpoint, 100)
@@ -397,7 +393,7 @@ def test_a_lease_that_waited_for_the_lock_does_not_turn_the_clock_back(
 
 
 def run_rivals(shares: list[list[Endpoint]], seconds: float) -> tuple[int, float]:
-    """Let each worker send to its endpoints; return how many requests were made, and how long it took."""
+    """Run each worker on its endpoints, and return the request count and elapsed time."""
     stop, started = threading.Event(), time.monotonic()
 
     def work(endpoints: list[Endpoint]) -> int:
@@ -420,7 +416,7 @@ def run_rivals(shares: list[list[Endpoint]], seconds: float) -> tuple[int, float
     "kind", ["TENANT_RATE_LIMIT", pytest.param("HOST_RATE_LIMIT", marks=pytest.mark.chaos)]
 )
 def test_eight_workers_share_a_bucket(kind: str, receiver: Receiver, configure: Configure):
-    """Each has an endpoint of its own: nothing but the bucket's lock keeps them apart."""
+    """Each worker has its own endpoint, so only the bucket's lock synchronizes them."""
     configure(**{kind: {"per_second": 40, "burst": 20}})
     endpoints = [
         EndpointFactory(tenant_id="acme", url=f"https://one.example/{n}", state__window=100) for n in range(8)
@@ -428,17 +424,17 @@ def test_eight_workers_share_a_bucket(kind: str, receiver: Receiver, configure: 
     emit_for("acme", 60)
     inline.fan_out()
     made, seconds = run_rivals([[each] for each in endpoints], 1.5)
-    # The exact number is told with a frozen clock; here a busy machine may leave tokens unused.
+    # A busy machine may leave tokens unused. Tests with a frozen clock check the exact number.
     assert 40 * 1.5 / 2 + 20 <= made <= 40 * seconds + 20
     assert Delivery.objects.filter(state="delivered").count() == made == len(receiver.requests)
 
 
 @committed
 @pytest.mark.pg
-def test_eight_workers_with_many_buckets_never_lock_each_other_up(
+def test_eight_workers_with_many_buckets_do_not_deadlock(
     receiver: Receiver, configure: Configure, caplog: pytest.LogCaptureFixture
 ):
-    """Whatever is leased together, whoever makes a bucket first, whoever gives tokens back."""
+    """The workers concurrently lease different endpoints, create buckets and refund tokens."""
     rate = {"per_second": 2_000, "burst": 5}
     configure(TENANT_RATE_LIMIT=rate, HOST_RATE_LIMIT=rate)
     endpoints = [
@@ -457,14 +453,14 @@ def test_eight_workers_with_many_buckets_never_lock_each_other_up(
 
     with caplog.at_level("INFO", logger="webhooks_app.pipeline"):
         in_threads(*[partial(work, endpoints[place::8]) for place in range(8)])
-    # A deadlock every few leases would be dozens; a busy machine may be late once.
+    # Deadlocks would cause dozens of retries. A busy machine may cause one.
     assert caplog.text.count("repeating") < 5
     check_books()
 
 
 @committed
 @pytest.mark.pg
-def test_eight_workers_keep_one_endpoints_rate(receiver: Receiver):
+def test_eight_workers_respect_endpoint_rate_limit(receiver: Receiver):
     endpoint = limited(50, 25)
     emit_for(endpoint, 400)
     inline.fan_out()
@@ -472,7 +468,7 @@ def test_eight_workers_keep_one_endpoints_rate(receiver: Receiver):
     assert 50 * 1.5 / 2 + 25 <= made <= 50 * seconds + 25
 
 
-def test_half_a_token_is_none(frozen: Callable[..., None]):
+def test_partial_token_allows_no_request(frozen: Callable[..., None]):
     endpoint = limited(1, 1)
     backlog(endpoint, 5)
     assert take(endpoint) == 1
@@ -482,14 +478,14 @@ def test_half_a_token_is_none(frozen: Callable[..., None]):
     assert take(endpoint) == 1
 
 
-def test_tokens_survive_what_a_record_writes(receiver: Receiver, frozen: Callable[..., None]):
+def test_recording_results_preserves_tokens(receiver: Receiver, frozen: Callable[..., None]):
     endpoint = limited(1, 10)
     waiting(endpoint, 4)
     send(claim(endpoint))()
     assert EndpointState.objects.get().tokens == pytest.approx(6)
 
 
-def test_a_bucket_of_the_future_gives_nothing_for_it():
+def test_bucket_with_future_timestamp_gains_no_tokens():
     from webhooks_app.core.rate import available
 
     now = datetime(2026, 10, 1, tzinfo=UTC)

@@ -17,8 +17,8 @@ from .driving import ALIAS, attempt, attempts_of, claim, committed, committed_in
 from .factories import EndpointFactory
 
 
-def sent_to(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigCache]:
-    """Lease at an endpoint and send; nothing is recorded yet."""
+def send_without_recording(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigCache]:
+    """Lease and send an endpoint's deliveries without recording the results."""
     held, configs = (
         claim_deliveries(ALIAS, Capacity(senders, senders), db_now(ALIAS), [endpoint.pk]),
         ConfigCache(),
@@ -31,7 +31,7 @@ def sent_to(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigC
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("receiver")
-def test_an_event_that_expires_at_the_end_of_time_is_delivered():
+def test_event_expiring_at_maximum_datetime_is_delivered():
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint, expires_at=datetime.max.replace(tzinfo=UTC))
     attempt(endpoint)
@@ -40,11 +40,11 @@ def test_an_event_that_expires_at_the_end_of_time_is_delivered():
 
 @committed
 @pytest.mark.usefixtures("receiver")
-def test_an_outcome_that_cannot_be_written_at_all_stops_no_other():
+def test_conflicting_attempt_row_does_not_block_other_results():
     endpoint = EndpointFactory()
     first, *others = waiting(endpoint, 3)
     Delivery.objects.filter(pk=first.pk).update(attempts=1)
-    sending, _ = sent_to(endpoint)
+    sending, _ = send_without_recording(endpoint)
     record = next(iter(sending.lease.deliveries))
     assert record.id == first.pk
     Attempt.objects.create(
@@ -65,10 +65,10 @@ def test_an_outcome_that_cannot_be_written_at_all_stops_no_other():
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("receiver")
-def test_the_evidence_names_the_url_that_was_sent_to():
+def test_attempt_records_url_used_for_request():
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
-    sending, configs = sent_to(endpoint)
+    sending, configs = send_without_recording(endpoint)
     Endpoint.objects.filter(pk=endpoint.pk).update(url="https://moved.example/", revision=2)
     waiting(endpoint)
     load_missing_configs(ALIAS, claim(endpoint), configs)
@@ -77,15 +77,15 @@ def test_the_evidence_names_the_url_that_was_sent_to():
 
 
 @pytest.mark.django_db
-def test_a_body_is_sent_only_under_its_own_id():
+def test_body_is_not_read_from_outbox_row_with_different_event_id():
     (delivery,) = waiting(EndpointFactory())
-    # As after the outbox was restored to an earlier moment: its keys are given anew.
+    # Primary keys are reused after the outbox is restored from an earlier backup.
     OutboxEntry.objects.update(event_id="of-a-stranger", body=b"a stranger's")
     assert read_payloads(ALIAS, [delivery.event_id])[delivery.event_id].body is None
 
 
 @committed_in_both
-def test_a_body_of_the_other_database_is_sent_only_under_its_own_id(configure: Callable[..., None]):
+def test_body_is_not_read_from_second_database_row_with_different_event_id(configure: Callable[..., None]):
     configure(OUTBOX_DATABASES=["default", "second"])
     (delivery,) = waiting(EndpointFactory(), using="second")
     assert read_payloads(ALIAS, [delivery.event_id])[delivery.event_id].body
@@ -95,7 +95,7 @@ def test_a_body_of_the_other_database_is_sent_only_under_its_own_id(configure: C
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("receiver")
-def test_an_event_of_a_database_that_is_no_more_waits_and_stops_no_other():
+def test_event_from_removed_database_stays_pending_without_blocking_others():
     endpoint = EndpointFactory()
     lost, other = waiting(endpoint, 2)
     Event.objects.filter(pk=lost.event_id).update(outbox_alias="dropped")
@@ -107,7 +107,7 @@ def test_an_event_of_a_database_that_is_no_more_waits_and_stops_no_other():
 
 @committed
 @pytest.mark.usefixtures("receiver")
-def test_a_process_with_one_sender_delivers(
+def test_worker_with_one_sender_thread_delivers(
     worker: Callable[[], Worker], until: Callable[..., None], configure: Callable[..., None]
 ):
     configure(SENDER_THREADS=1, MAX_SENDER_THREADS=1)

@@ -1,4 +1,4 @@
-"""What follows from failures: waits, their jitter, Retry-After, holds, and the end of the schedule."""
+"""Retry scheduling: backoff, jitter, Retry-After, endpoint holds and exhausted retries."""
 
 import logging
 from datetime import UTC, datetime, timedelta
@@ -34,8 +34,10 @@ def wait_of(delivery: Delivery) -> float:
     return (delivery.due_at - last.created_at).total_seconds()
 
 
-def test_the_whole_standard_schedule(receiver: Receiver, clock: Clock, caplog: pytest.LogCaptureFixture):
-    """B110, B046: thirteen attempts in about three days, then dead, told once."""
+def test_standard_policy_follows_documented_schedule(
+    receiver: Receiver, clock: Clock, caplog: pytest.LogCaptureFixture
+):
+    """After thirteen attempts in about three days, the delivery fails permanently and is reported once."""
     ended = []
 
     def listen(**values: object) -> None:
@@ -78,8 +80,7 @@ def test_the_whole_standard_schedule(receiver: Receiver, clock: Clock, caplog: p
     delivery_ended.disconnect(listen)
 
 
-def test_waits_are_spread(receiver: Receiver):
-    """B125"""
+def test_retry_delays_have_jitter(receiver: Receiver):
     endpoint = EndpointFactory(state__window=100, state__last_success_at=timezone.now())
     deliveries = waiting(endpoint, 100)
     Delivery.objects.update(step=4)
@@ -92,7 +93,7 @@ def test_waits_are_spread(receiver: Receiver):
     assert len({round(wait) for wait in waits}) > 50
 
 
-def test_a_success_is_an_end_that_nobody_is_warned_of(receiver: Receiver, caplog: pytest.LogCaptureFixture):
+def test_success_ends_delivery_without_warning(receiver: Receiver, caplog: pytest.LogCaptureFixture):
     ended = []
 
     def listen(**values: object) -> None:
@@ -106,7 +107,7 @@ def test_a_success_is_an_end_that_nobody_is_warned_of(receiver: Receiver, caplog
     assert not [line for line in caplog.messages if "ended as" in line]
 
 
-def test_a_success_after_failures_ends_it(receiver: Receiver, clock: Clock):
+def test_success_after_failures_ends_delivery(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, TIMEOUT, reply(503), reply(204))
@@ -122,7 +123,6 @@ def test_a_success_after_failures_ends_it(receiver: Receiver, clock: Clock):
 
 @pytest.mark.parametrize("status", [200, 201, 202, 204, 206, 226, 299])
 def test_every_2xx_is_success(status: int, receiver: Receiver):
-    """B111"""
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(status))
@@ -147,8 +147,7 @@ def test_every_2xx_is_success(status: int, receiver: Receiver):
         (600, "invalid_response"),
     ],
 )
-def test_everything_else_but_410_is_tried_again(status: int, error: str, receiver: Receiver):
-    """B111, B112"""
+def test_every_failure_status_except_410_is_retried(status: int, error: str, receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(status))
@@ -158,7 +157,7 @@ def test_everything_else_but_410_is_tried_again(status: int, error: str, receive
 
 
 def retry_after(value: str | int) -> str:
-    """Return a header's value; a number stands for the date so many seconds from now."""
+    """Return a header value. A number becomes the date that many seconds from now."""
     if isinstance(value, str):
         return value
     return format_datetime(datetime.now(UTC) + timedelta(seconds=value), usegmt=True)
@@ -180,8 +179,7 @@ def retry_after(value: str | int) -> str:
         ("\ufffd", 26, 34),
     ],
 )
-def test_retry_after_raises_the_wait(value: str | int, low: float, high: float, receiver: Receiver):
-    """B106"""
+def test_retry_after_extends_delay(value: str | int, low: float, high: float, receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.script(endpoint, reply(429, retry_after=retry_after(value)))
@@ -191,7 +189,6 @@ def test_retry_after_raises_the_wait(value: str | int, low: float, high: float, 
 
 @pytest.mark.parametrize("status", [429, 503])
 def test_retry_after_holds_the_endpoints_other_deliveries(status: int, receiver: Receiver, clock: Clock):
-    """B106"""
     endpoint, other = EndpointFactory(state__window=1), EndpointFactory()
     waiting(endpoint, 3)
     receiver.script(endpoint, reply(status, retry_after="600"))
@@ -210,7 +207,7 @@ def test_retry_after_holds_the_endpoints_other_deliveries(status: int, receiver:
     check_books()
 
 
-def test_other_answers_with_retry_after_hold_nobody(receiver: Receiver):
+def test_retry_after_with_other_statuses_does_not_hold_endpoint(receiver: Receiver):
     endpoint = EndpointFactory(state__window=1)
     first, _ = waiting(endpoint, 2)
     receiver.script(endpoint, reply(500, retry_after="600"))
@@ -220,7 +217,7 @@ def test_other_answers_with_retry_after_hold_nobody(receiver: Receiver):
     assert len(receiver.requests) == 2
 
 
-def test_a_shorter_hold_does_not_cut_a_longer_one(receiver: Receiver):
+def test_shorter_hold_does_not_replace_longer_hold(receiver: Receiver):
     endpoint = EndpointFactory()
     waiting(endpoint, 2)
     receiver.script(endpoint, reply(429, retry_after="900"), reply(503, retry_after="20"))
@@ -229,7 +226,7 @@ def test_a_shorter_hold_does_not_cut_a_longer_one(receiver: Receiver):
     assert timedelta(seconds=890) < hold - timezone.now() < timedelta(seconds=901)
 
 
-def test_a_retry_that_would_come_after_the_events_end_is_not_waited_for(receiver: Receiver):
+def test_retry_is_not_scheduled_after_event_expiry(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint, expires_at=timezone.now() + timedelta(seconds=20))
     receiver.always(endpoint, reply(500))
@@ -238,7 +235,7 @@ def test_a_retry_that_would_come_after_the_events_end_is_not_waited_for(receiver
     assert (delivery.state, delivery.last_error, delivery.attempts) == ("expired", "status_5xx", 1)
 
 
-def test_an_abort_of_the_consumer_is_final(receiver: Receiver):
+def test_abort_by_receiver_is_final(receiver: Receiver):
     endpoint = EndpointFactory()
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500, webhook_delivery="abort-message"))
@@ -250,7 +247,7 @@ def test_an_abort_of_the_consumer_is_final(receiver: Receiver):
     assert EndpointState.objects.get().enabled
 
 
-def test_own_waits_and_timeouts_are_used(receiver: Receiver, clock: Clock):
+def test_custom_delays_and_timeouts_are_used(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(
         policy_overrides={"waits": [7, 9], "jitter": 0, "total_timeout": 3, "connect_timeout": 2}
     )
@@ -266,7 +263,7 @@ def test_own_waits_and_timeouts_are_used(receiver: Receiver, clock: Clock):
     assert {(each.connect_timeout, each.total_timeout) for each in receiver.requests} == {(2, 3)}
 
 
-def test_a_row_with_overrides_that_are_no_longer_valid_goes_on(receiver: Receiver):
+def test_endpoint_with_invalid_stored_overrides_still_delivers(receiver: Receiver):
     endpoint = EndpointFactory(policy="gone", policy_overrides={"waits": "x", "nonsense": 1})
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(500))

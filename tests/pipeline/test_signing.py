@@ -1,4 +1,4 @@
-"""What leaves on the wire and what is kept of it: signatures, rotation, faults of secrets, evidence."""
+"""Request signing, secret rotation, decryption errors and recorded attempt details."""
 
 import base64
 import hashlib
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def library_time(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
-    """Let the verifying libraries live in the path's time."""
+    """Make the verification libraries use the pipeline's clock."""
 
     class Moved(datetime):
         @classmethod
@@ -59,7 +59,7 @@ def verified(request: Any, secret: str, *, only: int | None = None) -> bool:
 
 
 def test_the_official_libraries_verify_a_request(receiver: Receiver):
-    """B062"""
+    """The signing key is the decoded secret, not its base64 text."""
     endpoint = EndpointFactory()
     emit_for(endpoint, data={"text": "😊 \u2028 \x1b ü"})
     run_path()
@@ -69,7 +69,7 @@ def test_the_official_libraries_verify_a_request(receiver: Receiver):
     svix.webhooks.Webhook(SECRET).verify(request.body, headers_of(request))
 
 
-def test_the_request_carries_these_headers(receiver: Receiver):
+def test_request_has_expected_headers(receiver: Receiver):
     endpoint = EndpointFactory(method="PUT")
     (ref,) = emit_for(endpoint)
     run_path()
@@ -90,7 +90,6 @@ def test_the_request_carries_these_headers(receiver: Receiver):
 def test_every_attempt_sends_the_same_bytes_with_a_fresh_timestamp(
     receiver: Receiver, clock: Clock, library_time: None
 ):
-    """B046"""
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
@@ -108,10 +107,7 @@ def test_every_attempt_sends_the_same_bytes_with_a_fresh_timestamp(
         assert abs(int(headers_of(request)["webhook-timestamp"]) - moment.timestamp()) < 5
 
 
-def test_the_timestamp_is_the_moment_of_sending_not_of_the_claim(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-):
-    """B046"""
+def test_timestamp_is_send_time_not_claim_time(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = EndpointFactory()
     waiting(endpoint)
     held = claim(endpoint)
@@ -122,14 +118,13 @@ def test_the_timestamp_is_the_moment_of_sending_not_of_the_claim(
 
 
 def rotate(endpoint: Endpoint, until: datetime | None) -> None:
-    """What the action does: the old key ends, a new one signs, the revision rises."""
+    """Rotate as the action does: expire the old secret, add a new one and increment the revision."""
     EndpointSecret.objects.filter(endpoint=endpoint).update(expires_at=until)
     SecretFactory(endpoint=endpoint, version=2, text=SECRET)
     Endpoint.objects.filter(pk=endpoint.pk).update(revision=endpoint.revision + 1)
 
 
-def test_rotation_with_an_overlap(receiver: Receiver, clock: Clock, library_time: None):
-    """B035"""
+def test_both_secrets_sign_during_rotation_overlap(receiver: Receiver, clock: Clock, library_time: None):
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
@@ -154,8 +149,8 @@ def test_rotation_with_an_overlap(receiver: Receiver, clock: Clock, library_time
     assert not verified(after, OLD_SECRET)
 
 
-def test_an_overlap_that_ends_needs_no_new_revision(receiver: Receiver, clock: Clock):
-    """A process keeps the configuration of an endpoint; the end of a key must not depend on a change."""
+def test_overlap_ends_without_new_revision(receiver: Receiver, clock: Clock):
+    """Workers cache endpoint configuration, so a secret must expire without a configuration change."""
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
     rotate(endpoint, timezone.now() + timedelta(hours=1))
     waiting(endpoint, 2)
@@ -170,7 +165,7 @@ def test_an_overlap_that_ends_needs_no_new_revision(receiver: Receiver, clock: C
     assert counts == [2, 1]
 
 
-def test_a_success_notes_the_use_of_keys_that_signed(receiver: Receiver, clock: Clock):
+def test_success_records_last_use_of_signing_secrets(receiver: Receiver, clock: Clock):
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
     rotate(endpoint, timezone.now() - timedelta(minutes=1))
     receiver.script(endpoint, reply(500))
@@ -183,8 +178,8 @@ def test_a_success_notes_the_use_of_keys_that_signed(receiver: Receiver, clock: 
     assert list(used.values_list("version", flat=True)) == [2]
 
 
-def test_that_note_stays_true_while_successes_follow_each_other(receiver: Receiver, clock: Clock):
-    """Of a webhook with two successes a minute, and of a secret that has just been made."""
+def test_last_use_stays_current_across_successes(receiver: Receiver, clock: Clock):
+    """This covers an endpoint with two successes per minute, and a newly created secret."""
     endpoint = EndpointFactory(secret__text=OLD_SECRET)
 
     def ages(seconds: int) -> list[float]:
@@ -254,14 +249,14 @@ FAULTS = [
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_secret_that_does_not_open_sends_nothing(
+def test_undecryptable_secret_prevents_request(
     fault: Callable[[Endpoint, Callable[..., None]], None],
     receiver: Receiver,
     configure: Callable[..., None],
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ):
-    """B065, B072"""
+    """The request is never signed with an empty key or with a ciphertext copied from another row."""
     monkeypatch.setattr(announce, "_next_log_at", 0.0)
     endpoint = EndpointFactory(state__consecutive_failures=5)
     fault(endpoint, configure)
@@ -282,8 +277,9 @@ def test_a_secret_that_does_not_open_sends_nothing(
     assert SECRET not in caplog.text
 
 
-def test_a_secret_that_opens_again_delivers(receiver: Receiver, configure: Callable[..., None], clock: Clock):
-    """B072"""
+def test_delivery_resumes_when_secret_can_be_decrypted_again(
+    receiver: Receiver, configure: Callable[..., None], clock: Clock
+):
     endpoint = EndpointFactory()
     sealed = endpoint.secrets.get().sealed
     damaged(endpoint, configure)
@@ -297,7 +293,6 @@ def test_a_secret_that_opens_again_delivers(receiver: Receiver, configure: Calla
 
 
 def test_a_changed_url_is_used_from_the_next_lease_on(receiver: Receiver, clock: Clock):
-    """B022"""
     endpoint = EndpointFactory()
     waiting(endpoint)
     receiver.always(endpoint, reply(500))
@@ -310,7 +305,7 @@ def test_a_changed_url_is_used_from_the_next_lease_on(receiver: Receiver, clock:
     assert Delivery.objects.get().state == "delivered"
 
 
-def test_a_process_keeps_a_bounded_number_of_configurations():
+def test_configuration_cache_is_bounded():
     configs = ConfigCache(size=2)
     endpoints = EndpointFactory.create_batch(3)
     for endpoint in (*endpoints, endpoints[1]):
@@ -320,7 +315,7 @@ def test_a_process_keeps_a_bounded_number_of_configurations():
     assert SECRET not in repr(configs.get(endpoints[2].pk))
 
 
-def test_opened_secrets_are_forgotten_after_a_minute(monkeypatch: pytest.MonkeyPatch):
+def test_decrypted_secrets_are_evicted_after_a_minute(monkeypatch: pytest.MonkeyPatch):
     configs, endpoint = ConfigCache(), EndpointFactory()
     configs.add(load_configs("default", [endpoint.pk]))
     later = sending.time.monotonic() + 61
@@ -329,7 +324,7 @@ def test_opened_secrets_are_forgotten_after_a_minute(monkeypatch: pytest.MonkeyP
     assert configs.get(endpoint.pk) is None
 
 
-def test_custom_headers_travel_and_secret_ones_are_opened(receiver: Receiver):
+def test_custom_headers_are_sent_with_secret_values_decrypted(receiver: Receiver):
     endpoint = EndpointFactory()
     sealed = seal_header(endpoint.public_id, "X-Token", "hush")
     Endpoint.objects.update(
@@ -344,8 +339,7 @@ def test_custom_headers_travel_and_secret_ones_are_opened(receiver: Receiver):
 @pytest.mark.parametrize(
     "header", [{"name": "X-A", "value": "a\r\nX-B: 1"}, {"name": "webhook-id", "value": "x"}]
 )
-def test_a_bad_header_in_an_old_row_sends_nothing(header: dict[str, str], receiver: Receiver):
-    """B073"""
+def test_invalid_stored_header_prevents_request(header: dict[str, str], receiver: Receiver):
     endpoint = EndpointFactory(headers=[header])
     (delivery,) = waiting(endpoint)
     run_path()
@@ -354,8 +348,7 @@ def test_a_bad_header_in_an_old_row_sends_nothing(header: dict[str, str], receiv
     assert (delivery.last_error, delivery.attempts) == ("invalid_url", 1)
 
 
-def test_the_evidence_of_an_attempt(receiver: Receiver):
-    """B146"""
+def test_attempt_details_are_recorded_without_secrets(receiver: Receiver):
     endpoint = EndpointFactory(url="https://receiver.example/hook?token=S3CRET")
     answer = AttemptResult(
         error="status_5xx",
@@ -387,7 +380,7 @@ def test_the_evidence_of_an_attempt(receiver: Receiver):
     assert row.next_attempt_at == delivery.due_at
 
 
-def test_each_attempt_is_told_once_after_the_commit(receiver: Receiver):
+def test_attempt_signal_is_sent_once_after_commit(receiver: Receiver):
     told = []
 
     def listen(**values: Any) -> None:
@@ -402,7 +395,7 @@ def test_each_attempt_is_told_once_after_the_commit(receiver: Receiver):
     attempt_recorded.disconnect(listen)
 
 
-def test_a_listener_that_raises_stops_nothing(receiver: Receiver):
+def test_signal_receiver_error_does_not_affect_delivery(receiver: Receiver):
     def listen(**values: Any) -> None:
         raise ValueError("a host's receiver")
 

@@ -1,4 +1,4 @@
-"""Chains of a slow receiver: one goes on for a second, and the rest is claimed anew."""
+"""A send group to a slow receiver stops after one second, and its remaining deliveries are claimed again."""
 
 import threading
 from collections.abc import Callable
@@ -22,17 +22,17 @@ ROWS = 5
 
 @pytest.fixture
 def short_units(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Chains that end after a fifth of a second instead of a whole one."""
+    """Reduce the time limit of a send group from 1 second to 0.2 seconds."""
     monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.2)
 
 
 def claims_made() -> int:
-    """Return how many claims made the attempts there are: each gives its time to their ids."""
+    """Return the number of leases behind the recorded attempts. Attempt IDs contain the lease's time."""
     return len({attempt_id.int >> 80 for attempt_id in Attempt.objects.values_list("id", flat=True)})
 
 
 @pytest.mark.django_db
-def test_what_is_left_when_the_time_is_over_is_due_at_once(
+def test_deliveries_left_at_time_limit_are_due_immediately(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     endpoint = ordered("fifo")
@@ -47,8 +47,8 @@ def test_what_is_left_when_the_time_is_over_is_due_at_once(
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(("latency_ms", "claimed"), [(None, 20), (5, 20), (300, 4), (5_000, 1)])
-def test_no_more_is_claimed_than_is_sent_in_time(latency_ms: int | None, claimed: int):
-    """The rest would be written twice for each request."""
+def test_lease_claims_only_deliveries_that_fit_time_limit(latency_ms: int | None, claimed: int):
+    """Any excess deliveries would be claimed and released again for each request."""
     endpoint = ordered("fifo", state__latency_ms=latency_ms)
     waiting(endpoint, 20)
     assert len(claim(endpoint).deliveries) == claimed
@@ -56,7 +56,7 @@ def test_no_more_is_claimed_than_is_sent_in_time(latency_ms: int | None, claimed
 
 @committed
 @pytest.mark.usefixtures("short_units")
-def test_a_slow_receiver_costs_a_chain_nothing(
+def test_slow_receiver_causes_no_extra_attempts_or_expired_leases(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
     endpoint = ordered("fifo")
@@ -73,7 +73,7 @@ def test_a_slow_receiver_costs_a_chain_nothing(
 
 @committed
 @pytest.mark.usefixtures("short_units")
-def test_a_pause_ends_a_slow_chain(
+def test_pause_stops_slow_send_group(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
     endpoint = ordered("fifo")
@@ -90,10 +90,10 @@ def test_a_pause_ends_a_slow_chain(
 
 
 @committed
-def test_a_chain_under_way_follows_a_change_of_its_endpoint_within_a_second(
+def test_active_send_group_applies_endpoint_change_within_a_second(
     receiver: Receiver, worker: Callable[[], Worker], until: Callable[..., None]
 ):
-    """A claim may hold for minutes; what is sent a moment later goes where the endpoint is then."""
+    """A lease can last for minutes, but later requests use the endpoint's current URL."""
     endpoint, go_on = ordered("fifo"), threading.Event()
 
     def slow(_: Any) -> Any:

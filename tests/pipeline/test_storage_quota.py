@@ -1,4 +1,7 @@
-"""What is written for webhooks is charged to their owner's storage quota; without room, less is kept."""
+"""Delivery data counts toward the endpoint owner's storage quota.
+
+Less is stored once the quota is used up.
+"""
 
 import os
 import threading
@@ -28,13 +31,13 @@ Configure = Callable[..., None]
 LIMIT = 10 * 1024**3
 LARGE = DEFAULT_BOUNDS.max_reply_bytes
 FAILURE = reply(500, body=b"x" * LARGE, server="x")
-# Whatever fails is over at once, and all other webhooks of the tenant hear of it.
+# Every failure is permanent and sends an operational event to the tenant's other endpoints.
 TELLING = {"waits": [], "notify_tenant": True, "breaker": False, "auto_disable": False}
 
 
 @pytest.fixture(autouse=True)
 def still(monkeypatch: pytest.MonkeyPatch, configure: Configure) -> None:
-    """Let no time pass, for a quota comes back by the second; and let everything out at once."""
+    """Freeze the clock, because the quota refills every second, and allow all deliveries to go immediately."""
     now = timezone.now()
     monkeypatch.setattr(path_clock, "translate", lambda _: now)
     configure(**dict.fromkeys(("HOST_RATE_LIMIT", "TENANT_RATE_LIMIT", "UNPROVEN_RATE_LIMIT")))
@@ -47,13 +50,13 @@ def leave(owner: str, size: float) -> None:
 
 
 def charged() -> dict[str, float]:
-    """Return the bytes that were taken, by owner."""
+    """Return the bytes charged to each owner."""
     rows = RateBucket.objects.filter(key__startswith="storage:webhooks:")
     return {row.key.removeprefix("storage:webhooks:"): LIMIT - row.tokens for row in rows}
 
 
 def size_of_tables() -> int:
-    """Return the bytes of all tables of the app, with their indexes and what is stored beside them."""
+    """Return the size in bytes of all of the app's tables, including indexes and TOAST data."""
     with connection.cursor() as cursor:
         cursor.execute(
             """SELECT sum(pg_total_relation_size(oid)) FROM pg_class
@@ -66,8 +69,8 @@ def failing_at_length(_: Request) -> AttemptResult:
     return reply(500, body=os.urandom(LARGE), x=os.urandom(MAX_HEADER_BYTES // 2 - 1).hex())
 
 
-def test_who_has_no_room_left_still_hears_that_a_webhook_is_disabled(receiver: Receiver):
-    """One tenant whose webhooks fail all the time could use up the quota of its partner."""
+def test_owner_over_quota_still_gets_disabled_event(receiver: Receiver):
+    """One tenant with constantly failing endpoints could exhaust its partner's quota."""
     partner = PartnerFactory()
     gone = EndpointFactory(tenant_id=TenantFactory(partner=partner).pk, policy_overrides={"waits": []})
     listener = EndpointFactory(tenant_id=None, partner_id=partner.pk, events=["webhook.*"])
@@ -80,8 +83,8 @@ def test_who_has_no_room_left_still_hears_that_a_webhook_is_disabled(receiver: R
 
 
 @pytest.mark.pg
-def test_failures_that_tell_of_each_other_are_paid_for(receiver: Receiver):
-    """One event makes 400 requests, and its poster has paid for 20."""
+def test_cascading_failure_events_are_charged(receiver: Receiver):
+    """One event causes 400 requests, but only 20 were charged when it was submitted."""
     endpoints = EndpointFactory.create_batch(20, tenant_id="a", state__window=100, policy_overrides=TELLING)
     for endpoint in endpoints:
         receiver.always(endpoint, failing_at_length)
@@ -93,7 +96,7 @@ def test_failures_that_tell_of_each_other_are_paid_for(receiver: Receiver):
     assert charged()["tenant:a"] > (size_of_tables() - before) / 2
 
 
-def test_ordinary_deliveries_cost_nothing_more(receiver: Receiver):
+def test_ordinary_deliveries_incur_no_extra_charge(receiver: Receiver):
     endpoint = EndpointFactory()
     receiver.always(endpoint, reply(200, body=b"x" * (ROW - 100), server="x"))
     waiting(endpoint, 3)
@@ -102,7 +105,7 @@ def test_ordinary_deliveries_cost_nothing_more(receiver: Receiver):
     assert not charged()
 
 
-def test_whose_webhook_it_is_pays(receiver: Receiver):
+def test_endpoint_owner_is_charged(receiver: Receiver):
     partner = PartnerFactory()
     tenant = TenantFactory(partner=partner)
     owners = ({"tenant_id": tenant.pk}, {"tenant_id": None, "partner_id": partner.pk}, {"tenant_id": None})
@@ -117,10 +120,11 @@ def test_whose_webhook_it_is_pays(receiver: Receiver):
 
 
 @pytest.mark.parametrize("limit", [LIMIT, None])
-def test_once_it_is_used_up_replies_are_kept_no_more(
-    limit: int | None, receiver: Receiver, configure: Configure
-):
-    """Nor do the owner's webhooks hear of each other. What changes may overdraw is left to them."""
+def test_responses_are_not_stored_over_quota(limit: int | None, receiver: Receiver, configure: Configure):
+    """Failure events to the owner's endpoints stop too.
+
+    The overdraft is reserved for configuration changes.
+    """
     configure(TENANT_STORAGE_BYTES=limit)
     endpoints = EndpointFactory.create_batch(2, tenant_id="a", policy_overrides=TELLING)
     platform = EndpointFactory(tenant_id=None, events=["webhook.attempt_exhausted"])
@@ -139,8 +143,8 @@ def test_once_it_is_used_up_replies_are_kept_no_more(
     assert RateBucket.objects.get().tokens == (100 if limit is None else 0)
 
 
-def test_nor_is_every_one_of_many_failures(receiver: Receiver, clock: Clock):
-    """A tenant with nothing but failing webhooks would go on filling the disk, row by row."""
+def test_only_first_and_last_attempts_are_stored_over_quota(receiver: Receiver, clock: Clock):
+    """Otherwise, a tenant whose endpoints all fail could keep filling the disk with attempts."""
     endpoint = EndpointFactory(policy_overrides={"breaker": False, "auto_disable": False, "waits": [5] * 9})
     receiver.always(endpoint, FAILURE)
     leave(f"tenant:{endpoint.tenant_id}", -LIMIT)
@@ -154,7 +158,7 @@ def test_nor_is_every_one_of_many_failures(receiver: Receiver, clock: Clock):
 
 @committed
 @pytest.mark.pg
-def test_who_keeps_a_quota_locked_holds_up_no_deliveries(receiver: Receiver):
+def test_locked_quota_row_does_not_block_deliveries(receiver: Receiver):
     endpoint = EndpointFactory(tenant_id="a")
     receiver.always(endpoint, FAILURE)
     waiting(endpoint)
@@ -176,8 +180,8 @@ def test_who_keeps_a_quota_locked_holds_up_no_deliveries(receiver: Receiver):
     assert len(bytes(Attempt.objects.get().reply_body)) == LARGE
 
 
-def test_without_room_tenants_cannot_fill_the_counts_with_statuses(receiver: Receiver):
-    """A receiver that answers anything made a row with each retry, which nobody paid for."""
+def test_tenant_over_quota_cannot_create_counter_row_per_status(receiver: Receiver):
+    """Otherwise, a receiver that varies its status code would add an uncharged row with each retry."""
     endpoint = EndpointFactory()
     leave(f"tenant:{endpoint.tenant_id}", 0)
     waiting(endpoint)

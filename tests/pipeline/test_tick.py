@@ -1,4 +1,4 @@
-"""What a look at the tables finds, and what a tick mends: alarms that are missing, warnings that are due."""
+"""Polling finds due work. The periodic sweep (tick) repairs missing poll times and sends due warnings."""
 
 from datetime import timedelta
 from typing import Any
@@ -19,17 +19,17 @@ pytestmark = pytest.mark.django_db
 
 
 def without_alarms() -> None:
-    """As after an older version wrote, or somebody by hand."""
+    """Clear the poll times, as after a write by an older release or a manual edit."""
     EndpointState.objects.update(next_at=None, due_at=None)
 
 
-def test_an_idle_system_gives_nothing_to_do():
+def test_idle_system_has_no_work():
     EndpointFactory()
     found = polling.poll_database(ALIAS)
     assert (found.outboxes, found.next_at) == ([], None)
 
 
-def test_events_are_found_in_the_outbox_and_among_the_senders_own(receiver: Receiver):
+def test_poll_finds_outbox_and_operational_events(receiver: Receiver):
     emit_for("acme")
     assert polling.poll_database(ALIAS).outboxes == ["default"]
     inline.fan_out()
@@ -38,7 +38,7 @@ def test_events_are_found_in_the_outbox_and_among_the_senders_own(receiver: Rece
     assert polling.poll_database(ALIAS).outboxes == [None]
 
 
-def test_the_first_alarm_is_found():
+def test_poll_finds_earliest_next_poll_time():
     early, late = EndpointFactory(), EndpointFactory()
     now = timezone.now()
     for endpoint, seconds in ((late, 20), (early, 3)):
@@ -48,8 +48,8 @@ def test_the_first_alarm_is_found():
     assert polling.poll_database(ALIAS, since).next_at == now + timedelta(seconds=20)
 
 
-def test_an_alarm_that_is_missing_is_set(receiver: Receiver):
-    """However it came to be lost, no delivery is."""
+def test_sweep_restores_missing_poll_time(receiver: Receiver):
+    """Losing the poll time never loses a delivery."""
     endpoint, idle = EndpointFactory(), EndpointFactory()
     waiting(endpoint)
     without_alarms()
@@ -61,8 +61,8 @@ def test_an_alarm_that_is_missing_is_set(receiver: Receiver):
     assert Delivery.objects.get().state == "delivered"
 
 
-def test_what_is_older_than_the_row_says_is_not_passed_over(receiver: Receiver):
-    """An older version's deliveries have no alarm, and the first new one sets it to the present."""
+def test_delivery_older_than_endpoint_due_time_is_not_skipped(receiver: Receiver):
+    """An older release does not set the due time, and the first new delivery sets it to the current time."""
     endpoint = EndpointFactory()
     (old,) = waiting(endpoint)
     Delivery.objects.update(due_at=timezone.now() - timedelta(minutes=1))
@@ -76,8 +76,8 @@ def test_what_is_older_than_the_row_says_is_not_passed_over(receiver: Receiver):
     assert not Delivery.objects.exclude(state="delivered").exists()
 
 
-def test_an_alarm_that_waits_for_a_probe_no_longer_needed_is_set(receiver: Receiver):
-    """Whoever resumes with an older version closes the breaker and knows no alarm."""
+def test_sweep_resets_poll_time_of_obsolete_probe(receiver: Receiver):
+    """Resuming an endpoint with an older release closes the breaker without updating the poll time."""
     waiting(EndpointFactory())
     EndpointState.objects.update(next_at=timezone.now() + timedelta(minutes=9))
     assert not inline.run()
@@ -85,7 +85,7 @@ def test_an_alarm_that_waits_for_a_probe_no_longer_needed_is_set(receiver: Recei
     assert inline.run() == 1
 
 
-def test_the_sweep_goes_round_all_endpoints(monkeypatch: pytest.MonkeyPatch):
+def test_sweep_covers_all_endpoints(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(tick, "ENDPOINTS_PER_SWEEP", 3)
     endpoints = EndpointFactory.create_batch(7)
     for endpoint in endpoints:
@@ -101,17 +101,17 @@ def test_the_sweep_goes_round_all_endpoints(monkeypatch: pytest.MonkeyPatch):
 @pytest.mark.parametrize(
     "gate", [{"paused_at": timezone.now()}, {"hold_until": timezone.now() + timedelta(days=9)}]
 )
-def test_an_endpoint_that_may_not_be_sent_to_has_no_alarm_that_rings(gate: dict[str, Any]):
+def test_held_endpoint_is_not_due_for_polling(gate: dict[str, Any]):
     endpoint = EndpointFactory()
     waiting(endpoint, 2)
     EndpointState.objects.update(**gate)
-    # It is looked at once, to note since when deliveries are held.
+    # The endpoint is polled once to record when the hold began.
     assert not claim(endpoint).deliveries
     tick.tick(ALIAS)
     assert ringing() == []
 
 
-def test_a_hold_that_is_over_rings(clock: Clock):
+def test_endpoint_is_due_when_hold_ends(clock: Clock):
     endpoint = EndpointFactory(state__hold_until=timezone.now() + timedelta(minutes=1))
     waiting(endpoint)
     assert not claim(endpoint).deliveries
@@ -120,8 +120,7 @@ def test_a_hold_that_is_over_rings(clock: Clock):
     assert claim(endpoint).deliveries
 
 
-def test_what_is_due_at_disabled_and_deleted_endpoints_is_ended():
-    """B013"""
+def test_due_deliveries_of_disabled_and_deleted_endpoints_are_ended():
     disabled, deleted = EndpointFactory(), EndpointFactory()
     for endpoint in (disabled, deleted):
         waiting(endpoint)
@@ -133,8 +132,8 @@ def test_what_is_due_at_disabled_and_deleted_endpoints_is_ended():
 
 
 @pytest.mark.parametrize("wait", [2, 3600])
-def test_the_alarm_is_set_to_the_next_retry(wait: int, receiver: Receiver):
-    """B001, B003: no message waits for it."""
+def test_poll_time_is_set_to_next_retry(wait: int, receiver: Receiver):
+    """Retries do not use delayed messages, so broker timeouts cannot affect them."""
     endpoint = EndpointFactory(policy_overrides={"waits": [wait] * 2, "jitter": 0}, state__window=100)
     waiting(endpoint, 2)
     receiver.always(endpoint, reply(500))
@@ -143,7 +142,7 @@ def test_the_alarm_is_set_to_the_next_retry(wait: int, receiver: Receiver):
     assert next_look(endpoint, held) == pytest.approx(wait, abs=0.5)
 
 
-def test_a_breaker_that_is_open_keeps_the_alarm_until_its_next_probe(receiver: Receiver):
+def test_open_breaker_defers_poll_until_next_probe(receiver: Receiver):
     breaker = {"failures": 1, "open_seconds": 30}
     endpoint = EndpointFactory(policy_overrides={"waits": [1, 1], "jitter": 0, "breaker": breaker})
     waiting(endpoint)
@@ -153,7 +152,7 @@ def test_a_breaker_that_is_open_keeps_the_alarm_until_its_next_probe(receiver: R
     assert next_look(endpoint, held) == pytest.approx(30, abs=0.5)
 
 
-def test_it_says_when_it_was_here():
+def test_sweep_records_its_last_run():
     tick.tick(ALIAS)
     seen = PipelineLock.objects.get(name="tick").value
     assert abs(seen - timezone.now().timestamp()) < 60
@@ -161,7 +160,7 @@ def test_it_says_when_it_was_here():
 
 @committed
 @pytest.mark.pg
-def test_an_endpoint_that_somebody_works_on_is_left_for_the_next_tick():
+def test_locked_endpoint_is_left_for_next_sweep():
     busy, free = EndpointFactory(), EndpointFactory()
     for endpoint in (busy, free):
         waiting(endpoint)

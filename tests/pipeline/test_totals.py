@@ -1,4 +1,4 @@
-"""Totals never fall and miss nothing, whoever adds up, merges or deletes meanwhile."""
+"""Totals never decrease or miss a count during aggregation, merging or deletion."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -38,13 +38,13 @@ def everything_added() -> int:
     return rounds
 
 
-def test_what_is_added_and_what_came_since_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_totals_include_aggregated_and_recent_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     count(NOON, 5)
     count(NOON + MINUTE, 2, outcome="failed", error="timeout", latency=30)
     expected = {(ATTEMPTS, ""): 5, (ATTEMPTS, "timeout"): 2, (DEAD, ""): 2}
     expected |= {(DURATIONS, "10"): 5, (DURATIONS, "30"): 2}
     assert totals("default") == expected
-    # The first minute is over for long enough, the second is not.
+    # Only the first minute is old enough to be aggregated.
     pass_time(monkeypatch, NOON + 2 * MINUTE + timedelta(seconds=59))
     assert everything_added() == 1
     assert Total.objects.get(name=ATTEMPTS).count == 5
@@ -53,7 +53,7 @@ def test_what_is_added_and_what_came_since_are_told_together(monkeypatch: pytest
     assert totals("default")[ATTEMPTS, ""] == 6
 
 
-def test_minutes_are_summed_up_over_all_endpoints_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     for endpoint_id in (1, 2):
         count(NOON, 5, endpoint_id=endpoint_id)
         count(NOON, 1, endpoint_id=endpoint_id, outcome="failed", error="dns")
@@ -71,7 +71,7 @@ def test_minutes_are_summed_up_over_all_endpoints_once(monkeypatch: pytest.Monke
     assert totals("default")[ATTEMPTS, ""] == 12
 
 
-def test_they_stay_when_the_rows_go() -> None:
+def test_totals_survive_deletion_of_rows() -> None:
     count(NOON, 5)
     count(NOON + 70 * MINUTE, 3, outcome="failed", error="timeout")
     endpoint = EndpointFactory()
@@ -79,14 +79,14 @@ def test_they_stay_when_the_rows_go() -> None:
     AuditEntry.objects.update(created_at=NOON)
     before = totals("default")
     assert before[DISABLES, "manual"] == 1
-    # Nobody has ticked: prune adds up itself.
+    # No sweep has run, so pruning aggregates the counts itself.
     prune(now=db_now("default") + timedelta(days=401))
     assert not Statistic.objects.exists()
     assert not AuditEntry.objects.filter(action="webhook.disabled").exists()
     assert totals("default") == before
 
 
-def test_a_tick_adds_up_an_hour_at_most() -> None:
+def test_sweep_aggregates_at_most_one_hour() -> None:
     for hours in (0, 3, 4):
         count(NOON + hours * HOUR)
     tick("default")
@@ -105,15 +105,15 @@ def test_each_disabling_counts() -> None:
 
 @committed
 @pytest.mark.pg
-def test_two_at_once_add_nothing_twice() -> None:
+def test_concurrent_aggregation_does_not_count_twice() -> None:
     for minute in range(60):
         count(NOON + minute * MINUTE, 7)
     in_threads(*[everything_added] * 4)
     assert Total.objects.get(name=ATTEMPTS).count == totals("default")[ATTEMPTS, ""] == 420
 
 
-def test_minutes_are_not_merged_before_they_are_added(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each step of pruning has time of its own, but this one must not go on where adding up was cut short."""
+def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each pruning step has its own time budget, but merging must stop where aggregation stopped."""
     for hours in range(4):
         count(NOON + hours * HOUR + 30 * MINUTE, 1)
     clock = [0.0]

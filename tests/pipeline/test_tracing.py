@@ -1,4 +1,4 @@
-"""Spans of an event's way, from the request that emits to the receiver, with the real SDK."""
+"""Tracing from the emitting request to the receiver, with the real OpenTelemetry SDK."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -43,8 +43,9 @@ PROCESSOR = SimpleSpanProcessor(EXPORTER)
 
 @pytest.fixture
 def spans(configure: Callable[..., None]) -> Spans:
-    """Trace, in a process whose host has set OpenTelemetry up; gives the exported spans of a name."""
-    if not isinstance(trace.get_tracer_provider(), TracerProvider):  # a process has one for good
+    """Set up OpenTelemetry and enable tracing. Provide a function that returns exported spans by name."""
+    # The tracer provider can be set only once per process.
+    if not isinstance(trace.get_tracer_provider(), TracerProvider):
         provider = TracerProvider()
         provider.add_span_processor(PROCESSOR)
         trace.set_tracer_provider(provider)
@@ -58,7 +59,7 @@ def parent_of(span: ReadableSpan) -> int | None:
 
 
 def error_of(span: ReadableSpan) -> str | None:
-    """Return the code that a span failed with."""
+    """Return a span's error code."""
     if span.status.status_code != StatusCode.ERROR:
         return None
     assert (span.attributes or {})["error.type"] == span.status.description
@@ -66,7 +67,7 @@ def error_of(span: ReadableSpan) -> str | None:
 
 
 def header_of(span: ReadableSpan) -> str:
-    """Return the `traceparent` that names a span."""
+    """Return the `traceparent` header value for a span."""
     own = span.get_span_context()
     return f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"
 
@@ -109,7 +110,7 @@ def test_the_receiver_gets_the_trace_of_the_request_that_emitted(
 
 
 @pytest.mark.django_db
-def test_a_refused_emit_is_an_error(spans: Spans):
+def test_rejected_emit_is_an_error(spans: Spans):
     with pytest.raises(InvalidEvent), transaction.atomic():
         emit("order.paid", {"price": object()})
     assert [error_of(span) for span in spans("emit")] == ["InvalidEvent"]
@@ -147,14 +148,14 @@ def test_a_delivery_that_expires_unsent_is_an_error(spans: Spans, receiver: Rece
 
 
 @committed
-def test_what_a_person_cancels_is_no_error(spans: Spans):
+def test_manual_cancellation_is_not_an_error(spans: Spans):
     [delivery] = waiting(EndpointFactory())
     cancel(OPERATOR, delivery)
     assert not spans("given_up")
 
 
 @committed
-def test_an_event_that_is_set_aside_is_an_error(spans: Spans, monkeypatch: pytest.MonkeyPatch):
+def test_quarantined_event_is_an_error(spans: Spans, monkeypatch: pytest.MonkeyPatch):
     emit_for(EndpointFactory())
     [entry] = OutboxEntry.objects.all()
     OutboxEntry.objects.update(failures=2)
@@ -167,7 +168,7 @@ def test_an_event_that_is_set_aside_is_an_error(spans: Spans, monkeypatch: pytes
 
 
 @committed_in_both
-def test_copies_and_events_of_another_database_belong_to_their_emit(
+def test_copies_and_second_database_events_join_trace_of_their_emit(
     spans: Spans, receiver: Receiver, configure: Callable[..., None]
 ):
     configure(OUTBOX_DATABASES=["default", "second"])
@@ -198,7 +199,7 @@ def test_request_has_the_real_traceparent_and_no_baggage(spans: Spans, receiver:
     assert headers_of(request)["traceparent"] != forged[0]["value"]
 
 
-def test_off_means_no_import_no_header_and_nothing_stored(
+def test_disabled_tracing_imports_sends_and_stores_nothing(
     db: None, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     for name in [name for name in sys.modules if name.partition(".")[0] == "opentelemetry"]:
@@ -217,7 +218,7 @@ def fail(*_: object, **__: object) -> Any:
 
 
 def breaks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
-    """Yield what may go wrong with telemetry; the last is that it is not installed."""
+    """Yield each kind of telemetry failure. The last one is a missing OpenTelemetry package."""
     yield lambda: monkeypatch.setattr(EXPORTER, "export", fail)
     yield lambda: monkeypatch.setattr(PROCESSOR, "on_end", fail)
     yield lambda: monkeypatch.setattr(PROCESSOR, "on_start", fail)
@@ -226,7 +227,7 @@ def breaks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
 
 
 @pytest.mark.django_db
-def test_broken_telemetry_harms_no_delivery(
+def test_telemetry_errors_do_not_affect_delivery(
     spans: Spans, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     for number, broken in enumerate(breaks(monkeypatch), 1):
@@ -237,7 +238,7 @@ def test_broken_telemetry_harms_no_delivery(
 
 
 @committed
-def test_an_erased_event_leaves_no_trace_behind(spans: Spans, receiver: Receiver):
+def test_erasure_removes_trace_context(spans: Spans, receiver: Receiver):
     emit_for(EndpointFactory(tenant_id="acme"), identity="ann")
     run_path()
     assert OutboxEntry.objects.get().traceparent

@@ -1,4 +1,4 @@
-"""Short transactions: repeated after a deadlock, a lock time-out or a lost connection, and only then."""
+"""Short transactions are retried only after a deadlock, a lock timeout or a lost connection."""
 
 import threading
 import time
@@ -42,12 +42,12 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Repeat at once."""
+    """Remove the delay between retries."""
     monkeypatch.setattr(transactions, "_PAUSES", (0, 0, 0, 0))
 
 
 class Refusal(Exception):
-    """An error of the driver with a code of PostgreSQL."""
+    """A driver error with a PostgreSQL error code."""
 
     def __init__(self, sqlstate: str | None) -> None:
         super().__init__(sqlstate)
@@ -68,17 +68,16 @@ def failing(times: int, error: Exception, cause: BaseException | None = None) ->
 
 
 @pytest.mark.parametrize("state", ["40001", "40P01", "55P03"])
-def test_passing_faults_are_repeated_from_the_start(state: str):
-    """B133"""
+def test_transient_error_retries_whole_transaction(state: str):
     assert run_transaction(ALIAS, failing(4, OperationalError(), Refusal(state))) == 5
     assert list(PipelineLock.objects.values_list("name", flat=True)) == ["trace 5"]
 
 
-def test_a_database_that_is_locked_is_asked_again():
+def test_locked_database_is_retried():
     assert run_transaction(ALIAS, failing(2, OperationalError("database is locked"))) == 3
 
 
-def test_repeating_has_an_end():
+def test_retries_are_limited():
     with pytest.raises(OperationalError):
         run_transaction(ALIAS, failing(99, OperationalError(), Refusal("40P01")))
     assert not PipelineLock.objects.exists()
@@ -87,14 +86,14 @@ def test_repeating_has_an_end():
 @pytest.mark.parametrize(
     "error", [DataError(), IntegrityError(), ProgrammingError(), OperationalError(), ValueError()]
 )
-def test_other_faults_are_not_repeated(error: Exception):
+def test_other_errors_are_not_retried(error: Exception):
     work = failing(1, error, Refusal("22001"))
     with pytest.raises(type(error)):
         run_transaction(ALIAS, work)
     assert not PipelineLock.objects.exists()
 
 
-def test_a_fault_leaves_the_callers_transaction_usable():
+def test_error_leaves_outer_transaction_usable():
     with pytest.raises(DataError):
         run_transaction(ALIAS, failing(1, DataError()))
     PipelineLock.objects.create(name="after")
@@ -115,7 +114,7 @@ def my_pid() -> int:
 @committed_in_both
 @pytest.mark.pg
 @pytest.mark.parametrize("when", ["before", "within"])
-def test_a_lost_connection_is_dialled_anew(when: str):
+def test_lost_connection_is_reopened(when: str):
     calls = []
 
     def work(tx: Tx) -> int:
@@ -155,8 +154,7 @@ def test_outcomes_survive_a_connection_lost_while_they_are_recorded(
 
 @committed
 @pytest.mark.pg
-def test_a_real_deadlock_is_repeated():
-    """B133"""
+def test_real_deadlock_is_retried():
     PipelineLock.objects.bulk_create([PipelineLock(name=name, value=0) for name in "ab"])
     meet = threading.Barrier(2)
 
@@ -179,7 +177,7 @@ def test_a_real_deadlock_is_repeated():
 
 @committed
 @pytest.mark.pg
-def test_a_lock_is_not_waited_for_without_end():
+def test_lock_wait_times_out():
     endpoint = EndpointFactory()
     locked, done = threading.Event(), threading.Event()
 
@@ -208,8 +206,8 @@ def test_a_lock_is_not_waited_for_without_end():
 
 
 @pytest.mark.pg
-def test_the_limits_of_a_short_transaction():
-    """Local to the transaction: behind a pooler, a setting of the session would leak to strangers."""
+def test_short_transaction_sets_timeouts():
+    """The settings are transaction-local. Behind a pooler, session settings would leak to other clients."""
     names = ("lock_timeout", "idle_in_transaction_session_timeout")
 
     def limits(tx: Tx) -> list[str]:
@@ -224,14 +222,14 @@ def test_the_limits_of_a_short_transaction():
 
 @committed
 @pytest.mark.pg
-def test_the_limits_end_with_the_transaction():
+def test_timeouts_are_reset_after_transaction():
     run_transaction(ALIAS, lambda tx: None)
     with connection.cursor() as cursor:
         cursor.execute("SHOW lock_timeout")
         assert cursor.fetchone() == ("0",)
 
 
-def test_positions_are_drawn_once_each():
+def test_allocated_positions_are_unique():
     def draw(tx: Tx) -> int:
         return locks.next_positions(tx.cursor, 5)
 
@@ -241,7 +239,7 @@ def test_positions_are_drawn_once_each():
 
 @committed
 @pytest.mark.pg
-def test_a_connection_that_the_driver_closed_is_dialled_anew():
+def test_connection_closed_by_driver_is_reopened():
     calls = []
 
     def work(tx: Tx) -> int:

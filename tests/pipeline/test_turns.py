@@ -1,4 +1,4 @@
-"""Webhooks that get the events of several tenants: a flood of one delays no other's, whatever is waiting."""
+"""On an endpoint that several tenants share, one tenant's backlog does not delay the others."""
 
 import pytest
 
@@ -17,7 +17,7 @@ WINDOW = 20
 
 
 def shared(owner: str = "platform", **values: object) -> tuple[Endpoint, str, str]:
-    """Make a webhook that gets the events of two tenants."""
+    """Create an endpoint that receives the events of two tenants."""
     partner = PartnerFactory()
     loud, quiet = (TenantFactory(partner=partner).pk for _ in range(2))
     partner_id = partner.pk if owner == "partner" else None
@@ -27,8 +27,8 @@ def shared(owner: str = "platform", **values: object) -> tuple[Endpoint, str, st
 
 @pytest.mark.parametrize("owner", ["partner", "platform"])
 @pytest.mark.parametrize("priority", [*Delivery.Priority.values])
-def test_a_flood_of_one_tenant_delays_no_other(owner: str, priority: int, receiver: Receiver):
-    """Behind ten thousand events, at two hundred a second, another's would wait for a minute."""
+def test_backlog_of_one_tenant_does_not_delay_another(owner: str, priority: int, receiver: Receiver):
+    """At 200 requests per second, an event queued behind 10,000 others would wait almost a minute."""
     endpoint, loud, quiet = shared(
         owner, ordering="subject" if priority == Delivery.Priority.ORDERED else "none"
     )
@@ -45,8 +45,8 @@ def test_a_flood_of_one_tenant_delays_no_other(owner: str, priority: int, receiv
     assert len(receiver.requests) == len(set(receiver.ids())) == 312
 
 
-def test_deliveries_without_a_turn_are_not_left_for_last(receiver: Receiver):
-    """Those of an older version, and of a replay."""
+def test_deliveries_without_round_robin_key_are_not_starved(receiver: Receiver):
+    """Older releases and replays create such deliveries."""
     endpoint, loud, quiet = shared()
     old = {each.id for each in emit_for(quiet, 5)}
     inline.fan_out()
@@ -61,7 +61,7 @@ def test_deliveries_without_a_turn_are_not_left_for_last(receiver: Receiver):
 
 
 @pytest.mark.pg
-def test_each_turn_is_read_by_its_index():
+def test_round_robin_queries_use_index():
     endpoint, loud, quiet = shared()
     emit_for(loud, 300)
     emit_for(quiet, 300)

@@ -1,4 +1,4 @@
-"""The worker: one thread leases and records, many send, and no straggler is waited for."""
+"""The worker leases and records in one thread, sends concurrently, and does not wait for slow requests."""
 
 import resource
 import threading
@@ -33,7 +33,7 @@ Configure = Callable[..., None]
 
 
 class Door:
-    """A receiver that lets requests in one by one, or all when it is opened."""
+    """A receiver that blocks requests until they are released, individually or all together."""
 
     def __init__(self) -> None:
         self.opened = threading.Event()
@@ -75,10 +75,13 @@ def bulk_work(endpoint: Endpoint, count: int) -> list[Delivery]:
 @pytest.mark.parametrize(
     ("rings_for", "due_for", "expected"), [(0.0, 0.05, False), (0.0, 0.3, True), (0.3, None, True)]
 )
-def test_what_is_late_takes_more_than_those_who_are_called(
+def test_deliveries_are_overdue_only_after_grace_period(
     rings_for: float, due_for: float | None, expected: bool
 ):
-    """Two processes that share what one can do cost half as much again, and double the time of each event."""
+    """Extra processes join only for overdue work.
+
+    Splitting a light load costs 50% more and doubles latency.
+    """
     now = db_now(ALIAS)
     due_at = None if due_for is None else now - timedelta(seconds=due_for)
     EndpointFactory(state__next_at=now - timedelta(seconds=rings_for), state__due_at=due_at)
@@ -88,7 +91,7 @@ def test_what_is_late_takes_more_than_those_who_are_called(
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(0.05, False), (0.3, True)])
-def test_events_that_nobody_fans_out_are_late_too(seconds: float, expected: bool):
+def test_outbox_entries_are_overdue_only_after_grace_period(seconds: float, expected: bool):
     emit_for(EndpointFactory())
     found = poll_database(ALIAS)
     found.now = db_now(ALIAS)
@@ -96,7 +99,7 @@ def test_events_that_nobody_fans_out_are_late_too(seconds: float, expected: bool
     assert has_overdue_work(ALIAS, found) == expected
 
 
-def test_a_process_that_nobody_calls_hears_alarms_all_the_same(
+def test_pool_process_sends_due_deliveries_without_wakeup_message(
     worker: GetWorker, receiver: Receiver, until: Until
 ):
     waiting(EndpointFactory(), 3)
@@ -104,7 +107,7 @@ def test_a_process_that_nobody_calls_hears_alarms_all_the_same(
     until(lambda: delivered() == 3)
 
 
-def test_one_wake_sends_and_records_everything(worker: GetWorker, receiver: Receiver, until: Until):
+def test_one_wakeup_sends_and_records_everything(worker: GetWorker, receiver: Receiver, until: Until):
     endpoints = [EndpointFactory(max_in_flight=8) for _ in range(3)]
     for endpoint in endpoints:
         waiting(endpoint, 60)
@@ -114,10 +117,10 @@ def test_one_wake_sends_and_records_everything(worker: GetWorker, receiver: Rece
     check_books()
 
 
-def test_a_worker_finds_work_that_nobody_told_it_of(
+def test_running_worker_finds_new_work_by_polling(
     worker: GetWorker, receiver: Receiver, wakes: Wakes, until: Until
 ):
-    """The message may be lost, or wait behind others."""
+    """The wake-up message can be lost or delayed."""
     worker()
     endpoint = EndpointFactory()
     waiting(endpoint)
@@ -125,7 +128,7 @@ def test_a_worker_finds_work_that_nobody_told_it_of(
     until(lambda: delivered() == 2)
 
 
-def test_it_sends_to_subscribers_of_its_own_events(worker: GetWorker, receiver: Receiver, until: Until):
+def test_worker_delivers_operational_events(worker: GetWorker, receiver: Receiver, until: Until):
     gone, listener = EndpointFactory(), EndpointFactory(tenant_id=None, events=["webhook.disabled"])
     receiver.always(gone, reply(410))
     worker()
@@ -147,7 +150,6 @@ def test_a_retry_is_sent_when_it_is_due(worker: GetWorker, receiver: Receiver, u
 def test_hanging_endpoints_do_not_hold_up_a_healthy_one(
     worker: GetWorker, receiver: Receiver, door: Door, until: Until
 ):
-    """B122"""
     for _ in range(4):
         slow = EndpointFactory()
         receiver.always(slow, door)
@@ -162,10 +164,9 @@ def test_hanging_endpoints_do_not_hold_up_a_healthy_one(
     check_books()
 
 
-def test_hanging_endpoints_get_half_of_the_senders(
+def test_hanging_endpoints_use_at_most_half_of_slots(
     worker: GetWorker, receiver: Receiver, door: Door, until: Until, configure: Configure
 ):
-    """B122"""
     configure(SENDER_THREADS=4, MAX_SENDER_THREADS=8)
     for endpoint in EndpointFactory.create_batch(4):
         receiver.always(endpoint, door)
@@ -180,10 +181,10 @@ def test_hanging_endpoints_get_half_of_the_senders(
 
 @pytest.mark.once
 @pytest.mark.parametrize("window", [1_000, 4])
-def test_a_tenant_whose_receivers_hang_leaves_senders_to_others(
+def test_tenant_with_hanging_receivers_leaves_slots_for_others(
     worker: GetWorker, receiver: Receiver, door: Door, configure: Configure, until: Until, window: int
 ):
-    """However quick they were before (a large window), and however many they are."""
+    """This holds for any number of endpoints, even if they previously earned a high concurrency limit."""
     configure(MAX_SENDER_THREADS=40)
     hanging = EndpointFactory.create_batch(20, tenant_id="acme", max_in_flight=1_000, state__window=window)
     known, new = EndpointFactory(state__window=100), EndpointFactory()
@@ -197,7 +198,7 @@ def test_a_tenant_whose_receivers_hang_leaves_senders_to_others(
         until(lambda endpoint=endpoint, refs=refs: len(receiver.ids(endpoint)) == len(refs))
 
 
-def test_endpoints_without_a_sender_are_not_looked_at_in_a_spin(
+def test_endpoints_without_free_slot_cause_no_busy_loop(
     worker: GetWorker,
     receiver: Receiver,
     door: Door,
@@ -223,7 +224,7 @@ def test_endpoints_without_a_sender_are_not_looked_at_in_a_spin(
     assert door.count == 1
 
 
-def test_no_more_is_leased_than_there_are_senders(
+def test_worker_leases_no_more_than_free_slots(
     worker: GetWorker,
     receiver: Receiver,
     door: Door,
@@ -244,7 +245,7 @@ def test_no_more_is_leased_than_there_are_senders(
     assert claimed() == 4
 
 
-def test_an_endpoint_with_all_requests_open_gets_no_more(
+def test_endpoint_at_concurrency_limit_gets_no_more_requests(
     worker: GetWorker, receiver: Receiver, door: Door, until: Until
 ):
     endpoint = EndpointFactory(state__window=3)
@@ -255,7 +256,7 @@ def test_an_endpoint_with_all_requests_open_gets_no_more(
     assert not claim(endpoint).deliveries
 
 
-def test_others_are_served_between_the_batches_of_who_has_much(
+def test_other_endpoints_are_served_between_batches_of_busy_endpoint(
     worker: GetWorker, receiver: Receiver, until: Until, door: Door
 ):
     many, few = EndpointFactory(max_in_flight=1), EndpointFactory()
@@ -269,7 +270,7 @@ def test_others_are_served_between_the_batches_of_who_has_much(
     until(lambda: delivered(many) == 3)
 
 
-def test_what_comes_while_a_lease_is_under_way_is_sent_beside_it(
+def test_new_delivery_is_sent_while_earlier_lease_is_in_flight(
     worker: GetWorker, receiver: Receiver, until: Until, door: Door
 ):
     endpoint = EndpointFactory(state__window=100)
@@ -285,7 +286,7 @@ def test_what_comes_while_a_lease_is_under_way_is_sent_beside_it(
     until(lambda: delivered(endpoint) == MAX_REQUESTS_PER_ENDPOINT + 3)
 
 
-def test_live_work_goes_first_while_bulk_work_rests(worker: GetWorker, receiver: Receiver, until: Until):
+def test_live_work_is_sent_while_bulk_work_is_throttled(worker: GetWorker, receiver: Receiver, until: Until):
     endpoint = EndpointFactory(state__window=100)
     pace.record_live_traffic()
     bulk = bulk_work(endpoint, 2 * THROTTLED_BULK_LIMIT + 1)
@@ -298,7 +299,7 @@ def test_live_work_goes_first_while_bulk_work_rests(worker: GetWorker, receiver:
 
 
 @pytest.mark.parametrize(("live", "most"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
-def test_beside_live_work_little_of_bulk_work_is_under_way(
+def test_live_traffic_limits_bulk_requests_in_flight(
     live: bool, most: int, worker: GetWorker, receiver: Receiver, until: Until, door: Door
 ):
     endpoint = EndpointFactory(state__window=100)
@@ -315,7 +316,7 @@ def test_beside_live_work_little_of_bulk_work_is_under_way(
 
 
 @pytest.mark.parametrize("live", [False, True])
-def test_a_process_sees_live_work_in_what_it_sends(
+def test_worker_detects_live_traffic_from_its_deliveries(
     live: bool, worker: GetWorker, receiver: Receiver, until: Until
 ):
     endpoint = EndpointFactory()
@@ -326,7 +327,7 @@ def test_a_process_sees_live_work_in_what_it_sends(
 
 
 @pytest.mark.pg
-def test_a_row_that_somebody_locks_holds_up_no_other(worker: GetWorker, receiver: Receiver, until: Until):
+def test_locked_row_does_not_block_other_endpoints(worker: GetWorker, receiver: Receiver, until: Until):
     busy, free = EndpointFactory(), EndpointFactory()
     for endpoint in (busy, free):
         waiting(endpoint, 2)
@@ -338,14 +339,13 @@ def test_a_row_that_somebody_locks_holds_up_no_other(worker: GetWorker, receiver
     until(lambda: len(receiver.to(busy)) == 2)
 
 
-def test_a_drain_gives_back_what_was_not_sent_and_records_what_is_open(
+def test_drain_releases_unsent_and_records_in_flight_deliveries(
     worker: GetWorker,
     receiver: Receiver,
     door: Door,
     configure: Configure,
     monkeypatch: pytest.MonkeyPatch,
 ):
-    """B004, B021"""
     configure(SENDER_THREADS=2, MAX_SENDER_THREADS=10)
     monkeypatch.setattr(senders, "SLOW_REQUEST_SECONDS", 60)
     endpoint = EndpointFactory(state__window=8)
@@ -363,9 +363,7 @@ def test_a_drain_gives_back_what_was_not_sent_and_records_what_is_open(
     check_books()
 
 
-def test_a_drain_waits_no_longer_than_it_may_and_begins_nothing(
-    worker: GetWorker, receiver: Receiver, door: Door
-):
+def test_drain_respects_timeout_and_starts_no_requests(worker: GetWorker, receiver: Receiver, door: Door):
     hanging, other = EndpointFactory(), EndpointFactory()
     receiver.always(hanging, door)
     waiting(hanging)
@@ -381,7 +379,7 @@ def test_a_drain_waits_no_longer_than_it_may_and_begins_nothing(
     assert not receiver.to(other)
 
 
-def test_after_a_drain_the_process_may_start_again(worker: GetWorker, receiver: Receiver, until: Until):
+def test_worker_can_restart_after_drain(worker: GetWorker, receiver: Receiver, until: Until):
     first = worker()
     assert worker() is first
     assert loop.shut_down(PATIENCE)
@@ -400,8 +398,8 @@ def test_no_thread_is_left_behind(worker: GetWorker, receiver: Receiver, until: 
     until(lambda: not ours & {each.name for each in threading.enumerate()})
 
 
-def test_a_worker_may_open_many_files(monkeypatch: pytest.MonkeyPatch):
-    """Thousands of connections to receivers stay open; many systems begin with a limit of 1,024."""
+def test_worker_raises_open_file_limit(monkeypatch: pytest.MonkeyPatch):
+    """A worker keeps thousands of connections open, and many systems default to a limit of 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1_024), hard))
@@ -409,13 +407,13 @@ def test_a_worker_may_open_many_files(monkeypatch: pytest.MonkeyPatch):
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == min(hard, 65_536)
         monkeypatch.setattr(process, "MAX_OPEN_FILES", hard + 1)
         monkeypatch.setattr(process.resource, "getrlimit", lambda _: (1_024, resource.RLIM_INFINITY))
-        process.raise_file_limit()  # refused, and the worker begins all the same
+        process.raise_file_limit()  # The worker starts even if the system rejects the new limit.
         monkeypatch.undo()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_a_worker_that_cannot_have_connections_of_its_own_works_with_the_ordinary_ones(
+def test_worker_falls_back_to_ordinary_connections(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     def refuse(*_: Any) -> None:

@@ -1,4 +1,4 @@
-"""The worker in trouble: a database that fails, outcomes that cannot be written, faults in any step."""
+"""Worker error handling: database outages, results that cannot be recorded, and errors in each step."""
 
 import threading
 import time
@@ -31,12 +31,12 @@ Until = Callable[..., None]
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Repeat what failed soon."""
+    """Shorten the retry delays."""
     monkeypatch.setattr(loop, "RETRY_SECONDS", 0.02)
 
 
 class Failing:
-    """Stands in for a step: raises so many times, then does the real thing."""
+    """Wraps a pipeline step so that it raises a number of times before it succeeds."""
 
     def __init__(self, real: Callable[..., Any], error: BaseException, times: int) -> None:
         self.real, self.error, self.left = real, error, times
@@ -77,7 +77,7 @@ def test_outcomes_are_kept_while_they_cannot_be_recorded(
     check_books()
 
 
-def test_outcomes_are_given_up_when_the_claim_has_lapsed_and_sent_again(
+def test_unrecorded_results_are_dropped_and_resent_after_lease_expiry(
     worker: GetWorker,
     receiver: Receiver,
     monkeypatch: pytest.MonkeyPatch,
@@ -92,7 +92,7 @@ def test_outcomes_are_given_up_when_the_claim_has_lapsed_and_sent_again(
     worker().wake()
     until(lambda: failing.calls > 2)
     (held,) = worker()._in_flight
-    # The local clock says so too: as if half a minute had passed.
+    # Expire the lease on the local clock too, as if 30 seconds had passed.
     object.__setattr__(held.lease, "mark", held.lease.mark - 31)
     until(lambda: "not recorded in time" in caplog.text)
     failing.left = 0
@@ -103,7 +103,7 @@ def test_outcomes_are_given_up_when_the_claim_has_lapsed_and_sent_again(
     assert [row.number for row in attempts_of(delivery)] == [1]
 
 
-def test_an_outcome_that_cannot_be_written_stops_no_other(
+def test_unstorable_response_does_not_block_other_results(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     endpoint = EndpointFactory()
@@ -142,7 +142,7 @@ STEPS = [
 @pytest.mark.once
 @pytest.mark.parametrize("error", [OperationalError("away"), ValueError("a slip")])
 @pytest.mark.parametrize(("module", "name"), STEPS)
-def test_a_fault_in_a_step_ends_neither_the_worker_nor_the_work(
+def test_worker_recovers_from_error_in_any_step(
     module: Any,
     name: str,
     error: Exception,
@@ -168,10 +168,10 @@ def test_a_fault_in_a_step_ends_neither_the_worker_nor_the_work(
 
 
 @pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.payloads_of.__name__])
-def test_a_claim_that_cannot_be_sent_is_given_back(
+def test_lease_that_cannot_be_sent_is_released(
     name: str, worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
-    """It neither keeps its deliveries until it lapses, nor counts against them."""
+    """The deliveries do not wait for the lease to expire, and no failure is counted against them."""
     monkeypatch.setattr("webhooks_app.pipeline.record.write.UNAVAILABLE_BODY_DELAY", timedelta(seconds=0.2))
     waiting(EndpointFactory(), 2)
     failing = fail(monkeypatch, in_flight, name, OperationalError("away"))
@@ -182,7 +182,7 @@ def test_a_claim_that_cannot_be_sent_is_given_back(
     assert set(Delivery.objects.values_list("lease_token", "lapses", "attempts")) == {(None, 0, 1)}
 
 
-def test_a_process_without_files_or_threads_blames_no_receiver(
+def test_resource_exhaustion_does_not_count_against_endpoint(
     worker: GetWorker, receiver: Receiver, until: Until, clock: Clock
 ):
     endpoint = EndpointFactory()
@@ -206,7 +206,7 @@ def test_a_process_without_files_or_threads_blames_no_receiver(
     assert (delivery.attempts, EndpointState.objects.get().consecutive_failures) == (1, 0)
 
 
-def test_a_fault_while_sending_is_an_outcome_and_gives_the_sender_back(
+def test_send_error_is_recorded_and_releases_slot(
     worker: GetWorker, until: Until, monkeypatch: pytest.MonkeyPatch
 ):
     def unreadable() -> None:
@@ -220,7 +220,7 @@ def test_a_fault_while_sending_is_an_outcome_and_gives_the_sender_back(
     until(lambda: worker().get_capacity().slots == worker().senders.max_requests)
 
 
-def test_a_process_without_threads_to_spare_goes_on(
+def test_worker_continues_when_no_thread_can_start(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
     worker()
@@ -240,7 +240,7 @@ def test_a_process_without_threads_to_spare_goes_on(
 
 
 @committed_in_both
-def test_an_outbox_database_that_is_down_holds_up_no_other(
+def test_unavailable_outbox_database_does_not_block_others(
     worker: GetWorker,
     receiver: Receiver,
     monkeypatch: pytest.MonkeyPatch,
@@ -268,7 +268,7 @@ def test_an_outbox_database_that_is_down_holds_up_no_other(
 
 
 @committed_in_both
-def test_an_outbox_that_never_ends_leaves_the_next_one_its_turn(
+def test_busy_outbox_does_not_starve_others(
     worker: GetWorker, until: Until, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ):
     configure(OUTBOX_DATABASES=["default", "second"])
@@ -286,7 +286,7 @@ def test_an_outbox_that_never_ends_leaves_the_next_one_its_turn(
     until(lambda: Delivery.objects.exists())
 
 
-def test_a_look_survives_an_outbox_whose_connection_is_closed(
+def test_poll_survives_closed_outbox_connection(
     monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]
 ):
     def closed(_: str, skip: object) -> bool:
@@ -300,10 +300,10 @@ def test_a_look_survives_an_outbox_whose_connection_is_closed(
     assert not found.outboxes
 
 
-def test_three_tries_of_an_entry_are_not_made_in_one_breath(
+def test_failing_entry_is_retried_with_delay(
     worker: GetWorker, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
-    """What ails it may pass: a host's own tenancy that does not answer for a second, say."""
+    """The cause may be temporary, such as a brief outage of the project's tenancy class."""
     EndpointFactory(tenant_id="acme")
     real = batch.Item.of
 
@@ -315,7 +315,7 @@ def test_three_tries_of_an_entry_are_not_made_in_one_breath(
     looks: list[float] = []
     look = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "of", of)
-    monkeypatch.setattr(faults.failing_tenants, "min_delay", 10 * PATIENCE)  # however slow the machine is
+    monkeypatch.setattr(faults.failing_tenants, "min_delay", 10 * PATIENCE)  # Long enough for a slow machine.
     monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
     worker()
     with transaction.atomic():
@@ -325,13 +325,13 @@ def test_three_tries_of_an_entry_are_not_made_in_one_breath(
     until(lambda: Delivery.objects.exists())
     seen = len(looks)
     until(lambda: len(looks) > seen + 3)
-    # One when the worker looked, and one more if the commit's wake came after that.
+    # One try from the worker's poll, and another if the commit's wake-up message arrived later.
     assert OutboxEntry.objects.get(event_id=bad.id).failures in {1, 2}
     assert Delivery.objects.get().event.public_id == good.id
 
 
 def work(task: Callable[[], object]) -> Any:
-    """Work for senders that opens no connection."""
+    """A task for the sender pool that opens no connection."""
     task()
     return
     yield
@@ -390,10 +390,10 @@ def test_senders_start_when_the_system_has_threads_again(monkeypatch: pytest.Mon
     pool.close()
 
 
-def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
+def test_slow_polls_are_throttled_without_delaying_new_events(
     worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
-    """Beside an old snapshot each look walks over all that is done."""
+    """While an old snapshot is open, each poll has to scan past all finished rows."""
     looks: list[polling.PollResult] = []
     real = polling.poll_database
 
@@ -410,5 +410,5 @@ def test_looks_that_take_long_are_few_and_new_events_do_not_wait_for_them(
         emit_for(endpoint)
         until(lambda number=number: len(receiver.to(endpoint)) == number)
     until(lambda: states() == {"delivered"})
-    # One for each wake, and now and then one without.
+    # One poll per wake-up message, plus an occasional periodic poll.
     assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE_POLL_SECONDS

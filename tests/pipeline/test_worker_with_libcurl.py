@@ -1,4 +1,4 @@
-"""A worker whose requests are all open in its own loop, beside real connections."""
+"""The worker with the libcurl transport, which runs real connections in the worker's event loop."""
 
 import asyncio
 import threading
@@ -24,7 +24,7 @@ ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
 
 class Slow(asyncio.Protocol):
-    """Answers once the door is open."""
+    """A receiver that responds only after the test releases it."""
 
     waiting: set[asyncio.Transport]
     is_open = False
@@ -49,7 +49,7 @@ def answer_all() -> None:
 
 @pytest.fixture
 def slow(configure: Callable[..., None]) -> Iterator[tuple[int, Callable[[], None]]]:
-    """Return the port of a receiver, and what has it answer."""
+    """Provide a receiver's port and the means to release its responses."""
     Slow.waiting, Slow.is_open = set(), False
     events = asyncio.new_event_loop()
     server = events.run_until_complete(events.create_server(Slow, "127.0.0.1", 0, backlog=2_048))
@@ -94,7 +94,7 @@ def test_stalled_key_service_does_not_delay_other_endpoints(
     until(lambda: delivered.count() == 2)
 
 
-def test_a_warm_shutdown_with_a_thousand_open_waits_for_all_and_repeats_none(
+def test_warm_shutdown_finishes_thousand_open_requests_without_duplicates(
     slow: tuple[int, Callable[[], None]], worker: Callable[[], Worker], until: Callable[..., None]
 ) -> None:
     port, answer = slow

@@ -169,3 +169,15 @@ def in_threads(*works: Callable[[], object], seconds: float = PATIENCE) -> list[
     if errors:
         raise errors[0]
     return results
+
+
+def send_without_recording(endpoint: Endpoint, senders: int = 1_000) -> tuple[InFlight, ConfigCache]:
+    """Lease and send an endpoint's deliveries without recording the results."""
+    held, configs = (
+        claim_deliveries(ALIAS, Capacity(senders, senders), db_now(ALIAS), [endpoint.pk]),
+        ConfigCache(),
+    )
+    sending = prepare_sending(ALIAS, held, configs)
+    for unit in held.groups:
+        send_unit(sending, unit, configs)
+    return sending, configs

@@ -44,7 +44,7 @@ def hold(endpoint: Endpoint, count: int) -> None:
 
 
 class Limited:
-    """A receiver that accepts a fixed number of requests per simulated second and returns 429 for the rest."""
+    """A receiver that accepts a fixed number of requests per second and returns 429 for the rest."""
 
     def __init__(self, clock: Clock, **headers: str) -> None:
         self.clock, self.no = clock, reply(429, **headers)
@@ -122,8 +122,8 @@ def test_constant_429_responses_open_breaker(receiver: Receiver, clock: Clock):
     assert untouched(endpoint) > 100
 
 
-def test_endpoint_is_polled_when_short_retry_after_ends(receiver: Receiver):
-    """A request to wait one second does not cause a longer delay."""
+def test_endpoint_is_polled_when_short_hold_ends(receiver: Receiver):
+    """The one-second hold after a 429 does not cause a longer delay."""
     endpoint = EndpointFactory()
     waiting(endpoint, 2)
     receiver.always(endpoint, reply(429))
@@ -177,7 +177,7 @@ def test_alternating_success_and_failure_does_not_open_breaker(policy: str, rece
 
 
 @EVERY
-def test_one_success_in_ten_keeps_breaker_closed(policy: str, receiver: Receiver):
+def test_occasional_success_keeps_breaker_closed(policy: str, receiver: Receiver):
     endpoint = EndpointFactory(policy=policy, state__window=100)
     most = 9 if policy == "strict" else 29
     receiver.script(endpoint, *([FAILED] * most + [OK]) * 3)

@@ -176,8 +176,8 @@ def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):
     assert Attempt.objects.count() == 21
 
 
-def test_a_hundred_failures_of_one_second_are_a_hundred(receiver: Receiver):
-    """B038: eight workers, no breaker, no lost update."""
+def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
+    """Concurrent updates of the failure counter are not lost. The breaker is turned off."""
     endpoint = EndpointFactory(
         policy="strict",
         policy_overrides={"breaker": False, "auto_disable": False},
@@ -188,6 +188,7 @@ def test_a_hundred_failures_of_one_second_are_a_hundred(receiver: Receiver):
     records = [send(claim_of(size, endpoint)) for size in (13, 12, 13, 12, 13, 12, 13, 12)]
     in_threads(*[partial(insist, record) for record in records])
     assert state_of(endpoint).consecutive_failures == 100
+    assert set(Delivery.objects.values_list("attempts", "step")) == {(1, 1)}
 
 
 @EVERY

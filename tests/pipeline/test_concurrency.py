@@ -163,17 +163,6 @@ def check_requests(receiver: Receiver) -> None:
     assert made == kept
 
 
-def test_failures_from_eight_workers_are_all_counted(receiver: Receiver):
-    endpoint = EndpointFactory(state__window=100)
-    receiver.always(endpoint, reply(500))
-    emit_for(endpoint, 80)
-    run_fan_out()
-    records = [send(claim_ten(endpoint)) for _ in range(8)]
-    in_threads(*[partial(insist, record) for record in records])
-    assert EndpointState.objects.get().consecutive_failures == 80
-    assert set(Delivery.objects.values_list("attempts", "step")) == {(1, 1)}
-
-
 def test_many_workers_at_the_threshold_disable_once(receiver: Receiver):
     endpoint = EndpointFactory(
         state__window=100,

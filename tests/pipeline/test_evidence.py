@@ -12,11 +12,12 @@ from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint
 from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
+from webhooks_app.pipeline.in_flight import load_missing_configs
 from webhooks_app.pipeline.record.attempts import BEGINNING, DETAILED_ATTEMPTS
 from webhooks_app.worker import inline
 
 from .breakers import opened
-from .driving import attempt, attempts_of, waiting
+from .driving import ALIAS, attempt, attempts_of, claim, send_without_recording, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, reply
 
@@ -92,3 +93,15 @@ def test_success_and_ping_responses_are_truncated(receiver: Receiver):
     receiver.always(probed, reply(500, body=b"x" * LARGE))
     inline.deliver()
     assert len(bytes(Attempt.objects.get(trigger="probe").reply_body)) == BEGINNING
+
+
+@pytest.mark.usefixtures("receiver")
+def test_attempt_records_url_used_for_request():
+    endpoint = EndpointFactory()
+    (delivery,) = waiting(endpoint)
+    sending, configs = send_without_recording(endpoint)
+    Endpoint.objects.filter(pk=endpoint.pk).update(url="https://moved.example/", revision=2)
+    waiting(endpoint)
+    load_missing_configs(ALIAS, claim(endpoint), configs)
+    sending.record(ALIAS)
+    assert attempts_of(delivery)[0].url == endpoint.url

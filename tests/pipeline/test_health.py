@@ -59,7 +59,7 @@ def test_concurrency_limit_doubles_up_to_maximum(receiver: Receiver):
     assert sizes == [4, 8, 16, 20, 20]
 
 
-def test_missing_response_halves_concurrency_limit(receiver: Receiver):
+def test_timeout_halves_concurrency_limit(receiver: Receiver):
     endpoint = EndpointFactory(state__window=16)
     waiting(endpoint, 3)
     receiver.script(endpoint, OK, TIMEOUT)

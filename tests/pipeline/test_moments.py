@@ -7,7 +7,7 @@ import pytest
 from webhooks_app.core.ids import delivery_id
 from webhooks_app.models import Delivery
 
-from .driving import claim, waiting
+from .driving import attempt, attempts_of, claim, waiting
 from .factories import EndpointFactory
 
 pytestmark = pytest.mark.django_db
@@ -29,3 +29,11 @@ def test_claimed_delivery_has_exact_timestamps(moment: datetime):
     assert datetime.fromtimestamp(claimed.started, UTC) == moment
     assert claimed.expires == datetime(2090, 1, 1, tzinfo=UTC).timestamp()
     assert delivery_id(claimed.id, datetime.fromtimestamp(claimed.created, UTC)) == delivery.public_id
+
+
+@pytest.mark.usefixtures("receiver")
+def test_event_expiring_at_maximum_datetime_is_delivered():
+    endpoint = EndpointFactory()
+    (delivery,) = waiting(endpoint, expires_at=datetime.max.replace(tzinfo=UTC))
+    attempt(endpoint)
+    assert [each.status for each in attempts_of(delivery)] == ["succeeded"]

@@ -1,4 +1,4 @@
-"""After any sequence of operations, an ordering group's oldest pending delivery is scheduled and goes first."""
+"""After any operation, an ordering group's oldest pending delivery is scheduled and goes first."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -37,7 +37,7 @@ TELLING = {"waits": [], "notify_tenant": True, "breaker": False, "auto_disable":
 
 @pytest.fixture(autouse=True)
 def still(monkeypatch: pytest.MonkeyPatch, configure: Configure) -> None:
-    """Freeze the clock, because the quota refills every second, and allow all deliveries to go immediately."""
+    """Freeze the clock, because the quota refills every second, and send all deliveries immediately."""
     now = timezone.now()
     monkeypatch.setattr(path_clock, "translate", lambda _: now)
     configure(**dict.fromkeys(("HOST_RATE_LIMIT", "TENANT_RATE_LIMIT", "UNPROVEN_RATE_LIMIT")))

@@ -13,7 +13,7 @@ from django.db import transaction
 from tests.patience import PATIENCE
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.db.transactions import db_now
-from webhooks_app.models import Delivery, Endpoint, EndpointState, Event, OutboxEntry
+from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.net.request import Request
 from webhooks_app.pipeline.admission import MAX_REQUESTS_PER_ENDPOINT
 from webhooks_app.worker import loop, polling, process, senders
@@ -430,3 +430,14 @@ def test_events_without_a_subscriber_end_without_a_delivery(worker: GetWorker, u
     (ref,) = emit_for("acme")
     until(lambda: Event.objects.filter(public_id=ref.id, fanned_out_at__isnull=False).exists())
     assert not Delivery.objects.exists()
+
+
+@pytest.mark.usefixtures("receiver")
+def test_worker_with_one_sender_thread_delivers(
+    worker: Callable[[], Worker], until: Callable[..., None], configure: Callable[..., None]
+):
+    configure(SENDER_THREADS=1, MAX_SENDER_THREADS=1)
+    endpoint = EndpointFactory()
+    waiting(endpoint)
+    worker().wake()
+    until(lambda: Attempt.objects.exists())

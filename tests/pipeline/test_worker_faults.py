@@ -20,7 +20,15 @@ from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.senders import SenderPool
 
 from .conftest import Clock
-from .driving import ALIAS, attempts_of, check_books, committed, committed_in_both, waiting
+from .driving import (
+    ALIAS,
+    attempts_of,
+    check_books,
+    committed,
+    committed_in_both,
+    send_without_recording,
+    waiting,
+)
 from .factories import EndpointFactory, emit_for
 from .receiver import OK, Receiver, reply
 
@@ -412,3 +420,27 @@ def test_slow_polls_are_throttled_without_delaying_new_events(
     until(lambda: states() == {"delivered"})
     # One poll per wake-up message, plus an occasional periodic poll.
     assert len(looks) <= 23 + (time.monotonic() - began) / polling.IDLE_POLL_SECONDS
+
+
+@pytest.mark.usefixtures("receiver")
+def test_conflicting_attempt_row_does_not_block_other_results():
+    endpoint = EndpointFactory()
+    first, *others = waiting(endpoint, 3)
+    Delivery.objects.filter(pk=first.pk).update(attempts=1)
+    sending, _ = send_without_recording(endpoint)
+    record = next(iter(sending.lease.deliveries))
+    assert record.id == first.pk
+    Attempt.objects.create(
+        id=sending.lease.token,
+        delivery=first,
+        endpoint=endpoint,
+        number=2,
+        trigger="schedule",
+        status="failed",
+        duration_ms=1,
+        created_at=first.created_at,
+    )
+    with pytest.raises(in_flight.OutcomesKeptError):
+        sending.record_individually(ALIAS)
+    assert [len(attempts_of(each)) for each in others] == [1, 1]
+    assert not sending.is_fully_recorded

@@ -1,4 +1,4 @@
-"""The host's event types: schemas of every kind, what emit makes of them, promises kept in a file."""
+"""Event type registration, schema validation in emit(), and the schema snapshot file."""
 
 import enum
 import json
@@ -54,7 +54,7 @@ class OrderSerializer(serializers.Serializer):
 
 
 class Model:
-    """As pydantic's are."""
+    """Imitates a pydantic model."""
 
     @classmethod
     def model_json_schema(cls, *, mode: str) -> dict[str, Any]:
@@ -74,7 +74,7 @@ def _empty(monkeypatch: pytest.MonkeyPatch) -> None:
     "source",
     [Order, OrderSerializer, OrderSerializer(), Model, Model.model_json_schema(mode="serialization")],
 )
-def test_a_schema_is_made_of_what_there_is(source: Any) -> None:
+def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
     made = event_type("order.paid", schema=source, example=GOOD)
     assert made.schema is not None
     assert made.fault_in(GOOD) is None
@@ -101,13 +101,13 @@ def test_a_schema_is_made_of_what_there_is(source: Any) -> None:
         ({"version": True}, "version"),
     ],
 )
-def test_mistakes_are_told_when_the_process_starts(values: dict[str, Any], said: str) -> None:
+def test_invalid_registration_fails_at_startup(values: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigurationError, match=said):
         event_type("order.paid", **values)
     assert event_types.event_types() == ()
 
 
-def test_personal_paths_are_found_wherever_they_are() -> None:
+def test_personal_paths_are_found_in_nested_schemas() -> None:
     event_type("order.paid", schema=Order, personal=["lines.sku", "key", "notes"])
     event_type("order.sent", schema=OrderSerializer, personal=["lines.sku"])
     tree = {"type": "object", "properties": {"child": {"$ref": "#"}}}
@@ -116,7 +116,7 @@ def test_personal_paths_are_found_wherever_they_are() -> None:
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("mode", ["error", "warn", "off"])
-def test_what_is_emitted_is_compared_as_it_is_written(
+def test_emitted_data_is_validated_in_serialized_form(
     mode: str, settings: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "VALIDATE_EVENTS": mode}
@@ -144,7 +144,9 @@ def test_what_is_emitted_is_compared_as_it_is_written(
     assert OutboxEntry.objects.count() == (1 if mode == "error" else 2)
 
 
-def test_promises_are_kept_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_schemas_are_compared_with_a_snapshot_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = str(tmp_path / "schemas.json")
     with pytest.raises(CommandError, match="webhooks_schemas lock"):
         call_command("webhooks_schemas", "check", file)
@@ -166,7 +168,7 @@ def test_promises_are_kept_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.django_db
-def test_names_in_data_neither_fill_the_memory_nor_forge_a_log(
+def test_data_keys_cannot_exhaust_memory_or_forge_log_lines(
     settings: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     settings.WEBHOOKS = {**settings.WEBHOOKS, "VALIDATE_EVENTS": "warn"}

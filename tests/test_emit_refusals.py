@@ -1,4 +1,4 @@
-"""What emit refuses: a typed error that names the value, nothing written, the transaction still usable."""
+"""emit() rejects invalid input with an error that names the value, and leaves the transaction usable."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -34,7 +34,7 @@ def check_refused(call: Callable[[], object], path: str, kind: type[InvalidEvent
     assert caught.value.path == path
     assert not OutboxEntry.objects.exists()
     assert not OwnerSequence.objects.exists()
-    # The transaction is as good as before.
+    # The transaction is still usable.
     assert emit("order.paid", {}, owner=("order", "1")).sequence == 1
 
 
@@ -63,7 +63,7 @@ BAD_DATA = {
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BAD_DATA)
 def test_bad_data(name: str):
-    """B049, B051, B053, B055, B056, B060"""
+    """Covers NUL, lone surrogates, NaN, huge numbers, unsupported types and deep nesting."""
     data, path = BAD_DATA[name]
     with pytest.raises(InvalidEvent) as caught:
         emit("order.paid", data, owner=("order", "1"))
@@ -72,14 +72,13 @@ def test_bad_data(name: str):
 
 
 @pytest.mark.django_db
-def test_a_model_instance_is_no_data():
+def test_model_instance_is_rejected_as_data():
     customer = Customer.objects.create(name="Acme")
     check_refused(lambda: emit("order.paid", {"who": customer}), "/data/who")
 
 
 @pytest.mark.django_db
-def test_a_body_over_the_limit():
-    """B058"""
+def test_body_over_the_limit_is_rejected():
     check_refused(lambda: emit("order.paid", {"x": "y" * 262_144}), "/data", EventTooLarge)
     assert EventTooLarge.code == "payload_too_large"
 
@@ -137,14 +136,14 @@ BAD_ARGUMENTS: dict[str, tuple[dict[str, Any], str]] = {
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BAD_ARGUMENTS)
 def test_bad_arguments(name: str):
-    """B140"""
+    """Includes values that are too long for an index."""
     values, path = BAD_ARGUMENTS[name]
     check_refused(lambda: emit(**{"type": "order.paid", "data": {}, **values}), path)
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", BAD_ARGUMENTS)
-def test_bad_arguments_in_a_list_name_their_place(name: str):
+def test_batch_error_includes_the_item_index(name: str):
     values, path = BAD_ARGUMENTS[name]
     good = {"type": "order.paid", "data": {}}
     check_refused(lambda: emit_many([good, {**good, **values}]), f"/1/{path}")
@@ -152,7 +151,7 @@ def test_bad_arguments_in_a_list_name_their_place(name: str):
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("key", [7, UUID(int=7)])
-def test_the_keys_of_the_hosts_rows_are_taken_as_they_are(key: Any):
+def test_project_primary_keys_are_accepted(key: Any):
     values = {"tenant": key, "identity": key, "owner": ("order", key), "subject": key, "event_id": key}
     emit("order.paid", {}, **values)
     entry = OutboxEntry.objects.get()
@@ -160,7 +159,7 @@ def test_the_keys_of_the_hosts_rows_are_taken_as_they_are(key: Any):
 
 
 @pytest.mark.django_db
-def test_an_event_without_a_tenant_is_refused_where_the_setting_says_so(settings: Any):
+def test_require_tenant_rejects_an_event_without_a_tenant(settings: Any):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "REQUIRE_TENANT": True}
     good = {"type": "order.paid", "data": {}, "tenant": "acme"}
     emit(**good)
@@ -173,7 +172,7 @@ def test_an_event_without_a_tenant_is_refused_where_the_setting_says_so(settings
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", ["tenant", "identity", "owner"])
-def test_an_instance_that_is_not_saved(name: str):
+def test_unsaved_instance_is_rejected(name: str):
     unsaved = Customer(name="Acme")
     keyed = Order(pk=5, number="1")
     check_refused(lambda: emit("order.paid", {}, **{name: unsaved}), name)
@@ -216,7 +215,7 @@ def test_occurred_at_lies_within_the_tenants_own_retention(own: int, age: int, t
 
 
 @pytest.mark.django_db
-def test_only_what_is_older_than_a_day_is_asked_for_and_that_once_a_tenant(django_assert_num_queries: Any):
+def test_retention_is_queried_once_per_tenant_and_only_for_old_events(django_assert_num_queries: Any):
     now = timezone.now()
     with django_assert_num_queries(1):
         emit("order.paid", {}, tenant="acme", occurred_at=now - timedelta(hours=23))
@@ -226,7 +225,7 @@ def test_only_what_is_older_than_a_day_is_asked_for_and_that_once_a_tenant(djang
 
 
 @pytest.mark.django_db(databases=["default", "second"])
-def test_a_delivery_database_that_is_away_stops_no_emit_into_another(
+def test_emit_works_while_a_separate_delivery_database_is_down(
     settings: Any, monkeypatch: pytest.MonkeyPatch
 ):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "OUTBOX_DATABASES": ["default", "second"]}
@@ -234,7 +233,7 @@ def test_a_delivery_database_that_is_away_stops_no_emit_into_another(
     def away(*_: object) -> int:
         raise OperationalError
 
-    monkeypatch.setattr(events, "read_days", away)
+    monkeypatch.setattr(events, "load_retention_days", away)
     old = timezone.now() - timedelta(days=29)
     assert emit("order.paid", {}, tenant="acme", occurred_at=old, using="second").created
     with pytest.raises(OperationalError):
@@ -242,14 +241,14 @@ def test_a_delivery_database_that_is_away_stops_no_emit_into_another(
 
 
 @pytest.mark.django_db
-def test_a_forgotten_migration_is_told():
+def test_missing_migration_is_reported():
     with connection.cursor() as cursor:
         cursor.execute("ALTER TABLE webhooks_app_outboxentry RENAME TO elsewhere")
     with pytest.raises(OutboxError, match=r"run manage\.py migrate"), transaction.atomic():
         emit("order.paid", {})
 
 
-def test_unknown_keywords_are_refused():
+def test_unknown_keywords_are_rejected():
     with pytest.raises(TypeError, match="tennant"):
         emit("order.paid", {}, tennant="acme")  # type: ignore[call-arg]
 
@@ -266,13 +265,13 @@ def test_unknown_keywords_are_refused():
         ({"type": "order.paid", "data": {"lines": [1, float("nan")]}}, "/1/data/lines/1"),
     ],
 )
-def test_a_bad_item_refuses_the_whole_list(item: Any, path: str):
+def test_invalid_item_rejects_the_whole_batch(item: Any, path: str):
     good = {"type": "order.paid", "data": {}, "owner": ("order", "1")}
     check_refused(lambda: emit_many([good, item, good]), path)
 
 
 @pytest.mark.django_db
-def test_a_bad_item_beside_a_known_id_leaves_nothing():
+def test_invalid_item_with_a_duplicate_id_writes_nothing():
     emit("order.paid", {}, event_id="mine")
     good = {"type": "order.paid", "data": {}, "owner": ("order", "1"), "event_id": "other"}
     with pytest.raises(InvalidEvent):
@@ -283,7 +282,7 @@ def test_a_bad_item_beside_a_known_id_leaves_nothing():
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("alias", ["nowhere", "second"])
-def test_a_database_that_is_no_outbox(alias: str):
+def test_database_without_an_outbox_is_rejected(alias: str):
     with pytest.raises(OutboxError, match=alias):
         emit("order.paid", {}, using=alias)
     with pytest.raises(OutboxError, match=alias):
@@ -309,7 +308,7 @@ def test_outside_a_transaction_where_the_setting_allows_it(settings):
 
 
 @committed
-def test_a_refusal_does_not_spoil_the_callers_transaction(settings):
+def test_rejection_leaves_the_transaction_usable(settings):
     settings.WEBHOOKS = {**settings.WEBHOOKS, "QUEUE": "poll"}
     with transaction.atomic():
         customer = Customer.objects.create(name="Acme")

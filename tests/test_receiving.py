@@ -1,4 +1,4 @@
-"""Views that receive: authentic events only, each of them once, however the requests fall together."""
+"""Receiving views handle each authentic event exactly once, even with concurrent requests."""
 
 import json
 import threading
@@ -63,7 +63,7 @@ def test_an_event_is_handled_once(view: View) -> None:
 
 @VIEWS
 @pytest.mark.django_db
-def test_what_is_not_authentic_is_refused(view: View) -> None:
+def test_unauthentic_request_is_rejected(view: View) -> None:
     answer = view(asked(body=BODY + " "))
     assert (answer.status_code, json.loads(answer.content)["code"]) == (401, "no_match")
     assert not ReceivedEvent.objects.exists()
@@ -71,7 +71,7 @@ def test_what_is_not_authentic_is_refused(view: View) -> None:
 
 @VIEWS
 @pytest.mark.django_db
-def test_what_was_not_accepted_is_handled_when_it_comes_again(view: View) -> None:
+def test_rejected_event_is_handled_when_retried(view: View) -> None:
     assert view(asked("/in?status=503")).status_code == 503
     assert not Group.objects.exists()
     assert view(asked()).status_code == 204
@@ -79,7 +79,7 @@ def test_what_was_not_accepted_is_handled_when_it_comes_again(view: View) -> Non
 
 
 @pytest.mark.django_db
-def test_a_view_that_fails_leaves_nothing_behind() -> None:
+def test_failing_view_is_rolled_back() -> None:
     @webhook(lambda request: SECRET)
     def fail(request: Any) -> HttpResponse:
         Group.objects.create(name="acme")
@@ -93,15 +93,15 @@ def test_a_view_that_fails_leaves_nothing_behind() -> None:
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_two_at_once_are_handled_once() -> None:
-    """The second waits for the first, and only then knows that there is nothing to do."""
+def test_concurrent_duplicates_are_handled_once() -> None:
+    """The second request waits for the first and then detects the duplicate."""
     begun, codes = threading.Event(), []
 
     @webhook(SECRET)
     def slow(request: Any) -> HttpResponse:
         Group.objects.create(name="acme")
         begun.set()
-        time.sleep(0.2)  # the other one is on its way
+        time.sleep(0.2)  # The other request is in progress.
         return HttpResponse(status=204)
 
     def call() -> None:
@@ -122,7 +122,7 @@ def test_two_at_once_are_handled_once() -> None:
 
 @pytest.mark.django_db
 def test_one_sender_cannot_hide_the_events_of_another() -> None:
-    """Both may give the same id."""
+    """Two senders can use the same event ID."""
     seen = []
 
     @webhook(lambda _: SECRET, source=lambda request: request.GET["from"])
@@ -152,7 +152,7 @@ def test_each_view_sees_an_event_that_several_webhooks_get() -> None:
     assert seen == ["first", "second"]
 
 
-def test_mistakes_are_told_at_the_start() -> None:
+def test_invalid_arguments_fail_at_startup() -> None:
     with pytest.raises(ValueError, match="each scheme must be one of"):
         webhook(SECRET, schemes=["rfc9421-es256"])
     with pytest.raises(SecretError):

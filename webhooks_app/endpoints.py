@@ -182,13 +182,13 @@ def list(
     the endpoints of all tenants. Omit the argument to list all endpoints.
     """
     require(actor, WEBHOOKS_READ)
-    faults, filters = fields.Faults(), {}
+    errors, filters = fields.Faults(), {}
     for name, owner in (("tenant", tenant), ("partner", partner)):
         if owner is not ...:
-            filters[f"{name}_id"] = faults.check(_owner_filter, name, owner)
+            filters[f"{name}_id"] = errors.check(_owner_filter, name, owner)
     if environment is not ...:
-        filters["environment"] = faults.check(fields.environment, environment)
-    faults.finish()
+        filters["environment"] = errors.check(fields.environment, environment)
+    errors.finish()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
 
 

@@ -61,9 +61,9 @@ def create_portal_link(
             "The portal is not in the URLconf. "
             'Add path("webhooks/portal/", include("webhooks_app.portal.urls")).'
         ) from None
-    faults = fields.Faults()
-    faults.check(fields.environment, environment)
-    faults.finish()
+    errors = fields.Faults()
+    errors.check(fields.environment, environment)
+    errors.finish()
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with argument_names():
         link = create_link(

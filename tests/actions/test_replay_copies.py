@@ -1,4 +1,4 @@
-"""Replay under a new `webhook-id`: copies that say what they repeat."""
+"""Replaying with a new `webhook-id` creates copies that refer to their originals."""
 
 import json
 from datetime import timedelta
@@ -58,7 +58,7 @@ def body_of(event: Event) -> bytes | None:
     return read_payloads("default", [event.pk])[event.pk].body
 
 
-def test_every_attempt_sends_the_bytes_that_the_original_has_but_for_its_id_and_the_member_replay(
+def test_copy_differs_only_in_id_and_replay_field(
     monkeypatch: pytest.MonkeyPatch,
 ):
     receiver = Receiver()
@@ -80,7 +80,7 @@ def test_every_attempt_sends_the_bytes_that_the_original_has_but_for_its_id_and_
     assert [request.body.decode() for request in receiver.requests] == [expected] * 2
 
 
-def test_a_copy_costs_no_second_payload():
+def test_copy_does_not_duplicate_the_payload():
     """A replay of 4 MB bodies would otherwise write them again with every request."""
     row, original = make_endpoint(), event_with_body({"text": "x" * 9_000})
     for _ in range(3):
@@ -92,14 +92,14 @@ def test_a_copy_costs_no_second_payload():
     assert max(sizes) < 1_000
 
 
-def test_a_copy_that_0_1_0_wrote_whole_is_still_read():
+def test_full_copy_from_version_0_1_0_is_readable():
     original = event_with_body({})
     whole = make_event(replay_of=original.pk)
     Event.objects.filter(pk=whole.pk).update(body=b"whole", outbox_alias=None, outbox_id=None)
     assert body_of(whole) == b"whole"
 
 
-def test_a_copy_says_what_it_repeats_and_changes_nothing_else():
+def test_copy_refers_to_its_original():
     original = event_with_body(
         {"price": 1.10, "big": 10**30, "text": 'é"id":"x"'}, identity_id="i", subject="s"
     )
@@ -131,7 +131,7 @@ def test_a_copy_says_what_it_repeats_and_changes_nothing_else():
     assert old.state == DELIVERED
 
 
-def test_the_bytes_between_stay_as_they_are():
+def test_other_body_bytes_are_unchanged():
     body = b'{"id":"evt_1","data":{"n":1.50,"e":1E5,"s":"\\u00e9"}}'
     made = replayed(body, original_id="evt_1", id="evt_2", replay=b'{"n":1}')
     assert made == b'{"id":"evt_2","data":{"n":1.50,"e":1E5,"s":"\\u00e9"},"replay":{"n":1}}'
@@ -150,7 +150,7 @@ def test_a_copy_is_never_fanned_out_and_never_replayed():
     assert replay(OPERATOR, other, since=timezone.now() - DAY).queued == 1
 
 
-def test_every_replay_makes_another_copy_but_pressing_twice_does_not():
+def test_replay_creates_a_new_copy_unless_one_is_pending():
     row, original = make_endpoint(), event_with_body({})
     assert anew(row, original) == anew(row, original) == 1
     copy = Event.objects.get(replay_of=original.pk)
@@ -183,7 +183,7 @@ def test_the_policy_chooses_when_the_request_does_not():
     assert [path for path, _ in caught.value.errors] == ["webhook_id"]
 
 
-def test_the_status_is_that_of_the_originals():
+def test_status_filter_uses_the_originals():
     row = make_endpoint()
     for state in (EXHAUSTED, DELIVERED):
         make_delivery(row, event_with_body({}), state=state)
@@ -191,7 +191,7 @@ def test_the_status_is_that_of_the_originals():
     assert Event.objects.filter(replay_of__isnull=False).count() == 1
 
 
-def test_a_copy_goes_with_its_original():
+def test_copy_is_removed_with_its_original():
     row, original = make_endpoint(), event_with_body({})
     assert anew(row, original) == 1
     OutboxEntry.objects.all().delete()
@@ -217,7 +217,7 @@ def test_the_original_may_be_in_another_database(network):
     assert anew(row, original) == 1
     copy = Event.objects.get(replay_of=original.pk)
     assert json.loads(body_of(copy) or b"")["data"] == {"n": 1}
-    # Away is not erased: it is tried again.
+    # An unreachable outbox is a temporary error, so the delivery is retried.
     Event.objects.filter(pk=original.pk).update(outbox_alias="away")
     assert read_payloads("default", [copy.pk, original.pk]) == {}
     assert Event.objects.filter(has_payload()).count() == 2
@@ -233,15 +233,15 @@ def test_copies_keep_the_order():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_ten_replays_at_once_make_one_copy_each():
+def test_concurrent_replays_create_one_copy_per_event():
     row, events = make_endpoint(), [event_with_body({}) for _ in range(3)]
     assert together(*[lambda: anew(row, *events)] * 10) == [3] * 10
     assert Event.objects.filter(replay_of__isnull=False).count() == 3
     assert Delivery.objects.count() == 3
 
 
-def test_copies_that_went_elsewhere_are_not_read(monkeypatch: pytest.MonkeyPatch):
-    """Others may have made thousands of each event: a former partner of its own time's, for example."""
+def test_copies_for_other_endpoints_are_not_read(monkeypatch: pytest.MonkeyPatch):
+    """Another actor, such as a former partner, may have created thousands of copies of each event."""
     event, row, read = make_event(), make_endpoint(), []
     for _ in range(15):
         assert anew(make_endpoint(), event) == 1

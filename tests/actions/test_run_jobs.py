@@ -1,4 +1,4 @@
-"""The worker of jobs: exact after a crash, one worker a job, turns between owners, cancelling."""
+"""Running jobs: crash recovery, exclusive claims, fairness between owners and cancellation."""
 
 from datetime import timedelta
 
@@ -65,7 +65,7 @@ def test_a_job_is_done_in_batches():
 
 @pytest.mark.once
 @pytest.mark.parametrize("broken", ["move_on", "queue"])
-def test_a_worker_that_dies_in_a_batch_loses_that_batch_alone(broken, monkeypatch):
+def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     job = recovery(endpoint_with_dead(8))
     one_batch(job)
 
@@ -78,7 +78,7 @@ def test_a_worker_that_dies_in_a_batch_loses_that_batch_alone(broken, monkeypatc
             run_jobs()
     job.refresh_from_db()
     assert (counts(job), queued()) == (("running", 8, 3, 0), 3)
-    # Its claim holds until it lapses; then the next worker goes on exactly there.
+    # After the claim expires, the next worker resumes from the same cursor.
     assert not take_turn("default", job.pk)
     assert not run_jobs()
     Job.objects.update(claimed_until=timezone.now() - DAY)
@@ -86,7 +86,7 @@ def test_a_worker_that_dies_in_a_batch_loses_that_batch_alone(broken, monkeypatc
     assert Delivery.objects.count() == queued() == 8
 
 
-def test_a_worker_that_wakes_up_late_writes_nothing(monkeypatch):
+def test_worker_with_an_expired_claim_writes_nothing(monkeypatch):
     job = recovery(endpoint_with_dead(8))
     look = recover_module.RecoverSteps.look
 
@@ -112,7 +112,7 @@ def test_a_worker_is_woken_when_the_job_is_committed(django_capture_on_commit_ca
 
 
 @pytest.mark.once
-def test_owners_take_turns_whoever_has_more_jobs(monkeypatch):
+def test_owners_are_served_round_robin(monkeypatch):
     order = []
     look = recover_module.RecoverSteps.look
 
@@ -128,7 +128,7 @@ def test_owners_take_turns_whoever_has_more_jobs(monkeypatch):
     assert order[:4] == ["big", "small", "big", "small"]
 
 
-def test_no_owner_has_so_many_jobs_that_others_never_come(monkeypatch):
+def test_owner_with_many_jobs_cannot_starve_others(monkeypatch):
     monkeypatch.setattr(run_jobs_module, "AT_ONCE", 2)
     many, one = endpoint_with_dead(2, "big"), endpoint_with_dead(2, "small")
     for _ in range(5):
@@ -139,7 +139,7 @@ def test_no_owner_has_so_many_jobs_that_others_never_come(monkeypatch):
     assert not Job.objects.exclude(state="succeeded").exists()
 
 
-def test_it_ends_after_the_batch_at_hand_when_it_is_told_to():
+def test_stop_request_takes_effect_after_the_current_batch():
     job = recovery(endpoint_with_dead(8))
     assert not run_jobs(stopping=lambda: True)
     answers = iter([False, True])
@@ -148,8 +148,8 @@ def test_it_ends_after_the_batch_at_hand_when_it_is_told_to():
     assert counts(job) == ("running", 8, 3, 0)
 
 
-def test_batches_rest_beside_live_work_and_only_then(monkeypatch):
-    monkeypatch.setattr(recover_module, "BATCH", 5)
+def test_batches_are_throttled_only_during_live_traffic(monkeypatch):
+    monkeypatch.setattr(recover_module, "BATCH_SIZE", 5)
     rests: list[float] = []
     recovery(endpoint_with_dead(10))
     run_jobs(rest=rests.append)
@@ -162,7 +162,7 @@ def test_batches_rest_beside_live_work_and_only_then(monkeypatch):
     assert all(0 < each <= LONGEST_REST for each in rests)
 
 
-def test_a_fault_of_ours_fails_the_job_and_not_the_others(monkeypatch):
+def test_internal_error_fails_only_its_own_job(monkeypatch):
     bad, good = recovery(endpoint_with_dead(2, "a")), recovery(endpoint_with_dead(2, "b"))
     Job.objects.filter(pk=bad.pk).update(params={})
     assert counts(finished(good)) == ("succeeded", 2, 2, 0)
@@ -171,7 +171,7 @@ def test_a_fault_of_ours_fails_the_job_and_not_the_others(monkeypatch):
     assert bad.finished_at is not None
 
 
-def test_a_database_that_hesitates_fails_nothing(monkeypatch):
+def test_transient_database_error_does_not_fail_the_job(monkeypatch):
     job = recovery(endpoint_with_dead(2))
 
     def locked(*_):
@@ -186,7 +186,7 @@ def test_a_database_that_hesitates_fails_nothing(monkeypatch):
     assert counts(finished(job)) == ("succeeded", 2, 2, 0)
 
 
-def test_a_queued_job_is_cancelled_at_once():
+def test_queued_job_is_cancelled_immediately():
     job = recovery(endpoint_with_dead(2))
     assert cancel_job(OPERATOR, job).state == "cancelled"
     assert cancel_job(OPERATOR, job).state == "cancelled"
@@ -216,7 +216,7 @@ def test_a_cancelled_job_of_a_dead_worker_is_ended_by_the_next():
     assert counts(finished(job)) == ("cancelled", 8, 0, 0)
 
 
-def test_an_ended_job_cannot_be_cancelled_nor_anybody_elses():
+def test_finished_and_out_of_scope_jobs_cannot_be_cancelled():
     job = finished(recovery(endpoint_with_dead(2)))
     with pytest.raises(Conflict) as caught:
         cancel_job(OPERATOR, job)
@@ -245,7 +245,7 @@ def test_jobs_are_seen_by_their_owners():
 
 @pytest.mark.pg
 @pytest.mark.django_db(transaction=True)
-def test_workers_at_once_do_every_job_once():
+def test_concurrent_workers_run_each_job_once():
     rows = [endpoint_with_dead(20, name) for name in ("a", "b")]
     done = [recovery(row) for row in rows] + [bulk_retry(OPERATOR)]
     assert not [each for each in together(*[run_jobs] * 4) if isinstance(each, Exception)]

@@ -165,7 +165,7 @@ def test_whoever_takes_a_consent_back_gets_no_more(db: None, consumer: Consumer,
 def test_only_what_is_personal_is_acknowledged(db: None):
     """Else anybody could fill the row."""
     endpoint = make_endpoint(events=["order.*"])
-    with pytest.raises(InvalidRequest, match="names no personal field"):
+    with pytest.raises(InvalidRequest, match="must only list personal fields"):
         update_endpoint(OPERATOR, endpoint, {"acknowledged_fields": [EMAIL, "order.paid:x"]})
 
 

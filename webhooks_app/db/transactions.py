@@ -205,13 +205,6 @@ def close_if_broken(alias: str, error: Exception) -> None:
         connection.close()
 
 
-def is_passing(alias: str, error: Exception) -> bool:
-    """Call `is_transient_error()` and `close_if_broken()`."""
-    transient = is_transient_error(alias, error)
-    close_if_broken(alias, error)
-    return transient
-
-
 def _is_lock_conflict(error: Exception) -> bool:
     return sqlstate(error) in _RETRYABLE_STATES or "database is locked" in str(error)
 

@@ -63,13 +63,13 @@ def create_api_key(
         PermissionDenied: The actor is not an operator, or is a staff user with less access than the key.
     """
     require_operator(actor)
-    faults = Faults()
-    faults.check(_validate_scope, scope, scope_id)
-    granted = faults.check(_clean_permissions, permissions)
-    faults.check(fields.environment, environment)
-    faults.check(_validate_name, name)
-    faults.check(_validate_expiry, expires_at)
-    faults.finish()
+    errors = Faults()
+    errors.check(_validate_scope, scope, scope_id)
+    granted = errors.check(_clean_permissions, permissions)
+    errors.check(fields.environment, environment)
+    errors.check(_validate_name, name)
+    errors.check(_validate_expiry, expires_at)
+    errors.finish()
     require_django(actor, {name for permission in granted or () for name in opened_by(permission)})
     alias, public_id = conf.current().DATABASE, new_id("key")
     key = f"{public_id}_{secrets.token_urlsafe(TOKEN_BYTES)}"

@@ -63,15 +63,15 @@ def create_link(
             link.
     """
     require(actor, WEBHOOKS_MANAGE)
-    faults = Faults()
-    owner = faults.check(owner_for, actor, tenant_id, partner_id) or {}
+    errors = Faults()
+    owner = errors.check(owner_for, actor, tenant_id, partner_id) or {}
     if isinstance(expires_in, bool) or not isinstance(expires_in, int) or not 60 <= expires_in <= LONGEST:
-        faults.add("expires_in", f"must be a whole number from 60 to {LONGEST}")
-    faults.check(_check_permissions, actor, permissions)
+        errors.add("expires_in", f"must be a whole number from 60 to {LONGEST}")
+    errors.check(_check_permissions, actor, permissions)
     scope = next((name for name in ("tenant", "partner") if owner.get(f"{name}_id")), "")
     if owner and not scope:
-        faults.add("tenant_id", "is required: the portal is for customers")
-    faults.finish()
+        errors.add("tenant_id", "is required: the portal is for customers")
+    errors.finish()
     require_django(actor, {name for permission in permissions for name in opened_by(permission)})
     alias, token = conf.current().DATABASE, secrets.token_urlsafe(TOKEN_BYTES)
     with transaction.atomic(using=alias):

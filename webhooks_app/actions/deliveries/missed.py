@@ -151,9 +151,9 @@ def missed(
         TooManyRequests: Too many searches are in progress.
     """
     require(actor, WEBHOOKS_READ)
-    faults = Faults()
-    check_time_range(since, until, faults)
-    faults.finish()
+    errors = Faults()
+    check_time_range(since, until, errors)
+    errors.finish()
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))

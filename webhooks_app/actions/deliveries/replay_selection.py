@@ -51,42 +51,42 @@ def clean_request(
     webhook_id: str | None,
 ) -> ReplayRequest:
     """Return a validated request. Raise InvalidRequest unless it has either event IDs or a time range."""
-    faults = Faults()
+    errors = Faults()
     if (event_ids is None) == (since is None):
-        faults.add("event_ids", "provide either event_ids or since (optionally with until and status)")
+        errors.add("event_ids", "provide either event_ids or since (optionally with until and status)")
     elif event_ids is not None:
-        _check_ids(event_ids, faults)
+        _check_ids(event_ids, errors)
         for path, value in (("until", until), ("status", status)):
             if value is not None:
-                faults.add(path, "can only be used with since, not with event_ids")
+                errors.add(path, "can only be used with since, not with event_ids")
     else:
-        check_time_range(since, until, faults)
+        check_time_range(since, until, errors)
         if status is not None and status not in STATUSES:
-            faults.add("status", f"must be one of {', '.join(STATUSES)}")
+            errors.add("status", f"must be one of {', '.join(STATUSES)}")
     if webhook_id not in (None, SAME, NEW):
-        faults.add("webhook_id", f"must be {SAME} or {NEW}")
-    faults.finish()
+        errors.add("webhook_id", f"must be {SAME} or {NEW}")
+    errors.finish()
     ids = None if event_ids is None else tuple(event_ids)
     return ReplayRequest(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
 
 
-def _check_ids(event_ids: object, faults: Faults) -> None:
+def _check_ids(event_ids: object, errors: Faults) -> None:
     if not isinstance(event_ids, list | tuple) or not 1 <= len(event_ids) <= MAX_IDS:
-        faults.add("event_ids", f"must be a list of 1 to {MAX_IDS} ids")
+        errors.add("event_ids", f"must be a list of 1 to {MAX_IDS} ids")
     elif not all(isinstance(event_id, str) for event_id in event_ids):
-        faults.add("event_ids", "must contain only strings")
+        errors.add("event_ids", "must contain only strings")
     elif len(set(event_ids)) != len(event_ids):
-        faults.add("event_ids", "must not contain duplicate IDs")
+        errors.add("event_ids", "must not contain duplicate IDs")
 
 
-def check_time_range(since: object, until: object, faults: Faults) -> None:
+def check_time_range(since: object, until: object, errors: Faults) -> None:
     """Validate a time range and collect any errors. Either bound can be None."""
     for path, value in (("since", since), ("until", until)):
         if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
-            faults.add(path, "must be a date and time with a time zone")
+            errors.add(path, "must be a date and time with a time zone")
             return
     if since is not None and until is not None and until <= since:  # type: ignore[operator]
-        faults.add("until", "must be later than since")
+        errors.add("until", "must be later than since")
 
 
 def select_events(

@@ -71,7 +71,7 @@ def headers(endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()
     ]
 
 
-def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Stored], faults: Faults) -> None:
+def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Stored], errors: Faults) -> None:
     """Add an error for each secret header that would keep its value when the URL's origin changes.
 
     Otherwise a user who can edit an endpoint could read its secrets by sending them to their own server.
@@ -79,7 +79,7 @@ def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Store
     stored_secrets = _index_secret_headers(stored)
     if "headers" not in changes:
         for entry in stored_secrets.values():
-            faults.add(
+            errors.add(
                 "headers",
                 f"the stored value of {entry['name']} is not sent to another host; "
                 "also send headers, and either set a new value or omit this header",
@@ -88,7 +88,7 @@ def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Store
         for index, item in enumerate(changes["headers"]):
             if _keeps_stored_value(item, stored_secrets):
                 message = f"is required: the stored value of {item['name']} is not sent to another host"
-                faults.add(f"headers/{index}/value", message)
+                errors.add(f"headers/{index}/value", message)
 
 
 def names(stored: Iterable[Stored]) -> list[str]:
@@ -204,10 +204,10 @@ def apply_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any
     return values
 
 
-def check_order(columns: Mapping[str, Any], faults: Faults) -> None:
+def check_order(columns: Mapping[str, Any], errors: Faults) -> None:
     """Add an error if FIFO ordering is combined with concurrent requests, which cannot preserve order."""
     if columns["ordering"] == FIFO and (columns["max_in_flight"] or 0) > 1:
-        faults.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
+        errors.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
 
 
 METHODS = ("POST", "PUT", "PATCH")
@@ -305,7 +305,7 @@ SECRET_FIELD_VALIDATORS: Mapping[str, Callable[[str, object, Any], Any]] = {
 ORDERING_FIELDS = ("ordering", "max_in_flight")
 
 
-def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, faults: Faults) -> dict[str, Any]:
+def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: Faults) -> dict[str, Any]:
     """Validate fields and return the column values. An invalid field adds an error and has the value None.
 
     Args:
@@ -313,15 +313,15 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, faults: Faults) ->
         endpoint: The current endpoint, with which the new values must be consistent.
     """
     cleaned = {
-        name: faults.check(rule, data[name]) for name, rule in FIELD_VALIDATORS.items() if name in data
+        name: errors.check(rule, data[name]) for name, rule in FIELD_VALIDATORS.items() if name in data
     }
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
-        pair = faults.check(policy, name, data.get("policy_overrides", endpoint.policy_overrides))
+        pair = errors.check(policy, name, data.get("policy_overrides", endpoint.policy_overrides))
         cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
     if data.keys() & {"ordering", "max_in_flight"}:
-        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, faults)
+        check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, errors)
     for name, rule in SECRET_FIELD_VALIDATORS.items():
         if name in data:
-            cleaned[name] = faults.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))
+            cleaned[name] = errors.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))
     return cleaned

@@ -135,30 +135,30 @@ def register_endpoint(
     }
     data = trim_fields(data)
     url, environment, dead_letter_to = map(trim_value, (url, environment, dead_letter_to))
-    faults = Faults()
-    owner = faults.check(owner_for, actor, tenant_id, partner_id)
-    environment = faults.check(_clean_environment, actor, environment) or "live"
+    errors = Faults()
+    owner = errors.check(owner_for, actor, tenant_id, partner_id)
+    environment = errors.check(_clean_environment, actor, environment) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
-    endpoint.dead_letter_to = faults.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
+    endpoint.dead_letter_to = errors.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
     kind = kind_of(url) if isinstance(url, str) else HTTPS
     data = apply_defaults(data, is_broker=kind != HTTPS)
-    columns = checks.clean_fields(data, endpoint, faults)
-    supplied_key = faults.check(keys.parse_supplied_key, secret)
+    columns = checks.clean_fields(data, endpoint, errors)
+    supplied_key = errors.check(keys.parse_supplied_key, secret)
     default = (
         data["signing"] if signing is not None else keys.choose_default_schemes(supplied_key, data["signing"])
     )
-    if schemes := faults.check(keys.signing, default):
-        faults.check(keys.check_key_compatible, supplied_key, schemes)
-        faults.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
+    if schemes := errors.check(keys.signing, default):
+        errors.check(keys.check_key_compatible, supplied_key, schemes)
+        errors.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
     if columns["events"] is not None:
-        faults.check(partial(check_personal_fields, is_new=True), columns, endpoint)
+        errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
     # Check this first, because the DNS lookup reveals which host names exist.
     require_django(actor, {VIEW_EVENT})
-    target = faults.check(checked_url, actor, url)
-    faults.check(check_token_url, actor, data["authentication"])
+    target = errors.check(checked_url, actor, url)
+    errors.check(check_token_url, actor, data["authentication"])
     if target is not None:
-        faults.check(check_login_supported, url, columns["authentication"])
-    faults.finish()
+        errors.check(check_login_supported, url, columns["authentication"])
+    errors.finish()
     require_reading(actor, columns["events"])
     for name, value in {
         **apply_format_history(columns, endpoint, since=0.0),

@@ -72,16 +72,16 @@ def rotate_secret(
         PermissionDenied: The actor lacks `webhooks:secrets` or permission to read the endpoint's events.
     """
     require(actor, WEBHOOKS_SECRETS)
-    faults = Faults()
-    faults.check(_validate_overlap, overlap_hours)
-    requested_schemes = None if signing is None else faults.check(keys.signing, signing)
-    supplied_key = faults.check(keys.parse_supplied_key, secret)
-    faults.finish()
+    errors = Faults()
+    errors.check(_validate_overlap, overlap_hours)
+    requested_schemes = None if signing is None else errors.check(keys.signing, signing)
+    supplied_key = errors.check(keys.parse_supplied_key, secret)
+    errors.finish()
     has_earlier = would_block_earlier_events(actor, endpoint)
     alias = conf.current().DATABASE
     schemes = requested_schemes or _load_schemes(alias, endpoint)
-    faults.check(keys.check_key_compatible, supplied_key, schemes)
-    faults.finish()
+    errors.check(keys.check_key_compatible, supplied_key, schemes)
+    errors.finish()
     # Generate the keys before locking, because a key management service can take seconds.
     key_material = keys.generate_keys(endpoint.public_id, schemes, supplied_key)
     with locked_endpoint(actor, endpoint) as (current, _):
@@ -90,8 +90,8 @@ def rotate_secret(
             raise build_earlier_events_error()
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
-        faults.check(partial(keys.check_receipts, wanted=current.receipts), schemes)
-        faults.finish()
+        errors.check(partial(keys.check_receipts, wanted=current.receipts), schemes)
+        errors.finish()
         now = transactions.db_now(alias)
         until = now + timedelta(hours=overlap_hours)
         last_version = _expire_old_keys(alias, current, now=now, until=until, new=len(key_kinds(schemes)))

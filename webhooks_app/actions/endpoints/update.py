@@ -150,14 +150,14 @@ def update_endpoint(
     """
     require(actor, WEBHOOKS_MANAGE)
     changes = trim_fields(changes)
-    faults = Faults()
-    _check_names(changes, faults)
+    errors = Faults()
+    _check_names(changes, errors)
     if changes.get("url", endpoint.url) != endpoint.url:
         # Check this early, because the DNS lookup reveals which host names exist.
         require_django(actor, {VIEW_EVENT})
     # The DNS lookup can take seconds, so it runs before the locks are taken.
-    target = faults.check(checked_url, actor, changes["url"]) if "url" in changes else None
-    faults.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
+    target = errors.check(checked_url, actor, changes["url"]) if "url" in changes else None
+    errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
     # Inspect pending deliveries before locking too. The result includes the current event patterns, which
     # cover any types that are unsubscribed in the meantime.
     changes_recipient = _changes_recipient(endpoint, changes)
@@ -168,10 +168,10 @@ def update_endpoint(
     with locked_endpoint(actor, endpoint, check) as (current, state):
         url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
         if url_change is not None and _changes_origin(current, url_change.target):
-            fields.check_headers_resubmitted(changes, current.headers, faults)
-            faults.check(authentication.check_credentials_resubmitted, changes, current.authentication)
-        columns = _clean_changes(current, changes, faults)
-        _check_consistency(current, columns, url_change.url if url_change else current.url, faults)
+            fields.check_headers_resubmitted(changes, current.headers, errors)
+            errors.check(authentication.check_credentials_resubmitted, changes, current.authentication)
+        columns = _clean_changes(current, changes, errors)
+        _check_consistency(current, columns, url_change.url if url_change else current.url, errors)
         columns = {
             name: value
             for name, value in columns.items()
@@ -197,24 +197,24 @@ def update_endpoint(
     return current
 
 
-def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], faults: Faults) -> dict[str, Any]:
+def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: Faults) -> dict[str, Any]:
     """Validate the changes and return the column values. Raise InvalidRequest if any are invalid."""
-    columns = fields.clean_fields(changes, endpoint, faults)
+    columns = fields.clean_fields(changes, endpoint, errors)
     if DEAD_LETTER_FIELD in changes:
-        columns[DEAD_LETTER_FIELD] = faults.check(clean_dead_letter_to, endpoint, changes[DEAD_LETTER_FIELD])
-    faults.finish()
+        columns[DEAD_LETTER_FIELD] = errors.check(clean_dead_letter_to, endpoint, changes[DEAD_LETTER_FIELD])
+    errors.finish()
     return columns
 
 
-def _check_consistency(endpoint: Endpoint, columns: Mapping[str, Any], url: str, faults: Faults) -> None:
+def _check_consistency(endpoint: Endpoint, columns: Mapping[str, Any], url: str, errors: Faults) -> None:
     """Raise InvalidRequest for values that conflict with the endpoint's other settings."""
-    faults.check(
+    errors.check(
         authentication.check_login_supported, url, columns.get(authentication.FIELD, endpoint.authentication)
     )
-    faults.check(check_personal_fields, columns, endpoint)
+    errors.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
-        faults.check(partial(check_receipts, wanted=True), schemes_of(endpoint.secrets.all()))
-    faults.finish()
+        errors.check(partial(check_receipts, wanted=True), schemes_of(endpoint.secrets.all()))
+    errors.finish()
 
 
 def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
@@ -287,14 +287,14 @@ def _apply_changes(
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
 
 
-def _check_names(changes: Mapping[str, Any], faults: Faults) -> None:
+def _check_names(changes: Mapping[str, Any], errors: Faults) -> None:
     for name in changes.keys() - FIELDS:
-        faults.add(str(name), _READ_ONLY_MESSAGES.get(name, "is not a webhook field"))
+        errors.add(str(name), _READ_ONLY_MESSAGES.get(name, "is not a webhook field"))
     for name in changes.keys() & BOOLEAN_FIELDS:
         if not isinstance(changes[name], bool):
-            faults.add(name, "must be true or false")
+            errors.add(name, "must be true or false")
     if not changes.keys() - {"retarget_pending"}:
-        faults.add("", "must name at least one field to change")
+        errors.add("", "must name at least one field to change")
 
 
 def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:

@@ -135,15 +135,15 @@ def _get_requested_patterns(endpoint: Endpoint | None, event_type: str | None) -
 def _validate_filters(
     *, status: object, error: object, event_type: object, since: datetime | None, until: datetime | None
 ) -> None:
-    faults = Faults()
+    errors = Faults()
     if status is not None and status not in STATUSES:
-        faults.add("status", f"must be one of {', '.join(STATUSES)}")
+        errors.add("status", f"must be one of {', '.join(STATUSES)}")
     if error is not None and error not in ERRORS:
-        faults.add("error", "must be an error code such as timeout")
+        errors.add("error", "must be an error code such as timeout")
     if event_type is not None and not _is_event_type(event_type):
-        faults.add("event_type", "must be an event type such as order.paid")
-    check_time_range(since, until, faults)
-    faults.finish()
+        errors.add("event_type", "must be an event type such as order.paid")
+    check_time_range(since, until, errors)
+    errors.finish()
 
 
 def _is_event_type(text: object) -> bool:

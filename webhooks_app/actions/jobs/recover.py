@@ -163,11 +163,11 @@ def recoverable_since(
 
 
 def _validate_range(since: object, until: object) -> None:
-    faults = Faults()
+    errors = Faults()
     if since is None:
-        faults.add("since", "is required")
-    check_time_range(since, until, faults)
-    faults.finish()
+        errors.add("since", "is required")
+    check_time_range(since, until, errors)
+    errors.finish()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The Celery app of the test suite, as a host project has one."""
+"""The Celery app of the test suite, set up as in a typical project."""
 
 from celery import Celery
 

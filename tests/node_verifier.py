@@ -1,4 +1,4 @@
-"""Fixture: the official npm libraries `standardwebhooks` and `svix` check what we sent."""
+"""A fixture that verifies requests with the official npm libraries `standardwebhooks` and `svix`."""
 
 import base64
 import json

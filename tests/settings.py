@@ -1,7 +1,7 @@
 """Django settings of the test suite.
 
-TEST_DATABASE_URL   PostgreSQL's URL; without it each run has SQLite files of its own
-TEST_BROKER_URL     Celery's broker; default: in memory
+TEST_DATABASE_URL   The PostgreSQL URL. If unset, each run uses its own SQLite files.
+TEST_BROKER_URL     The Celery broker URL. Defaults to an in-memory broker.
 """
 
 import atexit
@@ -30,7 +30,7 @@ SQLITE_OPTIONS = {
 
 
 def database(alias: str) -> dict[str, Any]:
-    """Return the settings of one test database; all aliases are of the same kind."""
+    """Return the settings of one test database. All aliases use the same backend."""
     url = os.environ.get("TEST_DATABASE_URL", "")
     # Only one database is migrated. The others are created from the models, which is ten times faster.
     migrate = alias == "default"

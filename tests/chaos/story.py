@@ -60,7 +60,7 @@ def scripts_for(chance: random.Random) -> dict[str, Callable[[Post], Reply]]:
 
 
 def fields_of(name: str) -> dict[str, Any]:
-    """Return how an endpoint is registered."""
+    """Return the registration options for an endpoint."""
     policy = {**QUICK, "waits": [1] * 29}
     breaker = {"failures": 3, "open_seconds": 1, "probe_seconds": 1, "probes": 2, "probes_to_half_open": 0}
     fields = {
@@ -83,12 +83,12 @@ def tell(
     weights: Mapping[str, int] = WEIGHTS,
     **options: Any,
 ) -> None:
-    """Break things for `seconds`, let everything settle, check it.
+    """Inject failures for `seconds`, wait until all work is finished, and check the invariants.
 
     Args:
-        stage: made with these two servers, which are killed and frozen.
-        workers: how many; `options` go to each.
-        weights: the acts of the monkey and how often they are chosen.
+        stage: An environment that uses the two servers passed here, which are killed and frozen.
+        workers: The number of workers. Each one receives `options`.
+        weights: The relative frequency of each kind of failure.
     """
     number = seed()
     endpoints = scripts_for(random.Random(number))

@@ -34,7 +34,7 @@ def impatient_rabbitmq():
 
 
 def attempts_on_time(stage, waits, events):
-    """Check that each attempt was made once, and not before its time."""
+    """Check that no attempt was duplicated or sent early."""
     for event in events:
         posts = [post for post in stage.receiver.posts if post.event_id == event]
         assert [post.attempt for post in posts] == list(range(1, len(waits) + 2))
@@ -44,7 +44,7 @@ def attempts_on_time(stage, waits, events):
 
 @pytest.mark.parametrize("delay", [4, 30])
 def test_retry_delay_exceeds_redis_visibility_timeout(make_stage, redis_url, delay):
-    """visibility_timeout is shorter than the retry delay; two workers, an endpoint that always fails."""
+    """Two workers retry a failing endpoint without duplicating attempts."""
     waits = [delay] * (6 if delay == 4 else 1)
     stage = make_stage(redis_broker(redis_url, visibility_timeout=2))
     stage.receiver.on("a", Reply(500))
@@ -60,7 +60,7 @@ def test_retry_delay_exceeds_redis_visibility_timeout(make_stage, redis_url, del
 
 
 def test_retry_delay_exceeds_rabbitmq_consumer_timeout(make_stage, impatient_rabbitmq):
-    """consumer_timeout is shorter than the retry delay: no message is kept unacknowledged that long."""
+    """No message stays unacknowledged long enough for RabbitMQ to close the channel."""
     waits = [4, 25, 4]
     stage = make_stage(rabbitmq_broker(impatient_rabbitmq.url))
     stage.receiver.on("a", Reply(500))

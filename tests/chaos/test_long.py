@@ -36,7 +36,7 @@ def test_deploy_while_requests_hang_fourteen_seconds(stage, pool):
 
 
 def test_worker_frozen_inside_a_lease_with_the_real_limits(stage):
-    """Ten seconds after it froze, its locks are gone and its endpoints are served."""
+    """Ten seconds after the worker freezes, its locks are released and its endpoints are served again."""
     stage.choice.constants.clear()
     fault = {"at": "webhooks_app.pipeline.lease.claim:find_candidates", "when": "before", "do": "stop"}
     stage.endpoint("a")
@@ -56,7 +56,7 @@ def test_worker_frozen_inside_a_lease_with_the_real_limits(stage):
     assert check(stage.receiver.posts, events + later, endpoints=2).doubled == 0
 
 
-def test_a_tenant_with_five_thousand_events_for_a_dead_endpoint(stage):
+def test_large_backlog_for_dead_endpoint_does_not_delay_other_tenant(stage):
     """Another tenant's ten events arrive within seconds, on four worker slots."""
     stage.choice.constants.clear()
     stage.receiver.on("dead", Reply(delay=15.0))

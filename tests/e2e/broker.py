@@ -1,4 +1,4 @@
-"""Brokers for one test: a database number of the shared Redis, a queue name of the shared RabbitMQ."""
+"""Isolates each test with its own database in the shared Redis or its own queue in RabbitMQ."""
 
 import contextlib
 import secrets
@@ -23,7 +23,7 @@ class Broker:
 
 
 def redis_broker(url: str, **options: Any) -> Broker:
-    """Return a Redis database that no other running test uses; 0 is for counting, 15 are used in turn."""
+    """Return an unused Redis database. Database 0 holds a counter that rotates through the other 15."""
     with redis.Redis.from_url(url) as counter:
         number = 1 + int(counter.incr("e2e:databases")) % 15
     own = f"{url.rpartition('/')[0]}/{number}"
@@ -33,13 +33,13 @@ def redis_broker(url: str, **options: Any) -> Broker:
 
 
 def rabbitmq_broker(url: str) -> Broker:
-    """Return a queue of its own in the RabbitMQ at `url`."""
+    """Return a unique queue in the RabbitMQ server at `url`."""
     return Broker(url, queue=f"webhooks-{secrets.token_hex(4)}")
 
 
 @contextlib.contextmanager
 def celery_uses(app: Celery, broker: Broker) -> Iterator[None]:
-    """Let this process's Celery app publish to the broker."""
+    """Point this process's Celery app at the broker."""
     changed = {"broker_url": broker.url, "broker_transport_options": broker.options}
     before = {name: app.conf[name] for name in changed}
     app.conf.update(changed)
@@ -79,6 +79,6 @@ class Ticker:
         )
 
     def stop(self) -> None:
-        """Stop ticking."""
+        """Stop publishing the periodic task."""
         self._stopped.set()
         self._thread.join(5)

@@ -31,7 +31,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def make_stage(
     request: pytest.FixtureRequest, tmp_path: Path, settings: Any, django_db_blocker: Any
 ) -> Iterator[MakeStage]:
-    """Return a function that sets a stage: make_stage(broker, postgres=URL, receiver=…)."""
+    """Return a factory for test environments: `make_stage(broker, postgres=URL, receiver=...)`."""
     stack = contextlib.ExitStack()
 
     def make(
@@ -67,5 +67,5 @@ def forget_process_state() -> None:
 
 @pytest.fixture
 def stage(make_stage: MakeStage, redis_url: str) -> Stage:
-    """A stage on the run's Redis and PostgreSQL."""
+    """A test environment that uses the shared Redis and PostgreSQL servers."""
     return make_stage(redis_broker(redis_url))

@@ -1,4 +1,4 @@
-"""A database of its own for each test: a copy of a template that is migrated once per run."""
+"""Gives each test its own database, copied from a template that is migrated once per run."""
 
 import contextlib
 import secrets
@@ -12,7 +12,7 @@ from django.db import connections
 from tests.e2e.settings import ALIAS, database
 
 TEMPLATE = "e2e_template"
-# Any number will do, as long as all of this run's processes use the same.
+# An arbitrary lock ID that all processes in the run share.
 _LOCK = 7_100_231
 
 

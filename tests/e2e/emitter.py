@@ -1,6 +1,6 @@
-"""A web process that emits for ever, to be killed at any moment: `python -m tests.e2e.emitter SECONDS`.
+"""Simulates a web process that emits until it is killed: `python -m tests.e2e.emitter SECONDS`.
 
-It prints each event's id after the commit was confirmed. Some transactions are rolled back, some savepoints.
+It prints each event's ID after the commit is confirmed. It also rolls back some transactions and savepoints.
 """
 
 import random
@@ -14,7 +14,7 @@ ALIAS = "e2e"
 
 
 class RollBackError(Exception):
-    """Ends a transaction without a commit."""
+    """Raised to roll back a transaction."""
 
 
 def one(chance: random.Random) -> list[str]:

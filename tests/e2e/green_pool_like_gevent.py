@@ -1,4 +1,4 @@
-"""A pool whose module is named like gevent's: stands in for it where gevent is not installed."""
+"""A substitute for the gevent pool, with a similar module name, for use when gevent is not installed."""
 
 from celery.concurrency import solo
 

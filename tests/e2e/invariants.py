@@ -25,7 +25,7 @@ class Report:
 
     @property
     def doubled(self) -> int:
-        """How many requests more than recorded attempts the receiver saw."""
+        """The number of received requests that have no recorded attempt."""
         return len(self.unrecorded)
 
 
@@ -79,14 +79,14 @@ def check(
     ends: Collection[str] = ("delivered",),
     rude: Collection[str] = (),
 ) -> Report:
-    """Check that no event is lost or spurious, and that each sequence number is used once.
+    """Check that no event is lost or spurious, and that each attempt number is used once.
 
     Args:
-        posts: everything the receiver saw.
-        events: ids of the events whose transaction committed; exactly these must exist.
-        endpoints: how many endpoints each of them has.
-        ends: states that its deliveries may have ended in.
-        rude: paths that hang up on kept connections; a request there may be sent once more in its attempt.
+        posts: All requests that the receiver recorded.
+        events: The IDs of the committed events. Exactly these events must exist.
+        endpoints: The number of endpoints that each event goes to.
+        ends: The allowed final delivery states.
+        rude: Paths that drop keep-alive connections, where one attempt may send a request twice.
     """
     _check_outbox(set(events))
     _check_deliveries(set(events), endpoints, set(ends))
@@ -119,8 +119,8 @@ def check_order(receiver: Receiver, name: str) -> int:
 
 def _check_outbox(events: set[str]) -> None:
     entries = rows("SELECT event_id, dispatched_at IS NOT NULL, set_aside_at FROM webhooks_app_outboxentry")
-    assert {row[0] for row in entries} == events, "the outbox is not what was committed"
-    assert [row for row in entries if not row[1] or row[2]] == [], "entries wait or are set aside"
+    assert {row[0] for row in entries} == events, "the outbox differs from the committed events"
+    assert [row for row in entries if not row[1] or row[2]] == [], "entries are pending or quarantined"
 
 
 def _check_deliveries(events: set[str], endpoints: int, ends: set[str]) -> None:
@@ -134,8 +134,8 @@ def _check_deliveries(events: set[str], endpoints: int, ends: set[str]) -> None:
     wrong = {event: per_event[event] for event in events if per_event[event] != endpoints}
     assert wrong == {}, f"deliveries per event, {endpoints} expected"
     assert per_event.keys() <= events, "a delivery of an event that never committed"
-    assert Counter(row[2] for row in found if row[2] not in ends) == {}, "open or badly ended deliveries"
-    assert [row for row in found if row[3] is not None] == [], "an ended delivery is still claimed"
+    assert Counter(row[2] for row in found if row[2] not in ends) == {}, "unexpected delivery states"
+    assert [row for row in found if row[3] is not None] == [], "a finished delivery is still leased"
 
 
 def _check_attempts() -> None:
@@ -157,7 +157,7 @@ def _check_attempts() -> None:
 def _check_repeats(posts: Sequence[Post], rude: set[str]) -> None:
     seen = Counter((post.attempt_id, post.path) for post in posts)
     twice = [key for key, count in seen.items() if count > (2 if key[1] in rude else 1)]
-    assert twice == [], "one attempt, two requests"
+    assert twice == [], "one attempt sent two requests"
 
 
 def _check_posts(posts: Sequence[Post]) -> Report:

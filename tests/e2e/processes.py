@@ -1,4 +1,4 @@
-"""Real processes of the product: Celery workers and beat, with their signals and logs."""
+"""Starts real Celery worker and beat processes, sends them signals and reads their logs."""
 
 import contextlib
 import itertools
@@ -24,11 +24,11 @@ _numbers = itertools.count(1)
 
 
 class ProcessError(RuntimeError):
-    """A process did not do what it was started for; the message holds the end of its log."""
+    """A process failed to start or exit. The message includes the end of its log."""
 
 
 class Process:
-    """One process with its children, in a session of its own."""
+    """A process and its children, running in their own session."""
 
     name = "process"
     ready_mark = ""
@@ -70,7 +70,7 @@ class Process:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
 
     def said(self, words: str) -> bool:
-        """Whether the log holds these words."""
+        """Return whether the log contains this text."""
         return words in self.text()
 
     @property
@@ -87,7 +87,7 @@ class Process:
 
     @property
     def children(self) -> list[int]:
-        """The processes below the main one; prefork's pool."""
+        """The child processes, which form the prefork pool."""
         return descendants(self.pid)[1:]
 
     def kill(self) -> None:
@@ -127,7 +127,7 @@ class Process:
             raise ProcessError(f"{self.name} did not end in {seconds} s:\n{self.text()[-9000:]}") from None
 
     def _tell_where(self) -> None:
-        """Let every process write its threads' stacks into the log."""
+        """Make every process dump its thread stacks to the log."""
         for pid in [self.pid, *self.children]:
             before = self.text().count(STACK)
             _signal(pid, signal.SIGUSR2)
@@ -137,7 +137,7 @@ class Process:
         return self.text().count(STACK) > before
 
     def supervise(self) -> Self:
-        """Start it again whenever it ends, as systemd or a container's restart policy does."""
+        """Restart the process whenever it exits, as systemd or a container's restart policy does."""
         threading.Thread(target=self._restart_when_ended, daemon=True).start()
         return self
 
@@ -163,7 +163,7 @@ class Process:
 
 
 class Worker(Process):
-    """A Celery worker for the product's queue."""
+    """A Celery worker for the app's queue."""
 
     name = "worker"
     ready_mark = " ready."
@@ -211,7 +211,7 @@ def _signal(pid: int, number: signal.Signals) -> None:
 
 
 def _session(leader: int) -> list[int]:
-    """Return the processes of a session: Celery's pool processes have groups of their own."""
+    """Return the processes in a session. A process group would miss Celery's pool processes."""
     found = []
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):

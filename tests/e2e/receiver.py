@@ -42,11 +42,11 @@ Script = Callable[[Post], Reply]
 
 
 class Receiver:
-    """Serves `http://NAME.e2e:PORT/PATH`; every path has a script, by default 200 at once."""
+    """Serves `http://NAME.e2e:PORT/PATH`. A path without a script responds immediately with 200."""
 
     def __init__(self, *, idle_seconds: float | None = None, context: ssl.SSLContext | None = None) -> None:
         self.posts: list[Post] = []
-        # When an event was first answered with a 2xx, by path and event.
+        # The time of the first 2xx response, by path and event.
         self.accepted: dict[tuple[str, str], float] = {}
         self.in_flight: Counter[str] = Counter()
         self.peak: Counter[str] = Counter()
@@ -60,11 +60,11 @@ class Receiver:
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True)
 
     def url(self, name: str) -> str:
-        """Return the URL of path `/name`, on a host name of its own."""
+        """Return the URL of path `/name`, with a unique hostname."""
         return f"{self._scheme}://{name.replace('_', '-')}.e2e:{self.port}/{name}"
 
     def on(self, name: str, script: Script | Reply) -> None:
-        """Answer at path `/name` by this script, or always with this reply."""
+        """Set the script or the fixed response for path `/name`."""
         self._scripts[f"/{name}"] = script if callable(script) else lambda _: script
 
     def at(self, name: str) -> list[Post]:

@@ -1,6 +1,6 @@
-"""Django settings of the processes that the end-to-end tests start; E2E holds what a test chose, as JSON.
+"""Django settings for end-to-end subprocesses. The E2E variable contains the test's configuration as JSON.
 
-The delivery database is the alias `e2e`, in these processes and in pytest's; `default` is never used.
+These processes and pytest all use the `e2e` alias as the delivery database. `default` is never used.
 """
 
 from typing import Any
@@ -48,7 +48,7 @@ def webhooks(port: int, **changes: Any) -> dict[str, Any]:
 DATABASES = {"default": {"ENGINE": "django.db.backends.dummy"}, ALIAS: database(CHOICE.database)}
 WEBHOOKS = webhooks(CHOICE.port, **CHOICE.webhooks)
 DEBUG = CHOICE.debug
-# Only what a worker needs: dozens of them are started.
+# Install only the apps that a worker needs, because the tests start dozens of workers.
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "webhooks_app"]
 ROOT_URLCONF = "tests.e2e.urls"
 

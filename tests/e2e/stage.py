@@ -1,4 +1,4 @@
-"""The stage of one test: a database, a broker, a receiver, and the processes it starts."""
+"""The environment (stage) of one test: a database, a broker, a receiver and subprocesses."""
 
 import contextlib
 import time
@@ -61,7 +61,7 @@ class Stage:
         return register_endpoint(self.actor, url=self.receiver.url(name), tenant_id=tenant, **values).endpoint
 
     def emit(self, count: int = 1, *, tenant: str = "t", **fields: Any) -> list[str]:
-        """Emit events, each in a transaction of its own; return their ids."""
+        """Emit each event in its own transaction, and return the IDs."""
         return [self._emit(place, tenant, fields) for place in range(count)]
 
     def _emit(self, place: int, tenant: str, fields: dict[str, Any]) -> str:
@@ -70,7 +70,7 @@ class Stage:
             return emit(tenant=tenant, **values).id
 
     def emit_many(self, count: int, *, tenant: str = "t", **fields: Any) -> list[str]:
-        """Emit events, a hundred in a transaction; return their ids."""
+        """Emit events in transactions of 100, and return the IDs."""
         ids: list[str] = []
         for start in range(0, count, 100):
             items = [
@@ -94,12 +94,12 @@ class Stage:
         return worker.start(wait=wait)
 
     def crew(self, *names: str, **options: Any) -> list[Worker]:
-        """Start one worker of each name side by side, with one process each; return when all are ready."""
+        """Start a single-process worker for each name concurrently, and wait until all are ready."""
         crew = [self.worker(wait=False, name=name, concurrency=1, **options) for name in names]
         return [worker.await_ready() for worker in crew]
 
     def keep(self, process: Process) -> None:
-        """End this process with the test."""
+        """Register a process to be stopped when the test ends."""
         self._stack.callback(process.close)
 
     def flag(self, fault: dict[str, Any]) -> str:
@@ -107,7 +107,7 @@ class Stage:
         return str(self.folder / f"{fault['at']}-{fault['when']}-{fault['do']}".replace("/", "_"))
 
     def struck(self, fault: dict[str, Any], place: int = 0) -> int | None:
-        """Return the id of the process that a fault struck, or None."""
+        """Return the ID of the process in which an injected fault triggered, or None."""
         path = Path(f"{self.flag(fault)}.{place}")
         text = path.read_text() if path.exists() else ""
         return int(text) if text else None
@@ -119,7 +119,7 @@ class Stage:
         return beat.start()
 
     def tick(self, seconds: float = TICK_SECONDS) -> Ticker:
-        """Tick from a thread until the test ends."""
+        """Publish the periodic task from a thread until the test ends."""
         ticker = Ticker(self._app, self.broker, seconds)
         self._stack.callback(ticker.stop)
         return ticker
@@ -129,7 +129,7 @@ class Stage:
         self._app.send_task(task, args, queue=self.broker.queue, ignore_result=True, expires=60)
 
     def pause_until(self, moment: float) -> None:
-        """Wait until a moment of the monotonic clock."""
+        """Sleep until the monotonic clock reaches this time."""
         time.sleep(max(0.0, moment - time.monotonic()))
 
     def seen(self, event_id: str) -> bool:
@@ -145,7 +145,7 @@ class Stage:
         return invariants.rows(sql, *values)[0][0]
 
     def open(self) -> int:
-        """Return how many entries and deliveries still wait for something."""
+        """Return the number of pending outbox entries and deliveries."""
         return int(
             self.value(
                 """SELECT (SELECT count(*) FROM webhooks_app_outboxentry WHERE dispatched_at IS NULL) +
@@ -156,14 +156,14 @@ class Stage:
 
     def settle(self, seconds: float = PATIENCE) -> None:
         """Wait until no work is pending. On timeout, fail with the workers' logs."""
-        self.until(lambda: self.open() == 0, "everything has ended", seconds=seconds, every=0.05)
+        self.until(lambda: self.open() == 0, "all work is finished", seconds=seconds, every=0.05)
 
     def until(
         self, check: Callable[[], bool], what: str, *, seconds: float = PATIENCE, every: float = 0.02
     ) -> None:
-        """Wait until `check` is true, and fail when it does not come true."""
+        """Wait until `check()` is true. Fail the test on timeout."""
         if not wait_until(check, seconds=seconds, every=every):
-            pytest.fail(f"not within {seconds} s: {what}\n{self.logs()}")
+            pytest.fail(f"Timed out after {seconds} s waiting for: {what}\n{self.logs()}")
 
     def logs(self) -> str:
         """Return the pending work and the end of each worker's log, without periodic task lines."""

@@ -13,7 +13,7 @@ from webhooks_app import emit, emit_many
 
 
 class ChangeOfMindError(Exception):
-    """Ends a block without a commit."""
+    """Raised to roll back an atomic block."""
 
 
 def lose_an_event():

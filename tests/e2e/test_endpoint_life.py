@@ -1,4 +1,4 @@
-"""Endpoints that change, stop or vanish while deliveries wait for them."""
+"""Endpoints that are changed, disabled or deleted while they have pending deliveries."""
 
 import pytest
 
@@ -46,7 +46,7 @@ def test_endpoints_change_with_pending_deliveries(stage):
 
 @pytest.mark.chaos
 def test_disabled_between_two_attempts(stage):
-    """The endpoint is read again for every attempt: the retry that comes due makes no request."""
+    """The endpoint is read again for every attempt, so the retry sends no request."""
     stage.receiver.on("a", Reply(500))
     endpoint = stage.endpoint()
     stage.worker(concurrency=1)

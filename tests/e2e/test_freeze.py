@@ -10,7 +10,7 @@ from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
 
 SHORT_GUARD = "SET LOCAL idle_in_transaction_session_timeout = '2s'"
-GUARD = "webhooks_app.db.dialect:_GUARD"
+GUARD = "webhooks_app.db.dialect:_TIMEOUTS_SQL"
 
 
 def test_results_of_expired_lease_are_rejected(stage):
@@ -63,7 +63,7 @@ def test_worker_frozen_while_leasing_is_disconnected(stage):
 
 
 def test_one_locked_endpoint_does_not_stop_the_others(stage):
-    """A person's open transaction on one row, e.g. in psql, holds up that endpoint only."""
+    """An open transaction that locks one row, for example in psql, blocks only that endpoint."""
     stuck = stage.endpoint("stuck")
     stage.endpoint("free")
     stage.worker(concurrency=1)

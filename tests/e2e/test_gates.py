@@ -104,7 +104,7 @@ def test_paused_and_suspended_endpoints_catch_up_on_resume(stage):
 
 
 def last_tick(stage):
-    """Return the second of the last tick, by the database's clock; 0 before the first."""
+    """Return the database time of the last sweep in seconds, or 0 if none has run."""
     return stage.value("SELECT COALESCE(max(value), 0) FROM webhooks_app_pipelinelock WHERE name = 'tick'")
 
 
@@ -140,9 +140,9 @@ def senders(stage, name, events):
     return {post.headers["user-agent"] for post in stage.receiver.at(name) if post.event_id in events}
 
 
-def test_two_hundred_failures_at_once_disable_once(make_stage, redis_url):
+def test_two_hundred_concurrent_failures_disable_endpoint_once(make_stage, redis_url):
     """Two workers send concurrently and record their results one after the other."""
-    # Of 135 requests in flight one owner gets over 100.
+    # With 135 request slots, one owner's share is over 100.
     stage = make_stage(redis_broker(redis_url), MAX_OPEN_REQUESTS=135, MAX_SENDER_THREADS=135)
     gate = threading.Event()
     stage.receiver.on("a", Reply(500, gate=gate))

@@ -97,7 +97,7 @@ def test_child_dies_while_awaiting_response(stage):
     ],
 )
 def test_worker_dies(stage, orphans):
-    """Orphaned pool processes record what they began, or leave it to the next worker."""
+    """Orphaned pool processes either record their attempts or leave the deliveries to the next worker."""
     stage.receiver.on("a", Reply(delay=0.5))
     stage.endpoint()
     worker = stage.worker(concurrency=2)

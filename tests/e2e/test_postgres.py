@@ -1,4 +1,4 @@
-"""PostgreSQL dies under load and comes back: committed events arrive, each attempt is recorded once."""
+"""After a PostgreSQL crash under load, committed events arrive and each attempt is recorded once."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""RabbitMQ down and frozen: the caller notices nothing, and everything arrives afterwards."""
+"""A stopped or frozen RabbitMQ does not affect callers, and all events are delivered afterward."""
 
 from tests.e2e.broker import rabbitmq_broker
 from tests.e2e.invariants import check
@@ -7,7 +7,7 @@ from tests.e2e.test_redis import PATIENCE, emit_timed
 
 
 def test_delivery_survives_frozen_and_stopped_broker(make_stage, own_rabbitmq):
-    """One test, because the node takes six seconds to start."""
+    """These scenarios share one test because RabbitMQ takes six seconds to start."""
     stage = make_stage(rabbitmq_broker(own_rabbitmq.url))
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt == 1 else 200))
     stage.endpoint()

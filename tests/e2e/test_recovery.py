@@ -1,4 +1,4 @@
-"""Recovery with real workers: all of it arrives, also when a worker dies in the middle of a job."""
+"""Recovery with real workers delivers every event, even if a worker dies during the job."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -10,7 +10,7 @@ from webhooks_app.actions.endpoints.lifecycle import disable, enable
 from webhooks_app.actions.jobs.recover import recover
 
 HASTE = {
-    "webhooks_app.actions.jobs.recover:BATCH": 10,
+    "webhooks_app.actions.jobs.recover:BATCH_SIZE": 10,
     "webhooks_app.worker.jobs:LOCK_SECONDS": 1.0,
     "webhooks_app.worker.jobs:CLAIM_SECONDS": 1.0,
     "webhooks_app.beat:JOBS_SECONDS": 0.3,
@@ -20,7 +20,7 @@ EVENTS = 600
 
 
 def missed(stage):
-    """Return a disabled endpoint and the events that came meanwhile."""
+    """Return a disabled endpoint and the events that it missed."""
     return disable(stage.actor, stage.endpoint()), stage.emit_many(EVENTS)
 
 
@@ -68,7 +68,7 @@ def test_job_starts_without_beat(stage):
     check(stage.receiver.posts, events, endpoints=1)
 
 
-def test_without_celery(stage):
+def test_recovery_works_without_celery(stage):
     row, events = missed(stage)
     run_command(stage)
     stage.until(lambda: fanned_out(stage), "the events are fanned out")

@@ -1,7 +1,7 @@
-"""Redis down, frozen, emptied: the caller notices nothing, and everything arrives afterwards.
+"""A stopped, frozen or flushed Redis does not affect callers, and all events are delivered afterward.
 
-Workers are supervised where Redis dies: Celery 5.7 ends with an AttributeError of kombu's when the broker is
-lost while it holds unacknowledged messages, and relies on being started again.
+Tests that kill Redis restart their workers automatically. Celery 5.7 exits with an AttributeError from kombu
+if it loses the broker while it holds unacknowledged messages.
 """
 
 import pytest
@@ -21,7 +21,7 @@ def redis_stage(make_stage, own_redis):
 
 
 def emit_timed(stage, count):
-    """Emit one event a transaction, as single web requests do; return the ids and the longest time."""
+    """Emit one event per transaction, as web requests do. Return the IDs and the longest duration."""
     events, longest = [], 0.0
     for _ in range(count):
         with timed() as took:
@@ -30,7 +30,7 @@ def emit_timed(stage, count):
     return events, longest
 
 
-def test_stopped_while_emitting(redis_stage, own_redis):
+def test_redis_stops_while_emitting(redis_stage, own_redis):
     stage = redis_stage
     stage.endpoint()
     worker = stage.worker().supervise()
@@ -96,7 +96,7 @@ def test_redis_is_flushed(redis_stage, own_redis):
 
 
 @pytest.mark.chaos
-def test_restarted_empty(redis_stage, own_redis):
+def test_redis_restarts_without_data(redis_stage, own_redis):
     stage = redis_stage
     stage.receiver.on("a", lambda post: Reply(503 if post.attempt == 1 else 200))
     stage.endpoint()
@@ -114,7 +114,7 @@ def test_restarted_empty(redis_stage, own_redis):
 
 
 @pytest.mark.parametrize("state", ["down", "frozen"])
-def test_a_process_without_threads_is_held_up_once(redis_stage, own_redis, state, monkeypatch):
+def test_process_without_threads_blocks_only_once(redis_stage, own_redis, state, monkeypatch):
     """Under uWSGI without threads, the caller publishes. It blocks for at most half a second, only once."""
     from webhooks_app.pipeline import publisher
 

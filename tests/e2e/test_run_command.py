@@ -50,7 +50,7 @@ def test_sigterm_waits_for_open_requests(stage):
 
 
 @pytest.mark.chaos
-def test_killed_and_replaced(stage):
+def test_replacement_process_continues_after_kill(stage):
     stage.receiver.on("a", Reply(delay=0.4))
     stage.endpoint()
     command = run_command(stage)

@@ -101,7 +101,7 @@ def test_waiting_for_slot_does_not_use_attempts(stage):
 
 @pytest.mark.chaos
 def test_retries_of_a_burst_are_spread(stage):
-    """Two hundred fail in the same second; their second attempts are due over ±10 % of the wait."""
+    """When 200 deliveries fail in the same second, jitter spreads their retries over ±10% of the delay."""
     stage.receiver.on("a", Reply(500))
     stage.endpoint(policy_overrides={"waits": [60], "total_timeout": 5.0})
     stage.worker(concurrency=1)
@@ -142,7 +142,7 @@ def test_a_fan_out_that_fails_in_the_middle_skips_nothing(stage):
 
 
 def test_receivers_that_close_idle_connections_cost_no_attempt(make_stage, redis_url):
-    """Events come just after the receiver has closed the kept connection."""
+    """Events are emitted just after the receiver closes the keep-alive connection."""
     stage = make_stage(redis_broker(redis_url), receiver=Receiver(idle_seconds=0.3))
     stage.endpoint()
     stage.worker(concurrency=1)
@@ -151,7 +151,7 @@ def test_receivers_that_close_idle_connections_cost_no_attempt(make_stage, redis
         events += stage.emit(1)
         stage.until(lambda count=round_number: stage.receiver.count("a") == count, "it arrived")
         last = stage.receiver.posts[-1].at
-        # Around the moment of closing: some of these find the connection open, some closed, some closing.
+        # Vary the timing so that requests find the connection open, closing or closed.
         stage.pause_until(last + 0.27 + 0.01 * round_number)
     stage.settle()
     report = check(stage.receiver.posts, events, endpoints=1)

@@ -9,7 +9,10 @@ from tests.e2e.invariants import AlarmWatch
 from webhooks_app.worker import inline
 
 # Lock waits always succeed and no sweep repairs missing poll times, so no poll time may ever be late.
-STRICT = {"webhooks_app.db.dialect:BRIEF_WAIT": "8s", "webhooks_app.worker.tick:ENDPOINTS_PER_SWEEP": 0}
+STRICT = {
+    "webhooks_app.db.dialect:SHORT_LOCK_TIMEOUT": "8s",
+    "webhooks_app.worker.tick:ENDPOINTS_PER_SWEEP": 0,
+}
 
 
 @pytest.mark.parametrize("seconds", [6, pytest.param(60, marks=pytest.mark.chaos)])

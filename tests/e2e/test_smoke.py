@@ -22,7 +22,7 @@ def test_every_event_arrives_once(stage):
     assert (report.posts, report.attempts, report.unrecorded) == (40, 40, [])
 
 
-def test_https_and_a_signature_that_the_official_library_accepts(make_stage, redis_url, tmp_path):
+def test_official_library_verifies_https_delivery(make_stage, redis_url, tmp_path):
     authority = trustme.CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("a.e2e").configure_cert(context)

@@ -39,7 +39,7 @@ def sqlite_stage(tmp_path, settings, django_db_blocker, monkeypatch):
 
 
 @pytest.mark.parametrize("pool", [pytest.param("solo", marks=pytest.mark.chaos), "prefork"])
-def test_a_web_process_and_a_worker(sqlite_stage, pool):
+def test_worker_delivers_events_from_separate_web_process(sqlite_stage, pool):
     stage = sqlite_stage
     stage.receiver.on("a", lambda post: Reply(500 if post.attempt == 1 else 200))
     for name in ("a", "b"):

@@ -1,13 +1,13 @@
-"""Changes to the product that only a test's processes make: shorter times, and faults at chosen calls.
+"""Overrides constants and injects faults in the subprocesses of end-to-end tests.
 
-A fault is a dict:
-    at     "module:attribute", the function that is wrapped where it is looked up
-    when   "before" or "after" the call
-    nth    which call of one process, from 1
-    do     "kill", "kill_parent", "stop" (SIGSTOP), "sleep SECONDS", "raise"
-    match  words that the arguments' repr must hold
-    flag   a path: made when the fault strikes; it strikes only while fewer than `times` such files exist
-    times  default 1
+A fault is a dict with these keys:
+    at     The function to wrap, as "module:attribute". Name the module that looks it up.
+    when   Whether to trigger "before" or "after" the call.
+    nth    The call to trigger on, counted from 1 in each process.
+    do     "kill", "kill_parent", "stop" (SIGSTOP), "sleep SECONDS" or "raise".
+    match  Text that the repr of the arguments must contain.
+    flag   The path for marker files. One is created each time the fault triggers.
+    times  The maximum number of triggers, counted by marker files. Defaults to 1.
 """
 
 import functools
@@ -27,7 +27,7 @@ Function = Callable[..., Any]
 
 
 class FaultError(RuntimeError):
-    """Raised by a fault that says "raise"."""
+    """Raised by a fault whose action is "raise"."""
 
 
 def apply(chosen: Choice) -> None:
@@ -93,7 +93,7 @@ def _strike(do: str, flag: str, times: int) -> None:
 
 
 def _claim(path: Path) -> bool:
-    """Make the file, with the process id in it; False when another call was first."""
+    """Create a marker file that contains the process ID. Return False if it already exists."""
     try:
         with path.open("x") as out:
             out.write(str(os.getpid()))

@@ -12,8 +12,7 @@ from typing import Any
 
 from ..conf import current
 from ..core import envelope, stored
-from ..core.formats import MCP
-from ..core.formats.mcp import CURSOR, NO_GAP
+from ..core.formats.traits import get_traits
 from ..core.ids import system_event_id
 from ..core.matching import GIVEN_UP, OPERATIONAL
 from ..core.states import CANCELLED
@@ -79,7 +78,7 @@ class _Subject:
     Attributes:
         partner_id: the partner of the endpoint or of its tenant.
         notify_tenant: the policy lets the tenant's other endpoints receive events about this one.
-        reports_gaps: the endpoint's format notifies the receiver of events that it will not get.
+        formats: the endpoint's format history as JSON, with the current format first.
     """
 
     key: int
@@ -89,7 +88,7 @@ class _Subject:
     environment: str
     partner_id: str | None
     notify_tenant: bool
-    reports_gaps: bool
+    formats: str | None
     is_partner_known: bool = True
 
 
@@ -154,7 +153,7 @@ def _write_gaps(
     gaps = {
         each.endpoint_id: _derive_event_id(GIVEN_UP, subjects[each.endpoint_id], each, now)
         for each in failures
-        if subjects[each.endpoint_id].reports_gaps and each.data["error"] not in NO_GAP
+        if _reports_gap(subjects[each.endpoint_id], each.data["error"])
     }
     for key, event_id in sorted(gaps.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
@@ -187,7 +186,7 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
             environment,
             partner,
             resolve(*policy).notify_tenant,
-            _has_cursor(formats),
+            formats,
         )
         for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
     }
@@ -218,9 +217,9 @@ def resolve_partners(alias: str) -> None:
             events.filter(about_endpoint_id=key).update(partner_id=partners[tenant_id], fan_out_cursor=0)
 
 
-def _has_cursor(formats: str | None) -> bool:
-    present = stored.formats(loads(formats or "[]"))[:1]
-    return any(each["format"] == MCP and each["source"].startswith(CURSOR) for each in present)
+def _reports_gap(subject: _Subject, error: str) -> bool:
+    latest = stored.formats(loads(subject.formats or "[]"))[:1]
+    return any(get_traits(each["format"]).reports_gap(each["source"], error) for each in latest)
 
 
 def _insert_events(

@@ -12,8 +12,9 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ..conf import current
 from ..core.envelope import replayed
-from ..core.formats import MCP, marked
-from ..core.ids import format_id, message_id
+from ..core.formats import marked
+from ..core.formats.traits import get_traits
+from ..core.ids import format_id
 from ..core.states import AttemptResult
 from ..db.transactions import close_if_broken, reading
 from ..destinations import batches, https
@@ -158,9 +159,9 @@ def _prepare_message(
         return Sent(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:
         content = marked(content, loads(delivery.dead_letter))
-    is_mcp = shape.format == MCP
+    traits = get_traits(shape.format)
     message = Message(
-        event_id=message_id(config.public_id, delivery.id, payload.type) if is_mcp else payload.event_id,
+        event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
         event_type=payload.type,
         content=content,
         attempt_id=format_id("att", lease.attempt_id(delivery)),

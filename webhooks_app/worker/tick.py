@@ -1,4 +1,4 @@
-"""The periodic sweep, which one worker at a time runs every few seconds."""
+"""The periodic sweep, which runs in one worker at a time every few seconds."""
 
 from dataclasses import replace
 from datetime import datetime, timedelta

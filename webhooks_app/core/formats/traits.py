@@ -1,0 +1,38 @@
+"""How formats differ in delivery, apart from rendering. The pipeline uses this instead of format names."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from ..ids import message_id
+from . import MCP, mcp
+
+
+class FormatTraits:
+    """The delivery behavior of most formats."""
+
+    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str, delivery_id: int) -> str:
+        """Return the value of the `webhook-id` header."""
+        return event_id
+
+    def reports_gap(self, source: str, error: str) -> bool:
+        """Return whether to notify the receiver that a delivery failed permanently with `error`."""
+        return False
+
+
+class _McpTraits(FormatTraits):
+    """MCP has a message ID per subscription, and reports gaps to clients that subscribed with a cursor."""
+
+    def get_message_id(self, event_id: str, event_type: str, endpoint_id: str, delivery_id: int) -> str:
+        return message_id(endpoint_id, delivery_id, event_type)
+
+    def reports_gap(self, source: str, error: str) -> bool:
+        return source.startswith(mcp.CURSOR) and error not in mcp.NO_GAP
+
+
+_DEFAULT: Final = FormatTraits()
+_TRAITS: Final[Mapping[str, FormatTraits]] = {MCP: _McpTraits()}
+
+
+def get_traits(format_name: str) -> FormatTraits:
+    """Return the delivery behavior of a format."""
+    return _TRAITS.get(format_name, _DEFAULT)

@@ -82,11 +82,9 @@ def send_batch(
     Raises:
         OutOfResources: no thread became available in time.
     """
-    started, results, ready = (
-        time.monotonic(),
-        list[SendResult](),
-        list[tuple[ClaimedDelivery, _PreparedMessage]](),
-    )
+    started = time.monotonic()
+    results = list[SendResult]()
+    ready = list[tuple[ClaimedDelivery, _PreparedMessage]]()
     blocked_lanes: set[str] = set()
     for delivery in deliveries:
         payload = payloads.get(delivery.event_id)

@@ -72,10 +72,10 @@ class Worker:
         max_requests = self.senders.max_requests
         # Slots are counted incrementally, because thousands of requests can be open. New endpoints need at
         # least one slot, or they could never prove to be fast.
-        self._capacity, self._bulk_in_flight = (
-            Capacity(max_requests, max(1, max_requests // 2), reserved=max_requests // RESERVED_SLOT_DIVISOR),
-            0,
+        self._capacity = Capacity(
+            max_requests, max(1, max_requests // 2), reserved=max_requests // RESERVED_SLOT_DIVISOR
         )
+        self._bulk_in_flight = 0
         # The outbox databases with pending events, as an ordered set. None stands for operational events.
         self._outboxes: dict[str | None, None] = {}
         self._has_due_endpoints = False
@@ -205,9 +205,8 @@ class Worker:
         """
         source = next(iter(self._outboxes))
         del self._outboxes[source]
-        self._fan_out_retry_at[source] = (
-            time.monotonic() + FAN_OUT_RETRY_SECONDS
-        )  # This is removed below on success.
+        # This is removed below on success.
+        self._fan_out_retry_at[source] = time.monotonic() + FAN_OUT_RETRY_SECONDS
         if source is None:
             result = fan_out_own(self.alias)
         else:

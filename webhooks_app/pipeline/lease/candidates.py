@@ -143,10 +143,8 @@ def find_candidates(
     read_counts: dict[tuple[int, int], int] = {}
     rows = list(map(_DeliveryRow._make, _read_earliest(tx, sizes, endpoints, now))) if sizes else []
     for row in chain(_read_multi_tenant(tx, rows, sizes, endpoints, now=now, scheduler=scheduler), rows):
-        delivery, queue_key = (
-            _build_delivery(row, endpoints[row.endpoint_id]),
-            (row.endpoint_id, row.priority),
-        )
+        delivery = _build_delivery(row, endpoints[row.endpoint_id])
+        queue_key = (row.endpoint_id, row.priority)
         if delivery.id in candidates.due_times.get(delivery.endpoint_id, ()):
             continue
         read_counts[queue_key] = read_counts.get(queue_key, 0) + 1

@@ -37,10 +37,8 @@ def get_read_limits(
 ) -> dict[int, int]:
     """Return how many deliveries of each priority to read for each endpoint, to send or to finish them."""
     disabled_count = sum(not endpoint.enabled for endpoint in endpoints)
-    size, limit = (
-        min(get_endpoint_read_limit(len(endpoints)), max(1, capacity.slots)),
-        max(4, MAX_LEASE_SIZE // max(1, len(endpoints))),
-    )
+    size = min(get_endpoint_read_limit(len(endpoints)), max(1, capacity.slots))
+    limit = max(4, MAX_LEASE_SIZE // max(1, len(endpoints)))
     sizes = {}
     for endpoint in endpoints:
         if not endpoint.enabled:
@@ -157,9 +155,8 @@ def _interleave_live(
     unordered: Sequence[SendGroup], ordered: Sequence[SendGroup], offset: float
 ) -> list[SendGroup]:
     """Alternate ordered and unordered groups, starting with either, so that neither starves the other."""
-    unordered_first = (
-        offset * len(PRIORITY_PATTERN) % 1 < 0.5
-    )  # This is independent of the priority that goes first.
+    # This is independent of the priority that goes first.
+    unordered_first = offset * len(PRIORITY_PATTERN) % 1 < 0.5
     return pick_round_robin(
         [unordered, ordered] if unordered_first else [ordered, unordered], len(unordered) + len(ordered)
     )

@@ -289,10 +289,8 @@ def _write_claims(tx: Tx, lease: Lease, groups: Sequence[SendGroup], now: dateti
         delivery.trigger = "schedule"
     lease.groups = tuple(group for group in groups if group[0].lapses < MAX_LAPSES)
     for group in lease.groups:
-        state, rule = (
-            lease.endpoints[group[0].endpoint_id].state,
-            lease.endpoints[group[0].endpoint_id].policy.breaker,
-        )
+        state = lease.endpoints[group[0].endpoint_id].state
+        rule = lease.endpoints[group[0].endpoint_id].policy.breaker
         if group[0].trigger == "probe" and rule is not None and state.probe_token != lease.token:
             # Only a result with this token changes the circuit breaker. The token expires with the lease.
             state.circuit = begin_probe(rule, state.circuit, now)
@@ -333,10 +331,8 @@ def _schedule_polls(
         elif is_buffering(endpoint, now):
             continue
         if key in buckets.own and buckets.own[key].taken:
-            state.tokens, state.tokens_at = (
-                buckets.own[key].tokens - buckets.own[key].taken,
-                buckets.own[key].at,
-            )
+            state.tokens = buckets.own[key].tokens - buckets.own[key].taken
+            state.tokens_at = buckets.own[key].at
         state.next_at = get_next_poll_time(endpoint, now)
         if state.next_at is not None and state.next_at <= now:
             if key in choice.waits:  # The endpoint is rate-limited, throttled or buffering.

@@ -68,10 +68,8 @@ def apply_stored_receipts(
 
     Return the deliveries that failed.
     """
-    delivery_ids, ended = (
-        [each.delivery.id for each in _filter_needing_receipts(lease, evaluated)],
-        list[Ended](),
-    )
+    delivery_ids = [each.delivery.id for each in _filter_needing_receipts(lease, evaluated)]
+    ended = list[Ended]()
     for receipt in (
         Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
     ):

@@ -305,10 +305,8 @@ def _finish_probes(
     recorded.reported = {delivery.id for delivery in deliveries}
     reported = lease.reported | recorded.reported
     for key in {delivery.endpoint_id for delivery in deliveries}:
-        state, probe_ids = (
-            states.rows[key],
-            {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == key},
-        )
+        state = states.rows[key]
+        probe_ids = {delivery.id for delivery in lease.deliveries if delivery.endpoint_id == key}
         if state.probe_token == lease.token and probe_ids <= reported:
             state.probe_token = state.probe_until = None
 

@@ -121,7 +121,7 @@ def test_retries_of_a_burst_are_spread(stage):
 def test_a_fan_out_that_fails_in_the_middle_skips_nothing(stage):
     """The fourth of ten events raises twice, in the batch and by itself. All ten are still delivered."""
     fault = {
-        "at": "webhooks_app.pipeline.fan_out.batch:plan",
+        "at": "webhooks_app.pipeline.fan_out.batch:plan_batch",
         "when": "before",
         "do": "raise",
         "match": "fourth.event",

@@ -30,7 +30,7 @@ DAY = timedelta(days=1)
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     for module in (recover_module, bulk_retry_module):
-        monkeypatch.setattr(module, "BATCH", 3)
+        monkeypatch.setattr(module, "BATCH_SIZE", 3)
 
 
 def endpoint_with_dead(number: int, tenant_id: str = "acme") -> Endpoint:
@@ -64,7 +64,7 @@ def test_a_job_is_done_in_batches():
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("broken", ["move_on", "queue"])
+@pytest.mark.parametrize("broken", ["progress", "queue"])
 def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     job = recovery(endpoint_with_dead(8))
     one_batch(job)
@@ -72,8 +72,9 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     def die(*_, **__):
         raise SystemExit
 
+    targets = {"progress": (run_jobs_module, "move_on"), "queue": (recover_module.requeue, "queue")}
     with monkeypatch.context() as patch:
-        patch.setattr(run_jobs_module if broken == "move_on" else recover_module.requeue, broken, die)
+        patch.setattr(*targets[broken], die)
         with pytest.raises(SystemExit):
             run_jobs()
     job.refresh_from_db()

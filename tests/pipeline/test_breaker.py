@@ -186,10 +186,10 @@ def test_requests_sent_before_opening_do_not_change_breaker(policy: str, answer:
     waiting(endpoint, 40)
     receiver.script(endpoint, *[FAILED] * 30, answer)
     early = claim(endpoint)
-    send(replace(early, units=early.groups[:30]))()
+    send(replace(early, groups=early.groups[:30]))()
     assert breaker_of(endpoint) == "open"
     before = health_of(endpoint)
-    send(replace(early, units=early.groups[30:31]))()
+    send(replace(early, groups=early.groups[30:31]))()
     assert health_of(endpoint) == before
     assert Attempt.objects.count() == 31
 

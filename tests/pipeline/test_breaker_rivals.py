@@ -149,7 +149,7 @@ def test_one_success_among_concurrent_probes_closes_breaker_once(receiver: Recei
 
 
 def _part(held: Lease, place: int) -> Lease:
-    return replace(held, units=held.groups[place : place + 1])
+    return replace(held, groups=held.groups[place : place + 1])
 
 
 def test_twenty_failures_from_two_workers_disable_once(receiver: Receiver):

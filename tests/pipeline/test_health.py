@@ -141,7 +141,7 @@ def test_results_are_counted_in_arrival_order(receiver: Receiver):
     waiting(endpoint, 2)
     receiver.script(endpoint, FAILED, OK)
     held = claim(endpoint)
-    send(replace(held, units=held.groups[::-1]))()
+    send(replace(held, groups=held.groups[::-1]))()
     assert state_of(endpoint).consecutive_failures == 0
 
 
@@ -194,8 +194,8 @@ def test_two_workers_at_the_threshold_disable_once(receiver: Receiver):
     receiver.always(endpoint, FAILED)
     waiting(endpoint, 2)
     first = claim(endpoint)
-    record_first = send(replace(first, units=first.groups[:1]))
-    record_second = send(replace(first, units=first.groups[1:]))
+    record_first = send(replace(first, groups=first.groups[:1]))
+    record_second = send(replace(first, groups=first.groups[1:]))
     assert disabled_by(record_first()) == [(endpoint.pk, "failing")]
     assert disabled_by(record_second()) == []
     assert state_of(endpoint).consecutive_failures == 100

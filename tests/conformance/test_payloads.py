@@ -1,4 +1,4 @@
-"""Which data leaves: personal fields only for who asked for each, and never more than the list says."""
+"""Personal fields are sent only if acknowledged, and snapshots contain only the listed fields."""
 
 import json
 from collections.abc import Callable
@@ -34,13 +34,13 @@ def _catalogue(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def last(consumer: Consumer) -> Any:
-    """The data of the newest request, in whatever form it came."""
+    """Return the data of the latest request in any format."""
     found = json.loads(consumer.requests[-1].body)
     return found.get("data", found)
 
 
 @pytest.mark.parametrize("format", FORMATS)
-def test_personal_fields_leave_only_for_who_asked(db: None, consumer: Consumer, emit: Emit, format: str):
+def test_personal_fields_require_acknowledgment(db: None, consumer: Consumer, emit: Emit, format: str):
     endpoint = make_endpoint(url=consumer.url, events=["order.*"], format=format)
     emit(DATA)
     assert last(consumer) == {**DATA, "customer": {"name": "Ann"}}
@@ -53,7 +53,7 @@ def test_personal_fields_leave_only_for_who_asked(db: None, consumer: Consumer, 
     assert last(consumer) == DATA
 
 
-def test_more_events_need_more_acknowledged(db: None):
+def test_new_event_types_require_acknowledgment(db: None):
     endpoint = make_endpoint(events=["order.paid"])
     update_endpoint(OPERATOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": [EMAIL]})
     for events in (["order.paid", "mail.read"], ["*"], ["mail.*"]):
@@ -63,7 +63,7 @@ def test_more_events_need_more_acknowledged(db: None):
     update_endpoint(OPERATOR, endpoint, {"events": ["mail.*"], "payload_mode": "thin"})
 
 
-def test_a_field_that_becomes_personal_later_stays_here(db: None, consumer: Consumer, emit: Emit):
+def test_newly_personal_field_is_withheld(db: None, consumer: Consumer, emit: Emit):
     endpoint = make_endpoint(url=consumer.url, events=["*"])
     wanted = [EMAIL, "mail.read:text", "mail.read:sender"]
     update_endpoint(OPERATOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": wanted})
@@ -73,8 +73,8 @@ def test_a_field_that_becomes_personal_later_stays_here(db: None, consumer: Cons
     assert last(consumer)["customer"] == {"email": f"{CANARY}@example.com"}
 
 
-def test_a_snapshot_has_its_fields_alone(db: None, consumer: Consumer, emit: Emit, clock: Clock):
-    """Each change is another form: what is open keeps its own."""
+def test_snapshot_contains_only_listed_fields(db: None, consumer: Consumer, emit: Emit, clock: Clock):
+    """Pending deliveries keep their field list when the endpoint's list changes."""
     endpoint = make_endpoint(url=consumer.url, payload_mode="snapshot", fields=["order_id"])
     consumer.answer(reply("500 Oops"))
     emit(DATA)
@@ -100,14 +100,14 @@ def test_a_snapshot_has_its_fields_alone(db: None, consumer: Consumer, emit: Emi
         ({"fields": ["x"] * 101}, "fields"),
     ],
 )
-def test_nobody_begins_with_personal_fields(db: None, values: dict[str, Any], path: str):
+def test_new_endpoint_cannot_start_with_personal_fields(db: None, values: dict[str, Any], path: str):
     with pytest.raises(InvalidRequest) as caught:
         make_endpoint(events=["*"], **values)
     assert [each for each, _ in caught.value.errors] == [path]
     assert not Endpoint.objects.exists()
 
 
-def test_the_operator_has_the_last_word(product: Any, db: None, consumer: Consumer, emit: Emit):
+def test_operator_redaction_takes_precedence(product: Any, db: None, consumer: Consumer, emit: Emit):
     endpoint = make_endpoint(url=consumer.url, events=["order.*"])
     update_endpoint(OPERATOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": [EMAIL]})
     product(
@@ -122,7 +122,7 @@ def test_the_operator_has_the_last_word(product: Any, db: None, consumer: Consum
     assert first["note"] == "ä" * 50
 
 
-def test_a_hand_in_the_table_gives_nothing_away(db: None, consumer: Consumer, emit: Emit):
+def test_manual_row_edit_does_not_expose_data(db: None, consumer: Consumer, emit: Emit):
     make_endpoint(url=consumer.url, events=["order.*"])
     for formats in (
         [{"since": 0, "format": "envelope", "payload_mode": "everything"}],
@@ -136,8 +136,8 @@ def test_a_hand_in_the_table_gives_nothing_away(db: None, consumer: Consumer, em
         assert Endpoint.objects.get().payload_mode == "thin"
 
 
-def test_what_is_open_never_gets_more(db: None, consumer: Consumer, emit: Emit, clock: Clock):
-    """Not even after more changes than forms are kept."""
+def test_pending_delivery_never_gains_fields(db: None, consumer: Consumer, emit: Emit, clock: Clock):
+    """This holds even after more changes than the format history stores."""
     endpoint = make_endpoint(url=consumer.url, payload_mode="snapshot", fields=["order_id"])
     consumer.answer(reply("500 Oops"))
     emit(DATA)
@@ -149,7 +149,7 @@ def test_what_is_open_never_gets_more(db: None, consumer: Consumer, emit: Emit, 
     assert [json.loads(each.body)["data"] for each in consumer.requests] == [{"order_id": 7}] * 2
 
 
-def test_whoever_takes_a_consent_back_gets_no_more(db: None, consumer: Consumer, emit: Emit, clock: Clock):
+def test_withdrawn_consent_stops_personal_fields(db: None, consumer: Consumer, emit: Emit, clock: Clock):
     endpoint = make_endpoint(url=consumer.url, events=["order.*"])
     update_endpoint(OPERATOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": [EMAIL]})
     clock.advance(seconds=1)
@@ -162,14 +162,14 @@ def test_whoever_takes_a_consent_back_gets_no_more(db: None, consumer: Consumer,
     assert (last(consumer)["customer"], len(consumer.requests)) == ({"name": "Ann"}, 2)
 
 
-def test_only_what_is_personal_is_acknowledged(db: None):
-    """Else anybody could fill the row."""
+def test_only_personal_fields_are_acknowledged(db: None):
+    """Otherwise, a caller could fill the row with arbitrary names."""
     endpoint = make_endpoint(events=["order.*"])
     with pytest.raises(InvalidRequest, match="must only list personal fields"):
         update_endpoint(OPERATOR, endpoint, {"acknowledged_fields": [EMAIL, "order.paid:x"]})
 
 
-def test_hashes_of_one_tenant_tell_nothing_of_others(product: Any, db: None, consumer: Consumer, emit: Emit):
+def test_hashes_differ_between_tenants(product: Any, db: None, consumer: Consumer, emit: Emit):
     product(REDACT={"*": {"phone": "hash"}})
     for tenant in ("one", "two"):
         make_endpoint(url=consumer.url, tenant_id=tenant)
@@ -180,7 +180,7 @@ def test_hashes_of_one_tenant_tell_nothing_of_others(product: Any, db: None, con
     assert len(found) == 2
 
 
-def test_a_form_that_is_none_stops_no_others(db: None, consumer: Consumer, emit: Emit):
+def test_invalid_format_does_not_block_others(db: None, consumer: Consumer, emit: Emit):
     odd = make_endpoint(url=consumer.url)
     make_endpoint(url=consumer.url)
     Endpoint.objects.filter(pk=odd.pk).update(formats=[{"since": 0, "format": ["x"]}], revision=7)

@@ -179,7 +179,11 @@ def test_filters_with_unknown_and_malformed_values(api: Callable[..., Api], owne
     mine = api("tenant:a")
     for name in {"tenant_id", "webhook_id", "target_id"} & LISTS[path]:
         for given in ("b", "whk_x", f"whk_{ULID}", "ä", "%", "' OR 1=1 --"):
-            assert mine.get(path, {name: given}).json()["data"] == []
+            response = mine.get(path, {name: given})
+            if name == "webhook_id" and not given.startswith("whk_"):
+                assert response.status_code == 400
+            else:
+                assert response.json()["data"] == []
 
 
 def test_unauthenticated_responses_do_not_reveal_existence(owned: Owned) -> None:

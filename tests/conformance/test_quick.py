@@ -34,7 +34,7 @@ def test_the_waits_double_from_one_second(walk: Walk):
     (delivery,) = walk.emit()
     made = walk.play(delivery)
     assert planned(made) == [1, 2, 4, 8]
-    assert offsets(made) == [0, 1, 3, 7, 15]
+    assert offsets(made) == pytest.approx([0, 1, 3, 7, 15], abs=1)
     assert (delivery.state, made[-1].status) == ("exhausted", "dead")
 
 

@@ -71,7 +71,8 @@ def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.Mon
     assert totals("default")[ATTEMPTS, ""] == 12
 
 
-def test_totals_survive_deletion_of_rows() -> None:
+def test_totals_survive_deletion_of_rows(settings) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "AUDIT_DAYS": 400}
     count(NOON, 5)
     count(NOON + 70 * MINUTE, 3, outcome="failed", error="timeout")
     endpoint = EndpointFactory()

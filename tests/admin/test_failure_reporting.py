@@ -134,7 +134,7 @@ def test_endpoint_disabled_by_410_is_shown_with_the_reason(
     assert "Orders" not in text(boss)
     page = text_of(customer.get("/portal/"))
     assert "Orders was disabled automatically" in page
-    assert "the address is gone. 3 events failed." in page
+    assert "returned 410 Gone. 3 events failed." in page
 
 
 def test_overview_shows_each_failing_subscription(boss: Client) -> None:

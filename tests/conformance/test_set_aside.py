@@ -1,4 +1,5 @@
-"""An event that could not be fanned out is not lost: it is told, found, released by a person, delivered."""
+"""An event whose fan-out fails is quarantined and reported, and is delivered after an operator releases it.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -22,7 +23,7 @@ LIST = "admin:webhooks_app_outboxentry_changelist"
 
 @pytest.fixture
 def entry(endpoint: Endpoint, emit: Emit, monkeypatch: pytest.MonkeyPatch, consumer: Consumer) -> OutboxEntry:
-    """An entry whose fan-out failed three times; whatever made it fail is mended."""
+    """An outbox entry whose fan-out failed three times for a reason that has since been fixed."""
 
     real = batch.Item.of
 
@@ -51,7 +52,7 @@ def release(client: Client, entry: OutboxEntry, run: Any) -> str:
     return str(answer.content.decode())
 
 
-def test_the_doctor_names_it_and_the_admin_releases_it(
+def test_doctor_reports_quarantined_event_and_admin_releases_it(
     entry: OutboxEntry, consumer: Consumer, admin_client: Client, django_capture_on_commit_callbacks: Any
 ):
     (finding,) = check_set_aside()
@@ -64,7 +65,7 @@ def test_the_doctor_names_it_and_the_admin_releases_it(
     assert "no events are quarantined" in finding.message
 
 
-def test_who_may_only_look_releases_nothing(
+def test_view_permission_cannot_release_event(
     entry: OutboxEntry, consumer: Consumer, django_capture_on_commit_callbacks: Any
 ):
     clerk = get_user_model().objects.create_user("clerk", is_staff=True)

@@ -35,7 +35,7 @@ def _request(url: str, *, new: bool) -> Callable[[], None]:
     import pycurl
 
     from bench import sample
-    from webhooks_app.core.signing import SigningKey, Unsigned, sign_request
+    from webhooks_app.core.signing import SigningKey, UnsignedRequest, sign_request
     from webhooks_app.core.signing.keys import Secret
 
     keys, body, parts = [SigningKey(("v1",), Secret(os.urandom(32)))], sample.body(EVENT_ID), urlsplit(url)
@@ -49,7 +49,7 @@ def _request(url: str, *, new: bool) -> Callable[[], None]:
 
     def one() -> None:
         moment = int(time.time())
-        signed = sign_request(Unsigned(EVENT_ID, moment, body), keys)
+        signed = sign_request(UnsignedRequest(EVENT_ID, moment, body), keys)
         rows = [f"webhook-timestamp: {moment}", *(f"{name}: {value}" for name, value in signed)]
         curl.setopt(pycurl.HTTPHEADER, fixed + rows)
         curl.setopt(pycurl.POSTFIELDS, body)

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from bench import sample
 from webhooks_app.core.signing.keys import Secret
-from webhooks_app.destinations.sealing import seal_secret
+from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.events import emit_many
 from webhooks_app.ids import new_id
 from webhooks_app.models import Endpoint, EndpointSecret, EndpointState
@@ -33,7 +33,7 @@ def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]
 
 
 def _secret(endpoint: Endpoint) -> EndpointSecret:
-    sealed = seal_secret(endpoint.public_id, 1, Secret(os.urandom(32)).text)
+    sealed = encrypt_secret(endpoint.public_id, 1, Secret(os.urandom(32)).text)
     return EndpointSecret(endpoint=endpoint, version=1, sealed=sealed, created_at=endpoint.created_at)
 
 

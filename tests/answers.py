@@ -3,13 +3,13 @@
 from collections.abc import Callable
 from typing import Any
 
-from webhooks_app.destinations.base import Sent, Steps
+from webhooks_app.destinations.base import SentRequest, Steps
 
 
-def answered(sent: Sent) -> Callable[..., Steps[Sent]]:
+def answered(sent: SentRequest) -> Callable[..., Steps[SentRequest]]:
     """Return a stand-in for `https.exchange` that sends nothing."""
 
-    def exchange(*_: Any, **__: Any) -> Steps[Sent]:
+    def exchange(*_: Any, **__: Any) -> Steps[SentRequest]:
         return sent
         yield
 

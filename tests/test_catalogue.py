@@ -17,7 +17,7 @@ from rest_framework import serializers
 
 from webhooks_app import emit, event_types
 from webhooks_app.event_types import event_type
-from webhooks_app.event_types.schemas import inlined
+from webhooks_app.event_types.schemas import inline_definitions
 from webhooks_app.exceptions import ConfigurationError, InvalidEvent
 from webhooks_app.models import OutboxEntry
 
@@ -83,7 +83,7 @@ def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
     assert (fault.path, fault.rule) == ("/id", "type")
     assert "S3CRET" not in str(fault)
     jsonschema.Draft202012Validator.check_schema(made.schema)
-    assert "$ref" not in json.dumps(inlined(made.schema))
+    assert "$ref" not in json.dumps(inline_definitions(made.schema))
 
 
 @pytest.mark.parametrize(

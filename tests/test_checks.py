@@ -152,7 +152,7 @@ def test_valid_variations_have_no_messages(webhooks: dict[str, Any], settings: d
 def test_unavailable_libcurl_transport_is_reported(
     transport: str, lacking: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks.network, "curl_lacks", lambda: lacking)
+    monkeypatch.setattr(checks.network, "get_curl_problem", lambda: lacking)
     assert ids({"TRANSPORT": transport}) == expected
 
 

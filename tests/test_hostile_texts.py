@@ -14,10 +14,10 @@ from webhooks_app.api import idempotency, parsers, renderers
 from webhooks_app.api.authentication import KeyAuthentication
 from webhooks_app.api.cloudevents import CloudEvent, from_headers
 from webhooks_app.api.serializers.fields import Timestamp
-from webhooks_app.core import headers, ids, matching, retry, sealing, ssrf
-from webhooks_app.core.untrusted import shown
+from webhooks_app.core import encryption, headers, ids, matching, retry, ssrf
+from webhooks_app.core.untrusted import format_field_name
 from webhooks_app.net.connections import _STATUS_LINE
-from webhooks_app.net.replies import kept_headers
+from webhooks_app.net.responses import sanitize_headers
 
 pytestmark = pytest.mark.once
 
@@ -57,7 +57,7 @@ def request(header: str) -> Callable[[str], Any]:
 READERS: dict[str, Callable[[str], Any]] = {
     "JSON of staff": JsonField().clean,
     "JSON of a request": lambda text: parsers.loads(text.encode()),
-    "the name of a member": shown,
+    "the name of a member": format_field_name,
     "a time": Timestamp().run_validation,
     "an attribute of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "subject": text}),
     "the source of a CloudEvent": lambda text: CloudEvent().run_validation({**EVENT, "source": text}),
@@ -72,12 +72,12 @@ READERS: dict[str, Callable[[str], Any]] = {
     "an event type": lambda text: matching.check_patterns([text]),
     "an id": lambda text: ids.parse_id("evt", f"evt_{text}"),
     "an event's own id": ids.check_event_id,
-    "a secret": lambda text: sealing.parse(f"whsec_{text}"),
+    "a secret": lambda text: encryption.parse(f"whsec_{text}"),
     "a custom header's name": lambda text: headers.check_header(text, "a", path=""),
     "a custom header's value": lambda text: headers.check_header("a", text, path=""),
     "Retry-After": lambda text: retry.parse_retry_after(text, NOW),
     "a reply's status": lambda text: _STATUS_LINE.fullmatch(f"HTTP/1.1 200 {text}".encode()),
-    "a reply's headers": lambda text: kept_headers([(text, text)]),
+    "a reply's headers": lambda text: sanitize_headers([(text, text)]),
 }
 
 

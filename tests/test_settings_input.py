@@ -12,12 +12,12 @@ from django.db import transaction
 
 import webhooks_app
 from webhooks_app import conf, create_endpoint, emit
+from webhooks_app.core.encryption import EncryptionError
 from webhooks_app.core.extras import REQUIREMENTS
-from webhooks_app.core.sealing import SealingError
 from webhooks_app.core.ssrf import Refused, check_url
+from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.destinations.kinds import KINDS
-from webhooks_app.destinations.network import net_options
-from webhooks_app.destinations.sealing import open_secret
+from webhooks_app.destinations.network import get_net_options
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.models import EndpointSecret
 
@@ -57,8 +57,8 @@ def test_denied_hosts_are_blocked_in_every_usual_spelling(settings, entry, host,
     else:
         settings.ALLOWED_HOSTS = [entry]
     with pytest.raises(Refused, match="R12"):
-        check_url(f"https://{host}/x", net_options().rules)
-    assert check_url("https://otherexample.com/x", net_options().rules).host == "otherexample.com"
+        check_url(f"https://{host}/x", get_net_options().rules)
+    assert check_url("https://otherexample.com/x", get_net_options().rules).host == "otherexample.com"
 
 
 @pytest.mark.parametrize(
@@ -90,11 +90,11 @@ def test_derived_key_is_used_only_in_development(settings):
     _, secret = create_endpoint("http://localhost:9000/", ["*"], tenant="acme")
     stored = EndpointSecret.objects.values_list("endpoint__public_id", "version", "sealed").get()
     settings.WEBHOOKS = {"MASTER_KEYS": [NEW_KEY]}
-    assert open_secret(*stored) == secret
+    assert decrypt_secret(*stored) == secret
 
     settings.DEBUG = False
-    with pytest.raises(SealingError):
-        open_secret(*stored)
+    with pytest.raises(EncryptionError):
+        decrypt_secret(*stored)
 
 
 def test_install_commands_match_the_extras():
@@ -146,4 +146,6 @@ def test_derived_key_follows_secret_key_fallbacks(settings):
 
 
 def read_stored_secret():
-    return open_secret(*EndpointSecret.objects.values_list("endpoint__public_id", "version", "sealed").get())
+    return decrypt_secret(
+        *EndpointSecret.objects.values_list("endpoint__public_id", "version", "sealed").get()
+    )

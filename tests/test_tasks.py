@@ -9,7 +9,7 @@ from django.conf import settings as django_settings
 from webhooks_app import tasks
 from webhooks_app.tasks import refuse_to_start
 from webhooks_app.worker import loop, topics
-from webhooks_app.worker.background import OfProcess
+from webhooks_app.worker.background import PerProcess
 
 
 def worker(pool: str = "celery.concurrency.prefork:TaskPool", queue: str = "webhooks") -> Any:
@@ -73,7 +73,7 @@ def test_delivery_workers_also_consume_topics(monkeypatch: pytest.MonkeyPatch, s
     begun: list[str] = []
     threads = SimpleNamespace(is_alive=True)
     monkeypatch.setattr(loop, "worker", lambda *_: SimpleNamespace(wake=lambda: None))
-    made = OfProcess(lambda: begun.append("threads") or threads)
+    made = PerProcess(lambda: begun.append("threads") or threads)
     monkeypatch.setattr(topics, "threads", made)
     tasks.wake_worker()
     assert not begun

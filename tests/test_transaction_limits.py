@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 from django.db import connection
 
-from webhooks_app.db.transactions import run_transaction, stopped_after
+from webhooks_app.db.transactions import run_transaction, statement_timeout
 
 pytestmark = [pytest.mark.pg, pytest.mark.django_db]
 
@@ -31,7 +31,7 @@ def test_run_transaction_restores_the_settings(before: dict[str, str]):
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_stopped_after_restores_the_timeout(before: dict[str, str], fails: bool):
-    with suppress(KeyError), stopped_after("default", 20):
+    with suppress(KeyError), statement_timeout("default", 20):
         assert session_settings()["statement_timeout"] == "20000"
         if fails:
             raise KeyError

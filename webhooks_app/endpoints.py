@@ -182,12 +182,12 @@ def list(
     the endpoints of all tenants. Omit the argument to list all endpoints.
     """
     require(actor, WEBHOOKS_READ)
-    errors, filters = fields.Faults(), {}
+    errors, filters = fields.ErrorCollector(), {}
     for name, owner in (("tenant", tenant), ("partner", partner)):
         if owner is not ...:
             filters[f"{name}_id"] = errors.check(_owner_filter, name, owner)
     if environment is not ...:
-        filters["environment"] = errors.check(fields.environment, environment)
+        filters["environment"] = errors.check(fields.clean_environment, environment)
     errors.finish()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
 
@@ -204,9 +204,9 @@ def update(endpoint: EndpointRef, *, actor: Actor = PYTHON, **changes: Unpack[Up
     with argument_names():
         updated = update_endpoint(actor, get(endpoint, actor=actor), _action_fields(actor, changes))
     if "event_types" in changes:
-        _log_warnings(updated, advice.about_events(updated.events))
+        _log_warnings(updated, advice.get_event_warnings(updated.events))
     if changes.keys() & {"policy", "policy_overrides"}:
-        _log_warnings(updated, advice.about_policy(updated))
+        _log_warnings(updated, advice.get_policy_warnings(updated))
     return get(updated, actor=actor)
 
 
@@ -249,7 +249,9 @@ def rotate(
 
 def public_keys(endpoint: EndpointRef, *, actor: Actor = PYTHON) -> tuple[str, ...]:
     """Return the keys that verify the endpoint's asymmetric signatures, newest first."""
-    return tuple(key.public_key for key in keys.live_secrets(get(endpoint, actor=actor)) if key.public_key)
+    return tuple(
+        key.public_key for key in keys.load_active_keys(get(endpoint, actor=actor)) if key.public_key
+    )
 
 
 def test(
@@ -315,7 +317,7 @@ def recover(
 
 
 def _owner_filter(name: str, owner: object) -> str:
-    return fields.text(name, owner_id(name, owner), at_most=fields.MAX_ID)
+    return fields.clean_text(name, owner_id(name, owner), at_most=fields.MAX_ID_LENGTH)
 
 
 def _check_keywords(function: str, keywords: Collection[str], allowed: frozenset[str]) -> None:

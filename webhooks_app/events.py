@@ -14,11 +14,11 @@ from django.db.models import Model
 from django.utils import timezone
 
 from .conf import current
-from .db.transactions import UNMIGRATED, lacks_tables
+from .db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
 from .exceptions import InvalidEvent, OutboxError
 from .pipeline import publisher, tracing
-from .pipeline.emit import Draft, EventRef, append, draft
-from .tenancy import Days, load_retention_days
+from .pipeline.emit import Draft, EventRef, append_to_outbox, build_draft
+from .tenancy import RetentionLookup, load_retention_days
 
 __all__ = ["EventRef", "aemit", "aemit_many", "emit", "emit_many"]
 
@@ -143,10 +143,10 @@ async def aemit_many(events: Iterable[Mapping[str, Any]], *, using: str | None =
 
 def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
     """Validate the arguments of `emit()`, except for `data`, and return them as a draft."""
-    return _validate_draft(draft(values, _build_retention_lookup(using), timezone.now()))
+    return _validate_draft(build_draft(values, _build_retention_lookup(using), timezone.now()))
 
 
-def _draft_item(index: int, item: Mapping[str, Any], days: Days, now: datetime) -> Draft:
+def _draft_item(index: int, item: Mapping[str, Any], days: RetentionLookup, now: datetime) -> Draft:
     if not isinstance(item, Mapping) or not {"type", "data"} <= item.keys():
         raise InvalidEvent(f"/{index}", 'must be a dict with at least "type" and "data"')
     for key in item.keys() - _EMIT_ARGUMENTS:
@@ -154,10 +154,10 @@ def _draft_item(index: int, item: Mapping[str, Any], days: Days, now: datetime) 
             f"/{index}/{key}",
             f"is not an argument; the valid arguments are {', '.join(sorted(_EMIT_ARGUMENTS))}",
         )
-    return _validate_draft(draft(item, days, now, path=f"/{index}"))
+    return _validate_draft(build_draft(item, days, now, path=f"/{index}"))
 
 
-def _build_retention_lookup(using: str | None) -> Days:
+def _build_retention_lookup(using: str | None) -> RetentionLookup:
     """Return a cached function that gives a tenant's retention in days.
 
     If a separate delivery database is down, that is the default retention, so that `emit` still works.
@@ -204,13 +204,13 @@ def record_drafts(drafts: list[Draft], using: str | None) -> list[EventRef]:
             f"emit() must be called inside transaction.atomic({argument}), so that the event is committed "
             "with your changes. In async code, use aemit() or run the atomic block with sync_to_async()."
         )
-    traced = tracing.emitting(drafts) if settings.TRACING else nullcontext(drafts)
+    traced = tracing.trace_emit(drafts) if settings.TRACING else nullcontext(drafts)
     try:
         with nullcontext() if is_atomic else transaction.atomic(using=alias), traced as traced_drafts:
-            refs = append(alias, traced_drafts, settings)
+            refs = append_to_outbox(alias, traced_drafts, settings)
             publisher.wake_on_commit(alias)
             return refs
     except DatabaseError as error:
-        if lacks_tables(error):
-            raise OutboxError(UNMIGRATED) from error
+        if is_missing_schema_error(error):
+            raise OutboxError(UNMIGRATED_MESSAGE) from error
         raise

@@ -23,7 +23,7 @@ Every exception has a machine-readable `code`. Some also subclass the matching b
 
 from collections.abc import Sequence
 
-from .core.untrusted import printable
+from .core.untrusted import escape_unprintable
 
 __all__ = [
     "ActionError",
@@ -119,7 +119,7 @@ class ActionError(WebhooksError):
     @property
     def told(self) -> str:
         """The message and the suggested fix, for display to users."""
-        return printable(f"{self.message}. {self.fix}".strip())
+        return escape_unprintable(f"{self.message}. {self.fix}".strip())
 
 
 class InvalidRequest(ActionError, ValueError):

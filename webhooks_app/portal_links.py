@@ -13,7 +13,7 @@ from django.views.decorators.debug import sensitive_variables
 
 from . import conf
 from .actions.access.actor import WEBHOOKS_READ
-from .actions.access.portal_links import LONGEST, create_link, revoke_link
+from .actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link, revoke_link
 from .actions.endpoints import fields
 from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value
 from .exceptions import ConfigurationError
@@ -39,7 +39,7 @@ def create_portal_link(
     *,
     partner: Reference | EllipsisType = ...,
     permissions: Collection[str] = (WEBHOOKS_READ,),
-    expires_in: int = LONGEST,
+    expires_in: int = MAX_LIFETIME_SECONDS,
     environment: Literal["live", "test"] = "live",
     request: HttpRequest | None = None,
 ) -> PortalLink:
@@ -61,8 +61,8 @@ def create_portal_link(
             "The portal is not in the URLconf. "
             'Add path("webhooks/portal/", include("webhooks_app.portal.urls")).'
         ) from None
-    errors = fields.Faults()
-    errors.check(fields.environment, environment)
+    errors = fields.ErrorCollector()
+    errors.check(fields.clean_environment, environment)
     errors.finish()
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with argument_names():

@@ -51,9 +51,9 @@ def prune() -> None:
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
 def alert() -> None:
     """Send pending alerts. The delivery worker's thread keeps running meanwhile."""
-    from .ops.alerts.sending import tell_people
+    from .ops.alerts.sending import send_alerts
 
-    tell_people()
+    send_alerts()
 
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)

@@ -24,7 +24,7 @@ from django.db.models import Q
 from django.utils.module_loading import import_string
 
 from .conf import current
-from .core.ids import id_text
+from .core.ids import stringify_id
 from .db.transactions import Tx, reading
 from .exceptions import Conflict
 from .models import Endpoint, Partner, Tenant
@@ -36,7 +36,7 @@ _HOST_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 UNKNOWN_RETENTION_DAYS = 15_000
 
 
-def host() -> Any:
+def get_tenancy_backend() -> Any:
     """Return the instance of the TENANCY class, or None if none is configured."""
     return _instance(current().TENANCY)
 
@@ -67,14 +67,14 @@ def is_host_error(error: Exception) -> bool:
     return _HOST_ERROR_NOTE in getattr(error, "__notes__", ())
 
 
-def partner_by(backend: Any, tenant_id: str) -> str | None:
+def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
     """Return the tenant's partner ID from the TENANCY class, converting an integer or UUID to a string."""
-    return id_text(_call(backend, "partner_of", tenant_id))  # type: ignore[return-value]
+    return stringify_id(_call(backend, "partner_of", tenant_id))  # type: ignore[return-value]
 
 
 def is_suspended(tenant_id: str | None, partner_id: str | None) -> bool:
     """Return whether the TENANCY class suspends this owner. The lease query checks the models separately."""
-    backend = host()
+    backend = get_tenancy_backend()
     return (
         backend is not None
         and (tenant_id or partner_id) is not None
@@ -99,24 +99,24 @@ def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
         raise Conflict("the webhook's tenant or partner is suspended", code="tenant_suspended")
 
 
-def has_left(tenant_id: str | None, chosen_by: str | None, in_table: str | None) -> bool:
+def has_left_partner(tenant_id: str | None, chosen_by: str | None, in_table: str | None) -> bool:
     """Return whether the tenant has left `chosen_by`, the partner (if any) that configured its endpoint.
 
     `in_table` is the partner stored in the Tenant model. A TENANCY class takes precedence over it.
     """
     if tenant_id is None or chosen_by is None:
         return False
-    backend = host()
-    return chosen_by != (in_table if backend is None else partner_by(backend, tenant_id))
+    backend = get_tenancy_backend()
+    return chosen_by != (in_table if backend is None else ask_backend_for_partner(backend, tenant_id))
 
 
-def partners_of(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
+def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     """Return the partner of each tenant that has one."""
     if not tenant_ids:
         return {}
-    backend = host()
+    backend = get_tenancy_backend()
     if backend is not None:
-        partners = {tenant_id: partner_by(backend, tenant_id) for tenant_id in tenant_ids}
+        partners = {tenant_id: ask_backend_for_partner(backend, tenant_id) for tenant_id in tenant_ids}
         return {tenant_id: partner for tenant_id, partner in partners.items() if partner is not None}
     condition, values = tx.dialect.among("id", sorted(tenant_ids))
     tx.execute(
@@ -125,49 +125,49 @@ def partners_of(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
     return dict(tx.rows())
 
 
-def partner_of(alias: str, tenant_id: str) -> str | None:
+def load_partner_id(alias: str, tenant_id: str) -> str | None:
     """Return the tenant's partner ID, or None if the tenant is unknown or has no partner."""
     with reading(alias) as tx:
-        return partners_of(tx, [tenant_id]).get(tenant_id)
+        return load_partner_ids(tx, [tenant_id]).get(tenant_id)
 
 
 def load_tenant_ids(alias: str, partner_id: str) -> Iterable[str | None]:
     """Return the partner's tenant IDs. With a TENANCY class, only tenants that have endpoints are found."""
-    backend = host()
+    backend = get_tenancy_backend()
     if backend is None:
         return Tenant.objects.using(alias).filter(partner_id=partner_id).values_list("pk", flat=True)
     endpoints = Endpoint.objects.using(alias).filter(tenant_id__isnull=False, deleted_at__isnull=True)
     ids = endpoints.order_by("tenant_id").values_list("tenant_id", flat=True).distinct()
-    return [tenant_id for tenant_id in ids if partner_by(backend, str(tenant_id)) == partner_id]
+    return [tenant_id for tenant_id in ids if ask_backend_for_partner(backend, str(tenant_id)) == partner_id]
 
 
-def names_of(tenant_ids: Collection[str]) -> Mapping[str, str]:
+def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
     """Return the tenants' display names, if the TENANCY class provides them."""
-    method = getattr(host(), "names_of", None)
+    method = getattr(get_tenancy_backend(), "names_of", None)
     return method(tenant_ids) if method is not None and tenant_ids else {}
 
 
 def name_owners(endpoints: Iterable[Endpoint]) -> None:
     """Set `owner_name` on each endpoint."""
     rows = list(endpoints)
-    names = names_of({row.tenant_id for row in rows if row.tenant_id is not None})
+    names = load_tenant_names({row.tenant_id for row in rows if row.tenant_id is not None})
     for row in rows:
         row.owner_name = str(names.get(row.tenant_id or "") or row.tenant_id or row.partner_id or "")
 
 
 def find_tenants(alias: str, text: str, limit: int) -> list[str]:
     """Search for tenants through the TENANCY class, or else by ID prefix. An empty string matches all."""
-    method = getattr(host(), "find_tenants", None)
+    method = getattr(get_tenancy_backend(), "find_tenants", None)
     if method is not None:
-        return [str(id_text(each)) for each in islice(method(text), limit)]
+        return [str(stringify_id(each)) for each in islice(method(text), limit)]
     prefix = Q(pk__startswith=text) | Q(pk__startswith=text.lower())
     rows = Tenant.objects.using(alias).filter(prefix).order_by("pk")
     return list(rows.values_list("pk", flat=True)[:limit])
 
 
-Days = Callable[[str | None], int]
+RetentionLookup = Callable[[str | None], int]
 # The shortest possible retention period. Newer events need no lookup of their tenant's period.
-LEAST = timedelta(days=1)
+MIN_RETENTION = timedelta(days=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +177,7 @@ class Retention:
     `days` returns the period for a tenant ID, which can be None. `shortest` is a lower bound on all periods.
     """
 
-    days: Days
+    days: RetentionLookup
     shortest: int
 
     def cutoff(self, now: datetime, *tenant_ids: str | None) -> datetime:
@@ -185,14 +185,16 @@ class Retention:
         return now - timedelta(days=min(map(self.days, tenant_ids)))
 
 
-def retention(alias: str, *, keep_on_error: bool = False) -> Retention:
+def load_retention(alias: str, *, keep_on_error: bool = False) -> Retention:
     """Return the retention periods of all tenants. The Tenant table is read once.
 
     With `keep_on_error`, a tenant for which the TENANCY class raises an exception keeps all of its data.
     """
     default = current().RETENTION_DAYS
-    if host() is not None:
-        return Retention(lru_cache(maxsize=None)(_days_or_unknown if keep_on_error else days_of), 0)
+    if get_tenancy_backend() is not None:
+        return Retention(
+            lru_cache(maxsize=None)(_days_or_unknown if keep_on_error else resolve_retention_days), 0
+        )
     rows = Tenant.objects.using(alias).filter(retention_days__gt=0)
     overrides: dict[str | None, int | None] = dict(rows.values_list("pk", "retention_days"))
     shortest = min([default, *(days for days in overrides.values() if days)])
@@ -201,7 +203,7 @@ def retention(alias: str, *, keep_on_error: bool = False) -> Retention:
 
 def _days_or_unknown(tenant_id: str | None) -> int:
     try:
-        return days_of(tenant_id)
+        return resolve_retention_days(tenant_id)
     except Exception:
         logger.exception("Could not look up the retention period of tenant %r. Its data is kept.", tenant_id)
         return UNKNOWN_RETENTION_DAYS
@@ -209,18 +211,18 @@ def _days_or_unknown(tenant_id: str | None) -> int:
 
 def load_retention_days(alias: str, tenant_id: str | None) -> int:
     """Look up one tenant's retention period in days."""
-    if tenant_id is None or host() is not None:
-        return days_of(tenant_id)
+    if tenant_id is None or get_tenancy_backend() is not None:
+        return resolve_retention_days(tenant_id)
     rows = Tenant.objects.using(alias).filter(pk=tenant_id)
-    return days_of(tenant_id, rows.values_list("retention_days", flat=True).first())
+    return resolve_retention_days(tenant_id, rows.values_list("retention_days", flat=True).first())
 
 
-def days_of(tenant_id: str | None, in_table: int | None = None) -> int:
+def resolve_retention_days(tenant_id: str | None, in_table: int | None = None) -> int:
     """Return a tenant's retention in days.
 
     A TENANCY class takes precedence over the stored `in_table` value.
     """
-    backend, days = host(), in_table
+    backend, days = get_tenancy_backend(), in_table
     if backend is not None:
         days = None if tenant_id is None else _call(backend, "retention_days", tenant_id)
     return days or current().RETENTION_DAYS

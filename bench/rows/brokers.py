@@ -20,7 +20,7 @@ from bench.rows.throughput import TENANT
 from scripts.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
 from webhooks_app.actions.access.actor import operator
-from webhooks_app.destinations.sealing import seal_credential
+from webhooks_app.destinations.encryption import encrypt_credential
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
 from webhooks_app.topics.subscriptions import create_subscription
 
@@ -103,7 +103,7 @@ def _rate(run: Run, url: str, count: int) -> dict[str, float]:
         (key,) = filling.add_endpoints([(TENANT, url)], formats=CLOUDEVENTS)
         if url.startswith("amqp"):
             endpoint = Endpoint.objects.get(pk=key)
-            sealed = seal_credential(endpoint.public_id, "password", GUEST)
+            sealed = encrypt_credential(endpoint.public_id, "password", GUEST)
             endpoint.authentication = {"login": {"username": GUEST, "sealed": sealed}}
             endpoint.save()
         stage.start_worker()

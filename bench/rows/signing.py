@@ -17,20 +17,20 @@ EVENT_ID = "evt_01JZ8QK3T7V9X2B4D6F8H0J2M4"
 
 def beside_cryptography(run: Run) -> Iterator[Result]:
     """Time signing and rendering, alternating with a minimal implementation. This needs no server."""
-    from webhooks_app.core.formats import Event, Shape, render
-    from webhooks_app.core.signing import KEYS, SigningKey, Unsigned, sign_request
+    from webhooks_app.core.formats import Event, FormatOptions, render
+    from webhooks_app.core.signing import KEYS, SigningKey, UnsignedRequest, sign_request
     from webhooks_app.event_types import EventType
-    from webhooks_app.event_types.schemas import compiled
+    from webhooks_app.event_types.schemas import compile_schema
 
     body, seconds = sample.body(EVENT_ID), count(1_700_000_000)
     secret, pair = (KEYS[kind].made_from(os.urandom(48)) for kind in ("secret", "ed25519"))
 
-    def product(scheme: str, key: object, shape: Shape) -> Callable[[], None]:
+    def product(scheme: str, key: object, shape: FormatOptions) -> Callable[[], None]:
         keys = [SigningKey((scheme,), key)]  # type: ignore[arg-type]
 
         def one() -> None:
             content = render(Event(body, "orders/7", "live"), shape)
-            sign_request(Unsigned(EVENT_ID, next(seconds), content.body), keys)
+            sign_request(UnsignedRequest(EVENT_ID, next(seconds), content.body), keys)
 
         return one
 
@@ -38,13 +38,13 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
         return lambda: base64.b64encode(sign(b"%b.%d.%b" % (EVENT_ID.encode(), next(seconds), body)))  # type: ignore[func-returns-value]
 
     schema = {"type": "object", "required": ["order"], "properties": {"order": {"type": "object"}}}
-    checked = EventType("order.shipped", validator=compiled("order.shipped", schema))
+    checked = EventType("order.shipped", validator=compile_schema("order.shipped", schema))
     data = sample.data()
     work = {
         "bare_hmac": bare(lambda content: hmac.digest(secret.raw, content, "sha256")),  # type: ignore[union-attr]
-        "v1_envelope": product("v1", secret, Shape()),
+        "v1_envelope": product("v1", secret, FormatOptions()),
         "bare_ed25519": bare(pair.sign),
-        "v1a_cloudevents": product("v1a", pair, Shape("cloudevents", "/orders")),
+        "v1a_cloudevents": product("v1a", pair, FormatOptions("cloudevents", "/orders")),
         "schema": lambda: checked.fault_in(data),
         "schema_with_parsing": lambda: checked.fault_in(loads(body)["data"]),
     }

@@ -45,7 +45,7 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def no_live_work() -> Iterator[None]:
     """Reset the record of recent live traffic between tests."""
     yield
-    throttle.pace._live_until = 0.0
+    throttle.bulk_throttle._live_until = 0.0
 
 
 @pytest.fixture(autouse=True)

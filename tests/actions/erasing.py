@@ -6,7 +6,7 @@ from django.utils import timezone
 
 from tests.actions.builders import make_event
 from tests.patience import PATIENCE
-from webhooks_app.actions.jobs.job import OPEN
+from webhooks_app.actions.jobs.job import ACTIVE_STATES
 from webhooks_app.models import Attempt, Event, Job, OutboxEntry
 from webhooks_app.worker.jobs import run_jobs
 
@@ -49,7 +49,7 @@ def gone_on(job: Job, seconds: float = PATIENCE) -> Job:
     """Run a job to completion, including any delays between batches, and return it."""
     deadline = time.monotonic() + seconds
     job.refresh_from_db()
-    while job.state in OPEN:
+    while job.state in ACTIVE_STATES:
         assert time.monotonic() < deadline, "the job does not end"
         Job.objects.filter(pk=job.pk).update(claimed_until=None)
         run_jobs()

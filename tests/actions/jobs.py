@@ -1,7 +1,7 @@
 """Helpers for the tests of jobs."""
 
 from webhooks_app.models import Job
-from webhooks_app.worker.jobs import run_jobs, take_turn
+from webhooks_app.worker.jobs import run_batch, run_jobs
 
 
 def finished(job: Job) -> Job:
@@ -13,7 +13,7 @@ def finished(job: Job) -> Job:
 
 def one_batch(job: Job) -> Job:
     """Run one batch of the job."""
-    assert take_turn("default", job.pk)
+    assert run_batch("default", job.pk)
     job.refresh_from_db()
     return job
 

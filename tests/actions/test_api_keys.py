@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, partner, tenant
-from webhooks_app.actions.access.actor import Actor, opened_by, operator, require
+from webhooks_app.actions.access.actor import Actor, get_django_permissions, operator, require
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key, revoke_api_key
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import ApiKey, AuditEntry
@@ -157,7 +157,10 @@ def test_the_operator_may_do_everything():
     ],
 )
 def test_staff_cannot_grant_more_permissions_than_they_have(permission, lacking):
-    held, missing = {f"webhooks_app.{name}" for name in opened_by(permission)}, f"webhooks_app.{lacking}"
+    held, missing = (
+        {f"webhooks_app.{name}" for name in get_django_permissions(permission)},
+        f"webhooks_app.{lacking}",
+    )
     key = {"scope": "tenant", "scope_id": "acme", "permissions": [permission]}
     with pytest.raises(PermissionDenied) as caught:
         create_api_key(Actor("staff", "7", "platform", permissions=held - {missing}), **key)

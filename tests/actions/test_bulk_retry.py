@@ -12,12 +12,12 @@ from webhooks_app.actions.jobs import job as jobs
 from webhooks_app.actions.jobs.bulk_retry import STATUSES, bulk_retry
 from webhooks_app.core.states import (
     CANCELLED,
-    DEAD,
     DEAD_LETTERED,
     DELIVERED,
     EXHAUSTED,
     FAILED_PERMANENT,
     PENDING,
+    UNDELIVERED_STATES,
 )
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Event, OutboxEntry, Partner, Tenant
@@ -199,7 +199,7 @@ def test_invalid_requests_are_rejected(values, path):
 
 
 def test_every_dead_state_is_a_status():
-    assert set(STATUSES) == {"dead", "failed", *DEAD}
+    assert set(STATUSES) == {"dead", "failed", *UNDELIVERED_STATES}
 
 
 def test_selection_over_the_job_limit_is_rejected(monkeypatch):

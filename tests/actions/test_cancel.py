@@ -8,10 +8,10 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, leased, make_delivery, make_endpoint, make_event, tenant
 from tests.pipeline.driving import ringing
 from webhooks_app.actions.deliveries import cancel as ending
-from webhooks_app.actions.deliveries.cancel import Cancelled, cancel, cancel_open
+from webhooks_app.actions.deliveries.cancel import CancelResult, cancel, cancel_pending
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
-from webhooks_app.core.states import CANCELLED, ENDED, EXHAUSTED, PENDING
+from webhooks_app.core.states import CANCELLED, EXHAUSTED, FINAL_STATES, PENDING
 from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.publisher import FAN_OUT
@@ -67,7 +67,7 @@ def test_active_lease_is_a_conflict_but_expired_lease_is_not():
     assert cancel(OPERATOR, lapsed).lease_token is None
 
 
-@pytest.mark.parametrize("state", sorted(ENDED))
+@pytest.mark.parametrize("state", sorted(FINAL_STATES))
 def test_finished_delivery_is_a_conflict(state):
     row = make_delivery(make_endpoint(), state=state)
     with pytest.raises(Conflict) as caught:
@@ -85,7 +85,7 @@ def test_permissions():
     with pytest.raises(PermissionDenied):
         cancel(tenant(permissions=frozenset({"webhooks:read"})), row)
     with pytest.raises(NotFound):
-        cancel_open(tenant("other"), row.endpoint)
+        cancel_pending(tenant("other"), row.endpoint)
     delete_endpoint(OPERATOR, row.endpoint)
     with pytest.raises(NotFound):
         cancel(OPERATOR, row)
@@ -116,7 +116,7 @@ def test_all_pending_deliveries_can_be_cancelled(monkeypatch):
         make_delivery(other),
     ]
     before = [row.state for row in kept]
-    assert cancel_open(tenant(), endpoint) == Cancelled(5, finished=True)
+    assert cancel_pending(tenant(), endpoint) == CancelResult(5, finished=True)
     assert {row.state for row in Delivery.objects.filter(pk__in=[row.pk for row in open_ones])} == {CANCELLED}
     assert [Delivery.objects.get(pk=row.pk).state for row in kept] == before
     assert AuditEntry.objects.latest("id").action == "webhook.deliveries_cancelled"
@@ -128,5 +128,5 @@ def test_cancellation_stops_at_its_deadline_and_can_resume(monkeypatch):
     endpoint = make_endpoint()
     for _ in range(3):
         make_delivery(endpoint)
-    assert cancel_open(OPERATOR, endpoint, max_seconds=-1) == Cancelled(2, finished=False)
-    assert cancel_open(OPERATOR, endpoint) == Cancelled(1, finished=True)
+    assert cancel_pending(OPERATOR, endpoint, max_seconds=-1) == CancelResult(2, finished=False)
+    assert cancel_pending(OPERATOR, endpoint) == CancelResult(1, finished=True)

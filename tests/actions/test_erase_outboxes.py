@@ -11,7 +11,7 @@ from tests.actions.erasing import CANARY, canaries, copy_of, personal, waiting_e
 from tests.actions.jobs import counts, finished, one_batch
 from webhooks_app.actions.jobs import rows
 from webhooks_app.actions.retention import erase_outbox
-from webhooks_app.actions.retention.erase import erasable, erase
+from webhooks_app.actions.retention.erase import count_erasable, erase
 from webhooks_app.actions.retention.erase_outbox import MAX_ERROR_LENGTH, Progress
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED
 from webhooks_app.db import transactions
@@ -52,7 +52,7 @@ def test_undispatched_entries_are_deleted_in_batches(monkeypatch):
     monkeypatch.setattr(erase_outbox, "BATCH_SIZE", 2)
     for number in range(5):
         waiting_entry(f"evt_{number}")
-    assert erasable(OPERATOR, identity_id="ann") == 5
+    assert count_erasable(OPERATOR, identity_id="ann") == 5
     job = erase(OPERATOR, identity_id="ann")
     left = []
     while job.state in ("queued", "running"):
@@ -167,7 +167,7 @@ def test_partly_fanned_out_event_gets_no_more_deliveries(monkeypatch):
     make_delivery(endpoints[0], event)
     finished(erase(OPERATOR, identity_id="ann"))
     inline.fan_out()
-    assert not batch.fan_out_own("default").events
+    assert not batch.fan_out_operational("default").events
     assert event.deliveries.get().state == DEAD_LETTERED
 
 

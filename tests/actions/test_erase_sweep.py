@@ -16,7 +16,7 @@ from tests.pipeline.driving import claim, committed_in_both, in_threads, insist,
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.actions.jobs.job import OPEN
+from webhooks_app.actions.jobs.job import ACTIVE_STATES
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.actions.retention import erase as erase_module
 from webhooks_app.actions.retention import erase_outbox
@@ -120,7 +120,7 @@ def while_open(job: Job, work: Callable[[int], object]) -> Callable[[], int]:
 
     def run() -> int:
         rounds = 0
-        while Job.objects.get(pk=job.pk).state in OPEN:
+        while Job.objects.get(pk=job.pk).state in ACTIVE_STATES:
             with suppress(ActionError):
                 work(rounds)
             rounds += 1

@@ -13,14 +13,14 @@ from webhooks_app import emit
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.eligible import match_event
-from webhooks_app.actions.deliveries.missed import missed
+from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.actions.endpoints.lifecycle import disable, disable_left, enable
+from webhooks_app.actions.endpoints.lifecycle import disable, disable_former_partner_endpoints, enable
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.recover import recover
-from webhooks_app.core.matching import EventFacts
+from webhooks_app.core.matching import EventAttributes
 from webhooks_app.exceptions import Conflict, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Job, Partner, Tenant
 from webhooks_app.signals import endpoint_disabled
@@ -200,7 +200,7 @@ def test_already_disabled_endpoint_gets_the_partner_changed_reason(
     """The exception is an unverified URL, which still needs a successful test."""
     disable(tenant(), theirs, reason=before)
     move("new")
-    assert disable_left(OPERATOR, ["acme"]) == 1
+    assert disable_former_partner_endpoints(OPERATOR, ["acme"]) == 1
     assert state() == (False, after)
 
 
@@ -263,7 +263,7 @@ def lost(move: Any, url: str, receiver: Receiver) -> Delivery:
 
 def test_new_partner_receives_no_earlier_events(lost: Delivery, receiver: Receiver) -> None:
     moved, before = lost.endpoint, lost.event
-    assert missed(NEW, moved).rows == []
+    assert list_missed_events(NEW, moved).rows == []
     assert finished(recover(NEW, moved, since=before.occurred_at)).total == 0
     assert replay(NEW, moved, event_ids=[before.public_id]).queued == 0
     with pytest.raises(Conflict):
@@ -287,9 +287,9 @@ def test_tenant_receives_earlier_events_after_taking_over(
     lost: Delivery, move: Any, receiver: Receiver, again: Callable[[Delivery], Any]
 ) -> None:
     move(None)
-    disable_left(OPERATOR, ["acme"])
+    disable_former_partner_endpoints(OPERATOR, ["acme"])
     enable(tenant(), lost.endpoint)
-    assert [row.delivery for row in missed(tenant(), lost.endpoint).rows] == [lost]
+    assert [row.delivery for row in list_missed_events(tenant(), lost.endpoint).rows] == [lost]
     again(lost)
     inline.deliver([lost.endpoint_id])
     assert len(receiver.requests) == 1
@@ -300,7 +300,7 @@ def test_tenant_can_receive_earlier_events_at_another_endpoint(
     lost: Delivery, url: str, receiver: Receiver
 ) -> None:
     other = register_endpoint(tenant(), url=url, events=["*"]).endpoint
-    assert [row.event for row in missed(tenant(), other).rows] == [lost.event]
+    assert [row.event for row in list_missed_events(tenant(), other).rows] == [lost.event]
     assert replay(tenant(), lost.endpoint, since=lost.occurred_at, status="dead", to=other).queued == 1
     inline.deliver([other.pk])
     assert receiver.paths == ["/in"]
@@ -309,6 +309,6 @@ def test_tenant_can_receive_earlier_events_at_another_endpoint(
 def test_dry_run_reports_the_mismatch(theirs: Endpoint) -> None:
     reasons = {}
     for partner_id in ("old", "new"):
-        [match] = match_event(OPERATOR, EventFacts("order.paid", "acme", partner_id, None, "live"))
+        [match] = match_event(OPERATOR, EventAttributes("order.paid", "acme", partner_id, None, "live"))
         reasons[partner_id] = match.reason
     assert reasons == {"old": None, "new": "scope"}

@@ -17,7 +17,7 @@ from tests.pipeline.receiver import Receiver, headers_of
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.signing import SigningKey, Unsigned, sign_request
+from webhooks_app.core.signing import SigningKey, UnsignedRequest, sign_request
 from webhooks_app.core.signing.keys import parse_key
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Endpoint, Event, IdempotencyRecord, OutboxEntry
@@ -93,7 +93,7 @@ def test_removed_payload_cannot_be_guessed(way: str, api: Api, receiver: Receive
         when, keys = int(stamp["webhook-timestamp"]), [SigningKey(("v1",), parse_key(secret))]
         bodies = {guess: request.body.replace(RIGHT.encode(), guess.encode()) for guess in GUESSES}
         marks = {
-            guess: sign_request(Unsigned(stamp["webhook-id"], when, body), keys)[0][1]
+            guess: sign_request(UnsignedRequest(stamp["webhook-id"], when, body), keys)[0][1]
             for guess, body in bodies.items()
         }
         return {guess for guess, mark in marks.items() if mark.encode() in dump}

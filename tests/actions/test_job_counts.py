@@ -10,8 +10,8 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, tenant
 from webhooks_app.actions.endpoints.lifecycle import disable
 from webhooks_app.actions.jobs import job
-from webhooks_app.actions.jobs.bulk_retry import bulk_retry, retryable
-from webhooks_app.actions.jobs.recover import recover, recoverable
+from webhooks_app.actions.jobs.bulk_retry import bulk_retry, count_retryable
+from webhooks_app.actions.jobs.recover import count_recoverable, recover
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Job
 
@@ -35,7 +35,7 @@ def test_deliveries_to_retry(filters: dict[str, Any]) -> None:
         make_delivery(row, state="failed_permanent", last_error="status_4xx")
         make_delivery(row, make_event(type="invoice.paid"), state="cancelled")
     for endpoint in (None, mine):
-        found = retryable(tenant(), endpoint=endpoint, **filters)
+        found = count_retryable(tenant(), endpoint=endpoint, **filters)
         assert not Job.objects.exists()
         assert found == bulk_retry(tenant(), endpoint=endpoint, **filters).total
         Job.objects.all().delete()
@@ -48,7 +48,7 @@ def test_events_to_recover() -> None:
     make_event()
     make_event(age=timedelta(days=3))
     audited = AuditEntry.objects.count()
-    assert recoverable(OPERATOR, row, since=SINCE) == 2
+    assert count_recoverable(OPERATOR, row, since=SINCE) == 2
     assert (Job.objects.count(), AuditEntry.objects.count()) == (0, audited)
     assert recover(OPERATOR, row, since=SINCE).total == 2
 
@@ -56,8 +56,8 @@ def test_events_to_recover() -> None:
 @pytest.mark.parametrize(
     "count",
     [
-        lambda actor, row, **values: retryable(actor, endpoint=row, **values),
-        lambda actor, row, **values: recoverable(actor, row, **{"since": SINCE, **values}),
+        lambda actor, row, **values: count_retryable(actor, endpoint=row, **values),
+        lambda actor, row, **values: count_recoverable(actor, row, **{"since": SINCE, **values}),
     ],
 )
 def test_counting_rejects_the_same_requests_as_the_job(

@@ -8,11 +8,11 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_event, partner, tenant
 from webhooks_app.actions.deliveries import missed as missed_module
-from webhooks_app.actions.deliveries.missed import missed
+from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import disable
-from webhooks_app.actions.jobs.recover import recoverable
-from webhooks_app.core.states import DEAD, DELIVERED, EXHAUSTED, EXPIRED
+from webhooks_app.actions.jobs.recover import count_recoverable
+from webhooks_app.core.states import DELIVERED, EXHAUSTED, EXPIRED, UNDELIVERED_STATES
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import Endpoint, Event, Partner, Tenant
 
@@ -29,13 +29,13 @@ def old_endpoint(**values) -> Endpoint:
 
 
 def found(endpoint: Endpoint, actor=OPERATOR, **values) -> list[Event]:
-    return [each.event for each in missed(actor, endpoint, **values).rows]
+    return [each.event for each in list_missed_events(actor, endpoint, **values).rows]
 
 
 def all_pages(endpoint: Endpoint, **values) -> list[int]:
     keys, cursor = [], None
     for _ in count():
-        page = missed(OPERATOR, endpoint, cursor=cursor, **values)
+        page = list_missed_events(OPERATOR, endpoint, cursor=cursor, **values)
         keys += [each.event.pk for each in page.rows]
         cursor = page.cursor
         if cursor is None:
@@ -48,7 +48,7 @@ def test_lists_dead_and_never_queued_events_newest_first():
     never = make_event(age=3 * HOUR)
     died = make_delivery(row, make_event(age=2 * HOUR), state=EXHAUSTED, last_error="timeout")
     make_delivery(row, state=DELIVERED), make_delivery(row)
-    page = missed(tenant(), row)
+    page = list_missed_events(tenant(), row)
     assert [(each.event.pk, each.delivery and each.delivery.pk) for each in page.rows] == [
         (died.event_id, died.pk),
         (never.pk, None),
@@ -56,7 +56,7 @@ def test_lists_dead_and_never_queued_events_newest_first():
     assert page.cursor is None
 
 
-@pytest.mark.parametrize("state", sorted(DEAD))
+@pytest.mark.parametrize("state", sorted(UNDELIVERED_STATES))
 def test_every_dead_state_counts_unless_previously_delivered(state):
     row = old_endpoint()
     make_delivery(row, state=state, first_delivered_at=timezone.now())
@@ -120,7 +120,7 @@ def test_time_range_uses_occurred_at():
 
 @pytest.mark.parametrize("scope", [{}, {"tenant_id": None}])
 def test_pages_have_no_duplicates_with_equal_timestamps(scope, monkeypatch):
-    monkeypatch.setattr(missed_module, "STRETCHES", 2)
+    monkeypatch.setattr(missed_module, "MAX_CHUNKS", 2)
     row, now = old_endpoint(**scope), timezone.now()
     events = []
     for place in range(9):
@@ -132,18 +132,18 @@ def test_pages_have_no_duplicates_with_equal_timestamps(scope, monkeypatch):
     key = (lambda each: each.pk) if scope else (lambda each: (each.occurred_at, each.pk))
     expected = [each.pk for each in sorted(events, key=key, reverse=True)]
     for stretch, limit in product([1, 2, 3, 7, 100], [1, 2, 5, 100]):
-        monkeypatch.setattr(missed_module, "STRETCH", stretch)
+        monkeypatch.setattr(missed_module, "CHUNK_SIZE", stretch)
         assert all_pages(row, limit=limit) == expected, (stretch, limit)
 
 
 def test_chunk_without_matches_returns_an_empty_page_with_a_cursor(monkeypatch):
-    monkeypatch.setattr(missed_module, "STRETCH", 2)
-    monkeypatch.setattr(missed_module, "STRETCHES", 1)
+    monkeypatch.setattr(missed_module, "CHUNK_SIZE", 2)
+    monkeypatch.setattr(missed_module, "MAX_CHUNKS", 1)
     row = old_endpoint()
     oldest = make_event(age=9 * HOUR)
     for hours in range(1, 5):
         make_delivery(row, make_event(age=hours * HOUR), state=DELIVERED)
-    page = missed(OPERATOR, row)
+    page = list_missed_events(OPERATOR, row)
     assert page.rows == []
     assert page.cursor is not None
     assert all_pages(row) == [oldest.pk]
@@ -151,23 +151,23 @@ def test_chunk_without_matches_returns_an_empty_page_with_a_cursor(monkeypatch):
 
 @pytest.mark.parametrize(("mine", "others"), [("live", "test"), ("test", "live")])
 def test_other_environment_is_not_scanned(mine, others, monkeypatch):
-    monkeypatch.setattr(missed_module, "STRETCH", 2)
-    monkeypatch.setattr(missed_module, "STRETCHES", 1)
+    monkeypatch.setattr(missed_module, "CHUNK_SIZE", 2)
+    monkeypatch.setattr(missed_module, "MAX_CHUNKS", 1)
     row = old_endpoint(environment=mine)
     event = make_event(environment=mine, age=9 * HOUR)
     for hours in range(1, 5):
         make_event(environment=others, age=hours * HOUR)
-    page = missed(OPERATOR, row)
+    page = list_missed_events(OPERATOR, row)
     assert ([each.event.pk for each in page.rows], page.cursor) == ([event.pk], None)
 
 
 def test_platform_scan_stops_before_the_time_range(monkeypatch):
-    monkeypatch.setattr(missed_module, "STRETCH", 2)
+    monkeypatch.setattr(missed_module, "CHUNK_SIZE", 2)
     row = old_endpoint(tenant_id=None)
     for days in (9, 8, 7, 6, 5):
         make_event(age=days * DAY)
     late = make_event(age=HOUR)
-    page = missed(OPERATOR, row, since=timezone.now() - DAY)
+    page = list_missed_events(OPERATOR, row, since=timezone.now() - DAY)
     assert ([each.event.pk for each in page.rows], page.cursor) == ([late.pk], None)
 
 
@@ -183,16 +183,16 @@ def test_platform_scan_stops_before_the_time_range(monkeypatch):
 )
 def test_invalid_requests_are_rejected(values, path):
     with pytest.raises(InvalidRequest) as caught:
-        missed(OPERATOR, make_endpoint(), **values)
+        list_missed_events(OPERATOR, make_endpoint(), **values)
     assert [each for each, _ in caught.value.errors] == [path]
 
 
 def test_permissions():
     row = make_endpoint()
     with pytest.raises(NotFound):
-        missed(tenant("other"), row)
+        list_missed_events(tenant("other"), row)
     with pytest.raises(PermissionDenied):
-        missed(tenant(permissions=frozenset({"events:write"})), row)
+        list_missed_events(tenant(permissions=frozenset({"events:write"})), row)
 
 
 def test_the_shorter_retention_of_a_tenant_holds_for_its_endpoints():
@@ -211,6 +211,6 @@ def test_a_new_partner_sees_none_of_its_predecessors_events():
     assert len(found(row, tenant())) == 2
     # The counts of a replay or recovery do not reveal them either.
     since = timezone.now() - DAY
-    assert recoverable(partner(), row, since=since) == 1
+    assert count_recoverable(partner(), row, since=since) == 1
     assert replay(partner(), row, since=since).queued == 1
-    assert recoverable(tenant(), row, since=since) == 1
+    assert count_recoverable(tenant(), row, since=since) == 1

@@ -11,8 +11,8 @@ from django.utils import timezone
 from tests.actions.builders import OPERATOR, URL, make_endpoint
 from tests.plans import explained
 from webhooks_app.actions.deliveries import cancel
-from webhooks_app.actions.deliveries.cancel import End, end_open
-from webhooks_app.actions.deliveries.missed import STRETCH, missed
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
+from webhooks_app.actions.deliveries.missed import CHUNK_SIZE, list_missed_events
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.jobs.hasten import MAX_INLINE_DELIVERIES, HastenSteps
 from webhooks_app.actions.jobs.job import BATCH_SIZE
@@ -21,7 +21,7 @@ from webhooks_app.core.states import CANCELLED
 from webhooks_app.db.transactions import reading
 from webhooks_app.models import Delivery, Endpoint, Job
 from webhooks_app.pipeline.lease import probes
-from webhooks_app.pipeline.lease.probes import bring_back
+from webhooks_app.pipeline.lease.probes import resume_failed_probes
 from webhooks_app.worker.tick import tick
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg]
@@ -68,13 +68,13 @@ def test_missed_events_plan_with_stale_statistics(endpoint: Endpoint) -> None:
     """A planner that expects one delivery could compare each event with all deliveries."""
     Delivery.objects.filter(endpoint=endpoint).update(state="delivered", first_delivered_at=timezone.now())
     with explained(analyze=True) as plans:
-        assert missed(OPERATOR, endpoint).rows == []
-    assert plans.most_read(DELIVERY) <= 4 * STRETCH
+        assert list_missed_events(OPERATOR, endpoint).rows == []
+    assert plans.most_read(DELIVERY) <= 4 * CHUNK_SIZE
 
 
 def test_plan_for_finishing_a_batch(endpoint: Endpoint) -> None:
     with explained(analyze=True) as plans:
-        end_open("default", endpoint.pk, End(CANCELLED))
+        finish_pending_batch("default", endpoint.pk, FinalState(CANCELLED))
     assert Delivery.objects.filter(state=CANCELLED).count() == cancel.BATCH_SIZE
     # The rows that an UPDATE returns are not additional reads.
     plans.statements = [
@@ -111,8 +111,8 @@ def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) 
         # At this size the planner prefers a sort. For a large table it prefers a primary key scan.
         cursor.execute("SET LOCAL enable_sort = off")
     with explained() as plans, reading("default") as tx:
-        bring_back(tx, {endpoint.pk: patient}, now)
-    assert Delivery.objects.filter(due_at=now).count() == 3 * probes.AT_ONCE  # Per priority.
+        resume_failed_probes(tx, {endpoint.pk: patient}, now)
+    assert Delivery.objects.filter(due_at=now).count() == 3 * probes.MAX_SCANNED_RETRIES  # Per priority.
     assert plans.indexes_read() == {"webhooks_delivery_due"}
 
 
@@ -123,8 +123,8 @@ def test_search_for_deferred_deliveries_reads_few_ordinary_retries(endpoint: End
     assert policy.breaker is not None
     patient = replace(policy, breaker=replace(policy.breaker, open_seconds=86_400.0))
     with explained(analyze=True) as plans, reading("default") as tx:
-        bring_back(tx, {endpoint.pk: patient}, timezone.now())
-    assert plans.most_read(DELIVERY) <= probes.AT_ONCE
+        resume_failed_probes(tx, {endpoint.pk: patient}, timezone.now())
+    assert plans.most_read(DELIVERY) <= probes.MAX_SCANNED_RETRIES
 
 
 def test_periodic_sweep_reads_only_the_first_retry(endpoint: Endpoint) -> None:

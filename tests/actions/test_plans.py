@@ -84,10 +84,10 @@ def test_recovery_count_plan(endpoint: Endpoint):
 
 
 def test_missed_events_page_plan(endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(missed, "STRETCH", 500)
-    first = missed.missed(OPERATOR, endpoint, limit=20)
+    monkeypatch.setattr(missed, "CHUNK_SIZE", 500)
+    first = missed.list_missed_events(OPERATOR, endpoint, limit=20)
     with explained(analyze=True) as plans:
-        page = missed.missed(OPERATOR, endpoint, cursor=first.cursor, limit=20)
+        page = missed.list_missed_events(OPERATOR, endpoint, cursor=first.cursor, limit=20)
     assert len(page.rows) == 20
     # Finding the end of a chunk reads a few extra rows.
     bounded(plans, 510)

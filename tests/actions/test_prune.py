@@ -30,7 +30,7 @@ from webhooks_app.models import (
     OutboxEntry,
     Tenant,
 )
-from webhooks_app.pipeline.totals import add_up
+from webhooks_app.pipeline.totals import update_totals
 
 pytestmark = pytest.mark.django_db
 
@@ -276,7 +276,7 @@ def test_scan_stops_at_recent_rows(django_assert_max_num_queries):
     row = make_endpoint()
     for _ in range(30):
         make_delivery(row, state=DELIVERED)
-    add_up("default")
+    update_totals("default")
     with django_assert_max_num_queries(67):
         prune(batch=5)
 

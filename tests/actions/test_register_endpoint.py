@@ -7,7 +7,7 @@ from webhooks_app.actions.access.actor import WEBHOOKS_READ, Actor
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.signing.keys import Secret, parse_key
-from webhooks_app.destinations.sealing import open_header, open_secret
+from webhooks_app.destinations.encryption import decrypt_header, decrypt_secret
 from webhooks_app.exceptions import (
     ConfigurationError,
     InvalidRequest,
@@ -29,7 +29,7 @@ def test_new_endpoint_is_enabled_with_an_encrypted_secret():
     assert (row.state.enabled, row.state.window, row.environment, row.policy) == (True, 4, "live", "standard")
     secret = row.secrets.get()
     assert made.secret not in secret.sealed
-    assert open_secret(row.public_id, 1, secret.sealed) == made.secret
+    assert decrypt_secret(row.public_id, 1, secret.sealed) == made.secret
     assert len(parse_key(made.secret).raw) == 32
 
 
@@ -44,7 +44,7 @@ def test_only_secret_headers_are_encrypted():
     row.refresh_from_db()
     sealed = row.headers[0].pop("sealed")
     assert row.headers == [{"name": "X-Key", "secret": True}, {"name": "X-Team", "value": "blue"}]
-    assert open_header(row.public_id, "x-key", sealed) == "s3cr3t"
+    assert decrypt_header(row.public_id, "x-key", sealed) == "s3cr3t"
 
 
 def test_all_errors_are_reported_together():

@@ -21,7 +21,7 @@ from tests.pipeline.driving import ringing
 from webhooks_app.actions.deliveries import replay_selection
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause
-from webhooks_app.core.states import DELIVERED, ENDED, EXHAUSTED, PENDING
+from webhooks_app.core.states import DELIVERED, EXHAUSTED, FINAL_STATES, PENDING
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Partner, PipelineLock, Tenant
 from webhooks_app.pipeline.publisher import FAN_OUT
@@ -56,7 +56,7 @@ def test_skipped_ids_are_reported_with_reasons():
     assert {each.event_id: each.reason for each in done.skipped} == reasons
 
 
-@pytest.mark.parametrize("state", sorted(ENDED))
+@pytest.mark.parametrize("state", sorted(FINAL_STATES))
 def test_finished_delivery_is_restarted(state):
     row = make_endpoint()
     old = make_delivery(row, state=state, attempts=13, step=12, deferrals=2, lapses=1, last_error="timeout")

@@ -18,13 +18,13 @@ from tests.actions.builders import (
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.deliveries.eligible import has_payload
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.core.envelope import build_parts, replayed, timestamp
+from webhooks_app.core.envelope import build_parts, build_replay_envelope, format_timestamp
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED, EXHAUSTED, PENDING
 from webhooks_app.db.transactions import reading
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
-from webhooks_app.pipeline.fan_out.write import read_unfanned
+from webhooks_app.pipeline.fan_out.write import read_operational_events
 from webhooks_app.pipeline.send import read_payloads
 from webhooks_app.worker import inline
 
@@ -70,10 +70,10 @@ def test_copy_differs_only_in_id_and_replay_field(
     Delivery.objects.update(due_at=timezone.now())
     inline.deliver([row.pk])
     copy = Event.objects.get(replay_of=original.pk)
-    moment = timestamp(copy.recorded_at)
+    moment = format_timestamp(copy.recorded_at)
     expected = (
         f'{{"id":"{copy.public_id}","type":"order.paid","api_version":"2026-10-01",'
-        f'"occurred_at":"{timestamp(original.occurred_at)}","tenant_id":"acme","identity_id":null,"sequence":7,'
+        f'"occurred_at":"{format_timestamp(original.occurred_at)}","tenant_id":"acme","identity_id":null,"sequence":7,'
         f'"data":{{"price":1.1,"text":"é\\"id\\":\\"x\\""}},"replay":{{"original_event_id":"{original.public_id}",'
         f'"replayed_at":"{moment}","request_id":"req_1"}}}}'
     )
@@ -133,10 +133,10 @@ def test_copy_refers_to_its_original():
 
 def test_other_body_bytes_are_unchanged():
     body = b'{"id":"evt_1","data":{"n":1.50,"e":1E5,"s":"\\u00e9"}}'
-    made = replayed(body, original_id="evt_1", id="evt_2", replay=b'{"n":1}')
+    made = build_replay_envelope(body, original_id="evt_1", id="evt_2", replay=b'{"n":1}')
     assert made == b'{"id":"evt_2","data":{"n":1.50,"e":1E5,"s":"\\u00e9"},"replay":{"n":1}}'
     for other in (b"{}", b'{"id":"evt_12"}', b'{"id":"evt_1"'):
-        assert replayed(other, original_id="evt_1", id="evt_2", replay=b"{}") is None
+        assert build_replay_envelope(other, original_id="evt_1", id="evt_2", replay=b"{}") is None
 
 
 def test_a_copy_is_never_fanned_out_and_never_replayed():
@@ -145,7 +145,7 @@ def test_a_copy_is_never_fanned_out_and_never_replayed():
     anew(row, original)
     copy = Event.objects.get(replay_of=original.pk)
     with reading("default") as tx:
-        assert not read_unfanned(tx, 1, exhausted=False)
+        assert not read_operational_events(tx, 1, exhausted=False)
     assert anew(row, copy) == anew(other, copy, webhook_id="same") == 0
     assert replay(OPERATOR, other, since=timezone.now() - DAY).queued == 1
 

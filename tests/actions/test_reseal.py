@@ -5,8 +5,8 @@ import base64
 import pytest
 
 from tests.actions.builders import make_endpoint, tenant
-from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reseal, rotate_secret
-from webhooks_app.core.sealing import Keyring
+from webhooks_app.actions.endpoints.secrets import ReencryptionResult, reencrypt_secrets, rotate_secret
+from webhooks_app.core.encryption import Keyring
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.exceptions import ConfigurationError
 from webhooks_app.models import AuditEntry, Endpoint, EndpointSecret
@@ -33,7 +33,7 @@ def config(endpoint: Endpoint):
 def test_old_key_can_be_removed_after_reencryption(endpoint, network):
     before = config(endpoint)
     network(MASTER_KEYS=[NEW, OLD])
-    assert reseal() == ReencryptionResult(done=3, remaining=0, failed=0)
+    assert reencrypt_secrets() == ReencryptionResult(done=3, remaining=0, failed=0)
     network(MASTER_KEYS=[NEW])
     after = config(endpoint)
     assert after.fault == ""
@@ -44,29 +44,29 @@ def test_old_key_can_be_removed_after_reencryption(endpoint, network):
 
 def test_a_second_run_has_nothing_to_do(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
-    reseal()
+    reencrypt_secrets()
     sealed = list(EndpointSecret.objects.order_by("id").values_list("sealed", flat=True))
     entries = AuditEntry.objects.count()
-    assert reseal() == ReencryptionResult(done=0, remaining=0, failed=0)
+    assert reencrypt_secrets() == ReencryptionResult(done=0, remaining=0, failed=0)
     assert list(EndpointSecret.objects.order_by("id").values_list("sealed", flat=True)) == sealed
     assert AuditEntry.objects.count() == entries
 
 
 def test_a_limit_leaves_the_rest_for_the_next_run(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
-    assert reseal(limit=2) == ReencryptionResult(done=2, remaining=1, failed=0)
+    assert reencrypt_secrets(limit=2) == ReencryptionResult(done=2, remaining=1, failed=0)
     assert config(endpoint).fault == ""
-    assert reseal(limit=2) == ReencryptionResult(done=1, remaining=0, failed=0)
+    assert reencrypt_secrets(limit=2) == ReencryptionResult(done=1, remaining=0, failed=0)
 
 
 def test_undecryptable_values_are_counted_and_unchanged(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
     foreign = EndpointSecret.objects.get(version=2).sealed
     EndpointSecret.objects.filter(version=1).update(sealed=foreign)
-    assert reseal() == ReencryptionResult(done=2, remaining=1, failed=1)
+    assert reencrypt_secrets() == ReencryptionResult(done=2, remaining=1, failed=1)
     assert EndpointSecret.objects.get(version=1).sealed == foreign
     network(MASTER_KEYS=[NEW])
-    assert reseal() == ReencryptionResult(done=0, remaining=1, failed=1)
+    assert reencrypt_secrets() == ReencryptionResult(done=0, remaining=1, failed=1)
 
 
 def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, monkeypatch):
@@ -78,14 +78,14 @@ def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, mo
         return real(self, text, aad)
 
     monkeypatch.setattr(Keyring, "open", open_while_somebody_writes)
-    assert reseal().done == 1
+    assert reencrypt_secrets().done == 1
     monkeypatch.undo()
     assert all(sealed.endswith("A") for sealed in EndpointSecret.objects.values_list("sealed", flat=True))
 
 
 def test_audit_entry_contains_no_secret(endpoint, network):
     network(MASTER_KEYS=[NEW, OLD])
-    reseal()
+    reencrypt_secrets()
     entry = AuditEntry.objects.latest("id")
     assert entry.action == "secrets.resealed"
     assert set(entry.details) == {"done", "failed", "kid"}
@@ -94,4 +94,4 @@ def test_audit_entry_contains_no_secret(endpoint, network):
 def test_missing_master_key_is_an_error(endpoint, network):
     network(MASTER_KEYS=[])
     with pytest.raises(ConfigurationError, match="MASTER_KEYS"):
-        reseal()
+        reencrypt_secrets()

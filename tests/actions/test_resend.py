@@ -10,7 +10,7 @@ from tests.actions.builders import OPERATOR, leased, make_delivery, make_event, 
 from webhooks_app.actions.deliveries import attempt as resend_module
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause
-from webhooks_app.core.states import DEAD, DELIVERED, EXHAUSTED, PENDING
+from webhooks_app.core.states import DELIVERED, EXHAUSTED, PENDING, UNDELIVERED_STATES
 from webhooks_app.exceptions import ActionError, Conflict, NotFound, PermissionDenied
 from webhooks_app.models import (
     Attempt,
@@ -23,8 +23,8 @@ from webhooks_app.models import (
     Tenant,
 )
 from webhooks_app.pipeline import manual
-from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError
-from webhooks_app.pipeline.manual import Manual
+from webhooks_app.pipeline.in_flight import InFlight, ResultsNotRecordedError
+from webhooks_app.pipeline.manual import ManualResult
 
 pytestmark = pytest.mark.django_db
 
@@ -71,7 +71,7 @@ def test_a_failure_leaves_the_schedule_as_it_was(endpoint, receiver):
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("state", sorted(DEAD))
+@pytest.mark.parametrize("state", sorted(UNDELIVERED_STATES))
 def test_finished_delivery_changes_only_on_success(state, endpoint, receiver):
     row = make_delivery(endpoint, state=state, attempts=13, last_error="timeout")
     before = columns(row)
@@ -143,13 +143,13 @@ def test_erased_event_is_not_sent(endpoint, receiver):
 
 def test_unreachable_outbox(endpoint, monkeypatch):
     row = make_delivery(endpoint)
-    monkeypatch.setattr(resend_module.manual, "send_now", lambda alias, key: Manual(None, PENDING))
+    monkeypatch.setattr(resend_module.manual, "send_now", lambda alias, key: ManualResult(None, PENDING))
     with pytest.raises(ActionError) as caught:
         resend(OPERATOR, row)
     assert caught.value.code == "unavailable"
 
 
-@pytest.mark.parametrize("error", [OperationalError("away"), OutcomesKeptError()])
+@pytest.mark.parametrize("error", [OperationalError("away"), ResultsNotRecordedError()])
 def test_recording_is_retried_after_an_error(error, endpoint, receiver, monkeypatch):
     """Otherwise the delivery would be sent again and this request would go unrecorded."""
     row = make_delivery(endpoint, due_at=timezone.now() + DAY)
@@ -162,7 +162,7 @@ def test_recording_is_retried_after_an_error(error, endpoint, receiver, monkeypa
         return real(batch, *args)
 
     monkeypatch.setattr(InFlight, "record", record)
-    monkeypatch.setattr(manual, "RECORD_AGAIN", 0.001)
+    monkeypatch.setattr(manual, "RECORD_RETRY_SECONDS", 0.001)
     attempt = resend(OPERATOR, row)
     row.refresh_from_db()
     assert (tries, attempt.status, row.state) == ([1, 1, 1], "succeeded", DELIVERED)
@@ -231,7 +231,7 @@ def test_unsent_request_changes_nothing(state, endpoint, receiver, monkeypatch):
     def fail(*_: object) -> None:
         raise OperationalError("away")
 
-    monkeypatch.setattr("webhooks_app.pipeline.in_flight.payloads_of", fail)
+    monkeypatch.setattr("webhooks_app.pipeline.in_flight.load_payloads", fail)
     with pytest.raises(OperationalError):
         resend(OPERATOR, row)
     row.refresh_from_db()

@@ -11,7 +11,7 @@ from tests.actions.builders import OPERATOR, make_delivery, make_endpoint, make_
 from tests.actions.receiving import SECRET, Receiver
 from webhooks_app.actions.access.visible import get_event
 from webhooks_app.actions.deliveries.attempt import resend
-from webhooks_app.actions.deliveries.missed import missed
+from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import recover
@@ -78,8 +78,8 @@ def can_be_resent(delivery: Delivery) -> int:
 
 
 WAYS: dict[str, Callable[[Delivery], int]] = {
-    "missed": lambda each: len(missed(OPERATOR, each.endpoint).rows),
-    "missed since": lambda each: len(missed(OPERATOR, each.endpoint, since=SINCE).rows),
+    "missed": lambda each: len(list_missed_events(OPERATOR, each.endpoint).rows),
+    "missed since": lambda each: len(list_missed_events(OPERATOR, each.endpoint, since=SINCE).rows),
     "replay of ids": lambda each: replay(OPERATOR, each.endpoint, event_ids=[each.event.public_id]).queued,
     "replay of a window": lambda each: replay(OPERATOR, each.endpoint, since=SINCE).queued,
     "recover": lambda each: queued_by(recover(OPERATOR, each.endpoint, since=SINCE)),
@@ -144,10 +144,10 @@ def test_event_is_readable_until_pruned(short: None, row: Endpoint):
 def test_raising_retention_restores_unpruned_events(network: Any, row: Endpoint):
     tenant = Tenant.objects.create(id="short", retention_days=5)
     dead(row, 6)
-    assert missed(OPERATOR, row).rows == []
+    assert list_missed_events(OPERATOR, row).rows == []
     tenant.retention_days = 9
     tenant.save()
-    assert len(missed(OPERATOR, row).rows) == 1
+    assert len(list_missed_events(OPERATOR, row).rows) == 1
 
 
 def test_tenancy_class_is_called_once_per_tenant(network: Any, monkeypatch: Any):

@@ -11,9 +11,9 @@ from tests.actions.builders import OPERATOR, make_endpoint, tenant, together
 from webhooks_app.actions.endpoints import keys
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
-from webhooks_app.core.sealing import SealingError
+from webhooks_app.core.encryption import EncryptionError
 from webhooks_app.destinations.config import load_configs
-from webhooks_app.destinations.sealing import open_secret
+from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Endpoint, EndpointSecret
 
@@ -126,8 +126,8 @@ def test_ciphertext_is_bound_to_its_row():
     one, other = make_endpoint(), make_endpoint()
     sealed = one.secrets.get().sealed
     for public_id, version in ((other.public_id, 1), (one.public_id, 2)):
-        with pytest.raises(SealingError):
-            open_secret(public_id, version, sealed)
+        with pytest.raises(EncryptionError):
+            decrypt_secret(public_id, version, sealed)
     other.secrets.update(sealed=sealed)
     assert load_configs("default", [other.pk])[other.pk].fault == "secret_unavailable"
 

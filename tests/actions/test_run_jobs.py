@@ -19,8 +19,8 @@ from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
-from webhooks_app.worker.jobs import run_jobs, take_turn
-from webhooks_app.worker.throttle import LONGEST_REST, pace
+from webhooks_app.worker.jobs import run_batch, run_jobs
+from webhooks_app.worker.throttle import MAX_DELAY_SECONDS, bulk_throttle
 
 pytestmark = pytest.mark.django_db
 
@@ -60,7 +60,7 @@ def test_a_job_is_done_in_batches():
     assert counts(one_batch(job)) == ("running", 8, 6, 0)
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
     assert job.created_at <= job.started_at <= job.finished_at
-    assert not take_turn("default", job.pk)
+    assert not run_batch("default", job.pk)
 
 
 @pytest.mark.once
@@ -72,7 +72,7 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     def die(*_, **__):
         raise SystemExit
 
-    targets = {"progress": (run_jobs_module, "move_on"), "queue": (recover_module.requeue, "queue")}
+    targets = {"progress": (run_jobs_module, "save_progress"), "queue": (recover_module.requeue, "queue")}
     with monkeypatch.context() as patch:
         patch.setattr(*targets[broken], die)
         with pytest.raises(SystemExit):
@@ -80,7 +80,7 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
     job.refresh_from_db()
     assert (counts(job), queued()) == (("running", 8, 3, 0), 3)
     # After the claim expires, the next worker resumes from the same cursor.
-    assert not take_turn("default", job.pk)
+    assert not run_batch("default", job.pk)
     assert not run_jobs()
     Job.objects.update(claimed_until=timezone.now() - DAY)
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
@@ -99,7 +99,7 @@ def test_worker_with_an_expired_claim_writes_nothing(monkeypatch):
         return portion
 
     monkeypatch.setattr(recover_module.RecoverSteps, "look", sleepy)
-    assert take_turn("default", job.pk)
+    assert run_batch("default", job.pk)
     assert queued() == 3
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
 
@@ -130,12 +130,12 @@ def test_owners_are_served_round_robin(monkeypatch):
 
 
 def test_owner_with_many_jobs_cannot_starve_others(monkeypatch):
-    monkeypatch.setattr(run_jobs_module, "AT_ONCE", 2)
+    monkeypatch.setattr(run_jobs_module, "MAX_JOBS_PER_ROUND", 2)
     many, one = endpoint_with_dead(2, "big"), endpoint_with_dead(2, "small")
     for _ in range(5):
         recovery(many)
     last = recovery(one)
-    assert last.pk in run_jobs_module._turns("default")
+    assert last.pk in run_jobs_module._get_next_jobs("default")
     run_jobs()
     assert not Job.objects.exclude(state="succeeded").exists()
 
@@ -156,11 +156,11 @@ def test_batches_are_throttled_only_during_live_traffic(monkeypatch):
     run_jobs(rest=rests.append)
     assert set(rests) == {0.0}
     rests.clear()
-    pace.record_live_traffic()
+    bulk_throttle.record_live_traffic()
     recovery(endpoint_with_dead(10))
     run_jobs(rest=rests.append)
     assert rests
-    assert all(0 < each <= LONGEST_REST for each in rests)
+    assert all(0 < each <= MAX_DELAY_SECONDS for each in rests)
 
 
 def test_internal_error_fails_only_its_own_job(monkeypatch):
@@ -180,7 +180,7 @@ def test_transient_database_error_does_not_fail_the_job(monkeypatch):
 
     with monkeypatch.context() as patch:
         patch.setattr(recover_module.RecoverSteps, "look", locked)
-        assert take_turn("default", job.pk)
+        assert run_batch("default", job.pk)
     job.refresh_from_db()
     assert (job.state, job.error) == ("running", "")
     Job.objects.update(claimed_until=None)

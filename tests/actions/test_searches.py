@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from tests.actions.builders import OPERATOR, URL, make_endpoint, tenant
 from webhooks_app.actions.access import quotas
-from webhooks_app.actions.deliveries.missed import missed
+from webhooks_app.actions.deliveries.missed import list_missed_events
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 
 SINCE = timezone.now() - timedelta(days=1)
 SEARCHES: dict[str, Callable[[Endpoint], Any]] = {
-    "missed": lambda row: missed(tenant(), row),
+    "missed": lambda row: list_missed_events(tenant(), row),
     "replay": lambda row: replay(tenant(), row, since=SINCE),
     "recover": lambda row: recover(tenant(), row, since=SINCE),
     "bulk retry": lambda row: bulk_retry(tenant(), endpoint=row),
@@ -37,7 +37,7 @@ SEARCHES: dict[str, Callable[[Endpoint], Any]] = {
 def test_concurrent_searches_are_limited(name: str, network: Callable[..., None]) -> None:
     row = make_endpoint()
     network(MAX_WAITING_REQUESTS=1)
-    with quotas.searching(OPERATOR, "since"), pytest.raises(TooManyRequests):
+    with quotas.limit_search(OPERATOR, "since"), pytest.raises(TooManyRequests):
         SEARCHES[name](row)
     SEARCHES[name](row)
 
@@ -45,7 +45,7 @@ def test_concurrent_searches_are_limited(name: str, network: Callable[..., None]
 def test_replay_holds_its_slot_while_writing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Writing a thousand copies and deliveries can cost as much as the search."""
     row, taken = make_endpoint(), []
-    monkeypatch.setattr(requeue, "queue", lambda *_, **__: taken.append(len(quotas._places._taken)))
+    monkeypatch.setattr(requeue, "queue", lambda *_, **__: taken.append(len(quotas._slots._taken)))
     replay(tenant(), row, since=SINCE)
     assert taken == [1]
 
@@ -55,6 +55,6 @@ def test_slow_search_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "SEARCH_TIMEOUT_SECONDS", 0.05)
     with (
         pytest.raises(InvalidRequest, match="since: covers too many events"),
-        quotas.searching(tenant(), "since"),
+        quotas.limit_search(tenant(), "since"),
     ):
         connection.cursor().execute("SELECT pg_sleep(60)")

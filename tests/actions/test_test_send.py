@@ -15,7 +15,7 @@ from webhooks_app.actions.deliveries import attempt as sending
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import https
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import (
     Attempt,
@@ -57,7 +57,7 @@ def test_the_attempt_is_stored(endpoint):
 
 
 def test_long_response_is_truncated(endpoint, monkeypatch):
-    answer = Sent(AttemptResult(error="status_5xx", http_status=500, body=b"x" * 16_384))
+    answer = SentRequest(AttemptResult(error="status_5xx", http_status=500, body=b"x" * 16_384))
     monkeypatch.setattr(https, "send", lambda *_: answer)
     assert len(sending.send_test(tenant(), endpoint).reply_body) == 1_024
 
@@ -111,7 +111,7 @@ def test_no_transaction_is_open_while_the_receiver_is_waited_for(endpoint, monke
 
     def send(config, message):
         seen.append(connection.in_atomic_block)
-        return Sent(AttemptResult())
+        return SentRequest(AttemptResult())
 
     monkeypatch.setattr(https, "send", send)
     sending.send_test(tenant(), endpoint)

@@ -12,7 +12,7 @@ from webhooks_app.actions.access.actor import WEBHOOKS_READ
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.states import DELIVERED
-from webhooks_app.destinations.sealing import open_header
+from webhooks_app.destinations.encryption import decrypt_header
 from webhooks_app.exceptions import Conflict, InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Endpoint, EndpointState
 from webhooks_app.pipeline.publisher import FAN_OUT
@@ -139,7 +139,7 @@ def test_a_secret_header_left_without_value_keeps_it():
     kept = {"name": "x-key", "secret": True}
     changed = update_endpoint(tenant(), row, {"headers": [kept, {"name": "X-Team", "value": "blue"}]})
     assert changed.headers == [{**kept, "sealed": sealed}, {"name": "X-Team", "value": "blue"}]
-    assert open_header(row.public_id, "x-key", sealed) == "s3cr3t"
+    assert decrypt_header(row.public_id, "x-key", sealed) == "s3cr3t"
 
 
 @pytest.mark.parametrize("mark", [{}, {"secret": False}])
@@ -152,7 +152,7 @@ def test_a_secret_header_cannot_be_made_readable(mark):
 def test_secret_header_can_be_replaced_or_removed():
     row = make_endpoint(headers=[SECRET_HEADER])
     changed = update_endpoint(tenant(), row, {"headers": [{**SECRET_HEADER, "value": "n3w"}]})
-    assert open_header(row.public_id, "X-Key", changed.headers[0]["sealed"]) == "n3w"
+    assert decrypt_header(row.public_id, "X-Key", changed.headers[0]["sealed"]) == "n3w"
     assert update_endpoint(tenant(), row, {"headers": []}).headers == []
 
 

@@ -5,7 +5,7 @@ from itertools import count
 from typing import Any
 
 from webhooks_app.actions.access.actor import operator
-from webhooks_app.actions.endpoints.register import Registered, register_endpoint
+from webhooks_app.actions.endpoints.register import RegistrationResult, register_endpoint
 from webhooks_app.ids import new_id, new_token
 from webhooks_app.models import Attempt, Delivery, Endpoint, Event, InboundEvent, OutboxEntry
 
@@ -15,7 +15,7 @@ URL = "https://hooks.customer.com/T1/S3CRET?token=S3CRET"
 _numbers = count(1)
 
 
-def registered(**values: Any) -> Registered:
+def registered(**values: Any) -> RegistrationResult:
     """Register an endpoint whose URL holds a secret."""
     return register_endpoint(OPERATOR, **{"url": URL, "events": ["*"], "tenant_id": "acme", **values})
 

@@ -16,7 +16,7 @@ from webhooks_app.admin import base
 from webhooks_app.admin.deliveries import STATUS_LABELS
 from webhooks_app.core.states import ERRORS, State
 from webhooks_app.models import Delivery, EndpointState
-from webhooks_app.pages.deliveries import ANSWERS, LOOKS
+from webhooks_app.pages.deliveries import ERROR_LABELS, STATUS_STYLES
 
 pytestmark = pytest.mark.django_db
 
@@ -61,7 +61,7 @@ def test_each_state_has_a_label_and_a_filter(boss: Client) -> None:
         "cancelled": [ends.pop("cancelled")],
         "failed": list(ends.values()),
     }
-    assert found.keys() == LOOKS.keys()
+    assert found.keys() == STATUS_STYLES.keys()
     for state, keys in found.items():
         assert sorted(listed(boss, "delivery", state=state)) == sorted(keys), state
         assert {row.state for row in shown(boss, state=state)} == {state}
@@ -129,7 +129,7 @@ def test_pagination_links(boss: Client) -> None:
 
 
 def test_every_code_has_a_name() -> None:
-    assert ANSWERS.keys() == ERRORS
+    assert ERROR_LABELS.keys() == ERRORS
     assert STATUS_LABELS.keys() == STATUSES.keys()
 
 

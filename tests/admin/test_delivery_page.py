@@ -59,7 +59,7 @@ def test_other_deliveries_of_the_event_are_listed(boss: Client, lost: Delivery) 
     ],
 )
 def test_error_message_is_extracted_from_the_response(body: bytes, said: str) -> None:
-    assert texts.said(body) == said
+    assert texts.extract_error_message(body) == said
 
 
 @pytest.mark.parametrize(
@@ -102,8 +102,8 @@ def test_responses_and_payloads_require_event_permission(
 
 def test_deeply_nested_response_is_not_indented() -> None:
     """Indented, 8 kB of brackets become megabytes."""
-    assert len(texts.pretty(b"[" * 4_000 + b"]" * 4_000)) < 10_000
-    assert "\n  1" in texts.pretty(b"[1]")
+    assert len(texts.render_body(b"[" * 4_000 + b"]" * 4_000)) < 10_000
+    assert "\n  1" in texts.render_body(b"[1]")
 
 
 def test_resend_and_replay_buttons(boss: Client, lost: Delivery) -> None:

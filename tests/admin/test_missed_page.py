@@ -82,8 +82,8 @@ def test_time_range_is_passed_to_the_recovery_page(boss: Client) -> None:
 def test_empty_page_messages(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     row = rows.endpoint()
     assert "No missed events." in text(boss, missed_url(row.pk))
-    monkeypatch.setattr("webhooks_app.actions.deliveries.missed.STRETCH", 1)
-    monkeypatch.setattr("webhooks_app.actions.deliveries.missed.STRETCHES", 1)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.missed.CHUNK_SIZE", 1)
+    monkeypatch.setattr("webhooks_app.actions.deliveries.missed.MAX_CHUNKS", 1)
     missed_event(2 * HOUR)
     died(row, state="delivered", first_delivered_at=timezone.now())
     page = text(boss, missed_url(row.pk))

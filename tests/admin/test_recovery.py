@@ -15,7 +15,7 @@ from tests.answers import answered
 from webhooks_app.actions.jobs.bulk_retry import bulk_retry
 from webhooks_app.actions.jobs.recover import recover
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, EndpointState, Event, Job
 from webhooks_app.ops import recovered as after
 from webhooks_app.pipeline import send
@@ -40,7 +40,7 @@ def chosen(action: str, *deliveries: Delivery) -> dict[str, Any]:
 
 def test_resend_makes_one_attempt(boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     result = AttemptResult(http_status=200, duration_ms=7)
-    monkeypatch.setattr(send.https, "exchange", answered(Sent(result, signature="v1,x")))
+    monkeypatch.setattr(send.https, "exchange", answered(SentRequest(result, signature="v1,x")))
     row = job(state="exhausted", finished_at=timezone.now())
     answer = boss.post(list_url("delivery"), chosen("send_once", row), follow=True)
     assert said(answer) == [f"delivery {row.public_id}: succeeded: HTTP status 200 after 7 ms."]

@@ -20,7 +20,7 @@ from tests.admin import rows
 from tests.admin.pages import fields_of, list_url, page_url, settings_url, verb_url
 from webhooks_app.actions.access.api_keys import authenticate, create_api_key
 from webhooks_app.admin import endpoints
-from webhooks_app.destinations.sealing import open_secret
+from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, EndpointSecret
 
 pytestmark = pytest.mark.django_db
@@ -85,7 +85,7 @@ def test_a_new_endpoints_secret_is_shown_once(boss: Client) -> None:
     secret = shown_secret(boss.post(ADD, sent))
     [endpoint] = Endpoint.objects.all()
     [row] = EndpointSecret.objects.all()
-    assert open_secret(endpoint.public_id, 1, row.sealed) == secret
+    assert decrypt_secret(endpoint.public_id, 1, row.sealed) == secret
     assert secret not in kept()
     for page in pages(boss, endpoint):
         assert secret not in page
@@ -225,7 +225,7 @@ def test_the_report_of_an_error_has_no_new_secret(
         StaticFilesStorage, "url", lambda self, name: fail() if "shown_once" in name else real(self, name)
     )
     text = unescape("".join(reports_of(clerk, ADD, sent)))
-    secret = open_secret(Endpoint.objects.get().public_id, 1, EndpointSecret.objects.get().sealed)
+    secret = decrypt_secret(Endpoint.objects.get().public_id, 1, EndpointSecret.objects.get().sealed)
     assert "a bug" in text
     assert secret not in text
 

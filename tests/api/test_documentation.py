@@ -30,7 +30,7 @@ from webhooks_app.api import schema
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
 from webhooks_app.core import envelope
-from webhooks_app.core.matching import OPERATIONAL
+from webhooks_app.core.matching import OPERATIONAL_TYPES as OPERATIONAL
 from webhooks_app.core.signing.keys import Ed25519, Secret, SecretError, parse_key
 from webhooks_app.pages.event_schemas import build_webhooks_section
 

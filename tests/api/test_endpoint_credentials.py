@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from tests.api import rows
 from tests.api.client import Api, errors
-from webhooks_app.actions.endpoints.secrets import reseal
+from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import EndpointConfig, load_configs
 from webhooks_app.models import AuditEntry, Endpoint
@@ -165,7 +165,7 @@ def test_credentials_are_reencrypted_and_deleted_with_webhook(mine: Api, path: s
     before, keys = config(path), settings.WEBHOOKS["MASTER_KEYS"]
     new = "A" * 43 + "="
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new, *keys]}
-    assert reseal().remaining == 0
+    assert reencrypt_secrets().remaining == 0
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new]}
     after = config(path)
     assert (after.certificates, after.oauth) == (before.certificates, before.oauth)

@@ -9,7 +9,7 @@ import pytest
 from tests.api.client import Api, errors
 from webhooks_app import create_endpoint, endpoints
 from webhooks_app.actions.access import callers
-from webhooks_app.destinations.sealing import open_credential
+from webhooks_app.destinations.encryption import decrypt_credential
 from webhooks_app.models import Endpoint
 
 URL = "https://x.hooks.test/in"
@@ -41,7 +41,7 @@ def test_python_api_trims_pasted_values(padded: str) -> None:
     endpoint = create_endpoint(pad(URL), [pad("order.*")], "a", authentication={"oauth": oauth}).endpoint
     stored = endpoint.authentication["oauth"]
     assert (endpoint.url, stored["token_url"], stored["client_id"]) == (URL, URL, "id")
-    assert open_credential(endpoint.public_id, "client_secret", stored["sealed"]) == "hush"
+    assert decrypt_credential(endpoint.public_id, "client_secret", stored["sealed"]) == "hush"
     assert endpoints.update(endpoint, url=pad(f"{URL}2")).url == f"{URL}2"
     assert endpoints.rotate(endpoint, secret=pad(SECRET)).secret == SECRET
 

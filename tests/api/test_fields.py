@@ -86,7 +86,7 @@ WRONG_BY_TYPE: dict[str, list[Any]] = {
     "array": ["x", 5, True, {}, {"0": "x"}],
     "object": ["x", 5, True, [], [{}]],
 }
-Fault = tuple[tuple[Any, ...], Any]
+InvalidValue = tuple[tuple[Any, ...], Any]
 
 
 def schema(name: str) -> Mapping[str, Any]:
@@ -132,7 +132,7 @@ def wrong_values(part: Mapping[str, Any]) -> Iterator[Any]:
         yield [f"x{n}" for n in range(part["maxItems"] + 1)]
 
 
-def faults(part: Mapping[str, Any], path: tuple[Any, ...]) -> Iterator[Fault]:
+def faults(part: Mapping[str, Any], path: tuple[Any, ...]) -> Iterator[InvalidValue]:
     """Yield every wrong value for a field and for what is inside it."""
     part = resolved(part)
     for value in wrong_values(part):
@@ -145,7 +145,7 @@ def faults(part: Mapping[str, Any], path: tuple[Any, ...]) -> Iterator[Fault]:
         yield from faults(part["items"], (*path, 0))
 
 
-def cases(name: str) -> Iterator[Fault]:
+def cases(name: str) -> Iterator[InvalidValue]:
     for field, part in schema(name)["properties"].items():
         yield from faults(part, (field,))
 
@@ -159,7 +159,7 @@ def put(body: Any, path: tuple[Any, ...], value: Any) -> Any:
     return changed
 
 
-def requests(table: list[Fault]) -> list[dict[tuple[Any, ...], Any]]:
+def requests(table: list[InvalidValue]) -> list[dict[tuple[Any, ...], Any]]:
     """Group invalid values into few requests, without overlapping paths in any request."""
     shared: list[dict[tuple[Any, ...], Any]] = []
     around: list[set[tuple[Any, ...]]] = []
@@ -197,7 +197,7 @@ def test_every_wrong_value_of_every_field(caller: Api, name: str) -> None:
     before = rows.snapshot()
     table = list(cases(name))
 
-    def untold(wrong: dict[tuple[Any, ...], Any]) -> list[Fault]:
+    def untold(wrong: dict[tuple[Any, ...], Any]) -> list[InvalidValue]:
         """Send the body and return the invalid values that the response does not report."""
         sent = body
         for path, value in wrong.items():

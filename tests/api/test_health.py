@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from tests.api import rows
 from tests.api.client import Api, errors
-from webhooks_app.core.envelope import timestamp
+from webhooks_app.core.envelope import format_timestamp
 from webhooks_app.models import EndpointState
 
 pytestmark = pytest.mark.django_db
@@ -94,15 +94,15 @@ def test_health_of_failing_webhook(mine: Api) -> None:
     )
     body = mine.get(f"/webhooks/{row.public_id}/health").json()
     assert (body["enabled"], body["disabled_reason"]) == (False, "failing")
-    assert (body["disabled_at"], body["paused"]) == (timestamp(AT), True)
+    assert (body["disabled_at"], body["paused"]) == (format_timestamp(AT), True)
     assert body["breaker"] == {
         "state": "open",
-        "since": timestamp(AT),
+        "since": format_timestamp(AT),
         "reason": "timeout",
-        "next_probe_at": timestamp(SOON),
+        "next_probe_at": format_timestamp(SOON),
         "successes": 0,
     }
-    assert (body["consecutive_failures"], body["failing_since"]) == (12, timestamp(AT))
+    assert (body["consecutive_failures"], body["failing_since"]) == (12, format_timestamp(AT))
     assert body["ever_matched"]
     assert body["cause"] == {
         "code": "dns_not_found",
@@ -113,7 +113,7 @@ def test_health_of_failing_webhook(mine: Api) -> None:
     assert (body["warnings"], body["health_warning"], body["window"]) == (1, "redirect", 1)
     assert (body["success_rate"], body["sample"]["attempts"]) == (0.5, 2)
     assert body["latency"] == {"p50_ms": 12, "p95_ms": 15_000, "p99_ms": 15_000}
-    assert body["recent_errors"] == [{"code": "timeout", "count": 1, "last_at": timestamp(AT)}]
+    assert body["recent_errors"] == [{"code": "timeout", "count": 1, "last_at": format_timestamp(AT)}]
     assert 600 <= body["backlog_seconds"] < 86_400
 
 
@@ -150,8 +150,8 @@ def test_the_status(mine: Api) -> None:
         "retried": 3,
         "failed": 1,
         "dead_lettered": 1,
-        "last_delivery_at": timestamp(AT),
-        "last_error": {"at": timestamp(AT), "code": "status_5xx"},
+        "last_delivery_at": format_timestamp(AT),
+        "last_error": {"at": format_timestamp(AT), "code": "status_5xx"},
         "lag": {"deliveries": 2, "more": False},
     }
 

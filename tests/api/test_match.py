@@ -127,4 +127,4 @@ def test_permissions_required_by_patterns(patterns: list[str], expected: set[str
     event_type("order.paid")
     event_type("message.received", permission="messages:read")
     event_type("message.quarantined", permission="quarantine:review")
-    assert event_types.permissions_for(patterns) == expected
+    assert event_types.get_required_permissions(patterns) == expected

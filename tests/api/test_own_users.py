@@ -16,7 +16,7 @@ from tests.api import rows
 from tests.api.client import Api
 from webhooks_app import tenancy
 from webhooks_app.models import AuditEntry
-from webhooks_app.tenancy import days_of, partner_of
+from webhooks_app.tenancy import load_partner_id, resolve_retention_days
 
 pytestmark = pytest.mark.django_db
 
@@ -85,8 +85,13 @@ def test_api_keys_and_staff_sessions_still_work(host: None, api: Any, admin_clie
 
 
 def test_tenancy_lookups(host: None) -> None:
-    assert [partner_of("default", each) for each in ("1", "2", "nobody")] == ["big", None, None]
-    assert [days_of("1"), days_of("2"), days_of("nobody"), days_of(None)] == [7, 30, 30, 30]
+    assert [load_partner_id("default", each) for each in ("1", "2", "nobody")] == ["big", None, None]
+    assert [
+        resolve_retention_days("1"),
+        resolve_retention_days("2"),
+        resolve_retention_days("nobody"),
+        resolve_retention_days(None),
+    ] == [7, 30, 30, 30]
     asked = [("1", None), ("2", None), ("3", None), (None, "big"), (None, "blocked"), (None, None)]
     assert [tenancy.is_suspended(*each) for each in asked] == [False, True, True, False, True, False]
     assert tenancy.is_suspended("nobody", None) is False

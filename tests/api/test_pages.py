@@ -14,7 +14,7 @@ from tests.api.test_lists import walk
 from webhooks_app.actions.deliveries import newest
 from webhooks_app.api.pagination import KeysetPagination
 from webhooks_app.db import keyset
-from webhooks_app.db.keyset import between, following
+from webhooks_app.db.keyset import build_after_filter, build_range_filter
 from webhooks_app.models import Endpoint, Tenant
 
 pytestmark = pytest.mark.django_db
@@ -25,7 +25,7 @@ LATER = rows.NOW + timedelta(hours=1)
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> int:
     """Limit each page to scanning four rows."""
-    monkeypatch.setattr(keyset, "LOOKED_AT", 4)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 4)
     return 4
 
 
@@ -98,8 +98,8 @@ def test_status_filter_matches_replay_statuses(mine: Api) -> None:
 def test_deliveries_of_all_webhooks_are_listed_once(
     mine: Api, monkeypatch: pytest.MonkeyPatch, merged: int, looked_at: int
 ) -> None:
-    monkeypatch.setattr(newest, "MERGED", merged)
-    monkeypatch.setattr(keyset, "LOOKED_AT", looked_at)
+    monkeypatch.setattr(newest, "MAX_MERGED_OWNERS", merged)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", looked_at)
     owners = [rows.endpoint(), rows.endpoint(), rows.endpoint()]
     foreign = rows.endpoint("b")
     made = []
@@ -240,11 +240,11 @@ def test_composite_keys_are_compared_as_tuples() -> None:
     order = sorted(made, key=lambda each: (each.url, each.pk), reverse=True)
     for place, each in enumerate(order):
         key = (each.url, each.pk)
-        follow = Endpoint.objects.filter(between(("url", "pk"), key, None))
-        others = Endpoint.objects.filter(between(("url", "pk"), None, key))
+        follow = Endpoint.objects.filter(build_range_filter(("url", "pk"), key, None))
+        others = Endpoint.objects.filter(build_range_filter(("url", "pk"), None, key))
         assert set(follow) == set(order[place + 1 :])
         assert set(others) == set(order[: place + 1])
-        assert set(Endpoint.objects.filter(following(("url", "pk"), key))) == set(order[:place])
+        assert set(Endpoint.objects.filter(build_after_filter(("url", "pk"), key))) == set(order[:place])
 
 
 def _dated(made: list[Endpoint]) -> list[Endpoint]:

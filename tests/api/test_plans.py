@@ -52,7 +52,7 @@ def test_a_list_is_read_in_the_order_of_its_index(
 
 
 def test_delivery_list_scans_event_index(api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(newest, "MERGED", 1)
+    monkeypatch.setattr(newest, "MAX_MERGED_OWNERS", 1)
     for endpoint in (rows.endpoint("a"), rows.endpoint("b")):
         rows.delivery(endpoint)
     with CaptureQueriesContext(connection) as queries:
@@ -78,7 +78,7 @@ FROM webhooks_app_event, unnest(%s::bigint[]) AS endpoint
 def test_filter_scans_a_bounded_range(
     mine: Api, path: str, query: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keyset, "LOOKED_AT", 400)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 400)
     endpoints = [rows.endpoint(), rows.endpoint()]
     with connection.cursor() as cursor:
         cursor.execute(FILL, [[each.pk for each in endpoints]])
@@ -119,7 +119,7 @@ def test_type_filter_reads_only_events_of_scanned_deliveries(
     mine: Api, path: str, which: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds whether the events are sparse or all old."""
-    monkeypatch.setattr(keyset, "LOOKED_AT", 400)
+    monkeypatch.setattr(keyset, "MAX_SCANNED_ROWS", 400)
     endpoint = rows.endpoint()
     with connection.cursor() as cursor:
         cursor.execute(FILL, [[rows.endpoint("b").pk]])

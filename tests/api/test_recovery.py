@@ -13,7 +13,7 @@ from tests.api.client import Api, errors
 from webhooks_app import event_types as catalogue
 from webhooks_app.actions.deliveries import missed as missed_module
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import ApiKey, Attempt, Delivery, Endpoint, EndpointState, Event, IdempotencyRecord
 from webhooks_app.pipeline import send
 from webhooks_app.pipeline.send import read_payloads
@@ -117,8 +117,8 @@ def test_missed_events(mine: Api) -> None:
 
 
 def test_missed_events_in_pages(mine: Api, api: Callable[..., Api], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(missed_module, "STRETCH", 2)
-    monkeypatch.setattr(missed_module, "STRETCHES", 1)
+    monkeypatch.setattr(missed_module, "CHUNK_SIZE", 2)
+    monkeypatch.setattr(missed_module, "MAX_CHUNKS", 1)
     endpoint = old_endpoint()
     expected = [event(hours * timedelta(hours=1)).public_id for hours in range(1, 8)]
     path, query, seen = f"/webhooks/{endpoint.public_id}/missed", {"limit": "3"}, []
@@ -145,7 +145,7 @@ def test_missed_events_filtered_by_time_range(mine: Api) -> None:
 
 
 def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
-    sent = Sent(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
+    sent = SentRequest(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
     monkeypatch.setattr(send.https, "exchange", answered(sent))
 
 

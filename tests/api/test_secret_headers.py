@@ -9,7 +9,7 @@ from tests.actions.receiving import Receiver, receiver
 from tests.admin.pages import settings_url
 from tests.api import rows
 from tests.api.client import Api, errors
-from webhooks_app.actions.endpoints.secrets import reseal
+from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import load_configs
 from webhooks_app.models import Endpoint
@@ -99,9 +99,9 @@ def test_plaintext_credential_is_hidden_and_encrypted_by_reseal(
     assert "blue" in page
     assert "hidden-7" not in page
     assert mine.patch(path, {"url": "https://mine.hooks.test/"}).status_code == 400
-    assert reseal().done == 1
+    assert reencrypt_secrets().done == 1
     assert "hidden-7" not in str(rows.snapshot())
-    assert reseal().done == 0
+    assert reencrypt_secrets().done == 0
     sent = load_configs("default", [endpoint.pk])[endpoint.pk].headers
     assert sent == tuple((each["name"], each["value"]) for each in (AUTHORIZATION, KEY, TEAM))
 

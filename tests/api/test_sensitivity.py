@@ -203,7 +203,9 @@ def test_queueing_past_events_requires_event_permission(mine: Api, reader: Api) 
 def test_resend_requires_event_permission(mine: Api, reader: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = rows.endpoint(events=["*"])
     asked: list[int] = []
-    monkeypatch.setattr(manual, "send_now", lambda alias, pk: asked.append(pk) or manual.Manual(None, ""))
+    monkeypatch.setattr(
+        manual, "send_now", lambda alias, pk: asked.append(pk) or manual.ManualResult(None, "")
+    )
     message = rows.delivery(endpoint, kept("message.received"), state="exhausted")
     plain = rows.delivery(endpoint, kept("order.paid"), state="exhausted")
     path = f"/deliveries/{message.public_id}/resend"

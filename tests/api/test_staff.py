@@ -14,13 +14,13 @@ from tests.api.client import Api
 from tests.api.every import ALL, HOSTS, Call, call_nobody, ids_of, operations
 from webhooks_app.actions.access.actor import (
     PERMISSIONS,
-    READING,
+    VIEW_PERMISSIONS,
     WEBHOOKS_MANAGE,
     WEBHOOKS_READ,
     WEBHOOKS_REPLAY,
     WEBHOOKS_SECRETS,
     Actor,
-    opened_by,
+    get_django_permissions,
 )
 from webhooks_app.actions.jobs.job import cancel_job
 from webhooks_app.actions.retention.erase import erase
@@ -38,7 +38,7 @@ NEEDS = {
     "listEventTypes": {"view_endpoint"},
     "matchWebhooks": {"view_endpoint"},
     "createWebhook": {"add_endpoint", "view_event"},
-    "createPortalLink": {"change_endpoint", *READING},
+    "createPortalLink": {"change_endpoint", *VIEW_PERMISSIONS},
     "deletePortalLink": {"change_endpoint"},
     "listWebhooks": {"view_endpoint"},
     "getWebhook": {"view_endpoint"},
@@ -137,7 +137,7 @@ def test_creating_key_requires_permissions_of_its_operations() -> None:
     for name in (WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, WEBHOOKS_MANAGE):
         asked[name] |= asked[WEBHOOKS_READ]
     asked[WEBHOOKS_MANAGE] |= asked[WEBHOOKS_REPLAY] | asked[WEBHOOKS_SECRETS]
-    assert {name: set(opened_by(name)) for name in PERMISSIONS} == asked
+    assert {name: set(get_django_permissions(name)) for name in PERMISSIONS} == asked
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from tests.api import rows
 from tests.api.client import Api, errors
-from webhooks_app.core.envelope import timestamp
+from webhooks_app.core.envelope import format_timestamp
 from webhooks_app.models import Endpoint, Statistic
 from webhooks_app.ops import statistics
 
@@ -57,9 +57,9 @@ def test_grouping_and_filtering(mine: Api) -> None:
     asked = {"interval": "hour", "group_by": "webhook, event_type"}
     found = mine.get("/stats", asked).json()["data"]
     assert [(each["at"], each["webhook_id"], each["event_type"], each["attempts"]) for each in found] == [
-        (timestamp(HOUR), second.public_id, "order.paid", 4),
-        (timestamp(HOUR), first.public_id, "order.sent", 2),
-        (timestamp(HOUR), first.public_id, "order.paid", 1),
+        (format_timestamp(HOUR), second.public_id, "order.paid", 4),
+        (format_timestamp(HOUR), first.public_id, "order.sent", 2),
+        (format_timestamp(HOUR), first.public_id, "order.paid", 1),
     ]
     [only] = mine.get("/stats", {"webhook_id": first.public_id, "event_type": "order.sent"}).json()["data"]
     assert only["attempts"] == 2
@@ -74,7 +74,7 @@ def test_others_are_not_counted(mine: Api, api: Callable[..., Api]) -> None:
 
 def test_response_size_is_bounded(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that requests megabytes and does not read them would block a web server thread."""
-    monkeypatch.setattr(statistics, "MAX_FIGURES", 2)
+    monkeypatch.setattr(statistics, "MAX_GROUPS", 2)
     row = rows.endpoint()
     for number in range(3):
         count(row, 1, event_type=f"order.n{number}")
@@ -83,7 +83,7 @@ def test_response_size_is_bounded(mine: Api, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_invalid_queries(mine: Api) -> None:
-    now = timestamp(timezone.now())
+    now = format_timestamp(timezone.now())
     assert errors(mine.get("/stats", {"group_by": "url"})) == {
         "group_by": "url is not one of webhook, tenant, event_type, http_status, error."
     }

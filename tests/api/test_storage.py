@@ -61,7 +61,7 @@ def left(response: Any) -> int:
 
 def test_responses_report_remaining_quota(mine: Api) -> None:
     first = mine.post("/events", EVENT)
-    cost = len(OutboxEntry.objects.get().body) + quotas.ROW
+    cost = len(OutboxEntry.objects.get().body) + quotas.ROW_BYTES
     assert left(first) == LIMIT - cost
     assert left(mine.post("/events/batch", {"events": [EVENT] * 3})) == LIMIT - 4 * cost
 
@@ -73,7 +73,7 @@ def test_request_over_quota_is_rejected_with_retry_after(mine: Api) -> None:
     assert (refused.status_code, refused.json()["code"]) == (429, "storage_quota_exceeded")
     assert refused.json()["retryable"] is True
     # Three events cost 10,173 bytes plus 1 kB each. The quota refills by 10 GiB in 30 days.
-    missing = 3 * (10_173 + quotas.ROW) - 25_000
+    missing = 3 * (10_173 + quotas.ROW_BYTES) - 25_000
     assert int(refused["Retry-After"]) == math.ceil(missing / (LIMIT / 30 / 86_400))
     assert not OutboxEntry.objects.exists()
     assert not IdempotencyRecord.objects.exists(), "it may be repeated with the same key"
@@ -90,7 +90,7 @@ def test_duplicate_events_have_a_small_charge(mine: Api) -> None:
     """The response is stored for each new Idempotency-Key."""
     known = {**EVENT, "event_id": "e1"}
     before, after = (left(mine.post("/events", known)) for _ in range(2))
-    assert before - after == quotas.ROW
+    assert before - after == quotas.ROW_BYTES
 
 
 def test_event_is_charged_for_derived_rows(mine: Api, api: Callable[..., Api]) -> None:
@@ -107,12 +107,12 @@ def test_event_is_charged_for_derived_rows(mine: Api, api: Callable[..., Api]) -
         answer = mine.post("/events", event)
         costs.append(LIMIT - left(answer) - len(OutboxEntry.objects.get().body))
     # The owner's sequence counter is kept permanently.
-    assert costs == [3 * quotas.ROW, quotas.ROW, 4 * quotas.ROW, 3 * quotas.ROW]
-    assert plain < 3 * quotas.ROW + 10_000
+    assert costs == [3 * quotas.ROW_BYTES, quotas.ROW_BYTES, 4 * quotas.ROW_BYTES, 3 * quotas.ROW_BYTES]
+    assert plain < 3 * quotas.ROW_BYTES + 10_000
     leave(LIMIT, "storage:partner:p")
     answer = api("partner:p").post("/events", {**EVENT, "type": "order.sent", "tenant_id": "a"})
     body = OutboxEntry.objects.get(type="order.sent").body
-    assert LIMIT - left(answer) == len(body) + 4 * quotas.ROW
+    assert LIMIT - left(answer) == len(body) + 4 * quotas.ROW_BYTES
 
 
 def test_long_filters_stay_in_the_database(mine: Api, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,13 +133,15 @@ def test_long_filters_stay_in_the_database(mine: Api, monkeypatch: pytest.Monkey
         Endpoint.objects.filter(pk=by_hand.pk).update(identity_ids=value)
         leave(LIMIT)
         cost = LIMIT - left(mine.post("/events", {**EVENT, "identity_id": "é1"}))
-        assert cost - plain == pytest.approx(matching * quotas.ROW, abs=10), value
+        assert cost - plain == pytest.approx(matching * quotas.ROW_BYTES, abs=10), value
         leave(LIMIT)
         others = [{**EVENT, "identity_id": f"other {n}"} for n in range(9)]
         batch = [{**EVENT, "identity_id": "é1"}, *others]
         cost = LIMIT - left(mine.post("/events/batch", {"events": batch}))
         everybodys = 1 + (value is None)
-        assert cost - 10 * plain == pytest.approx((matching + 9 * everybodys) * quotas.ROW, abs=200), value
+        assert cost - 10 * plain == pytest.approx((matching + 9 * everybodys) * quotas.ROW_BYTES, abs=200), (
+            value
+        )
     assert len(str(read)) < 10_000
 
 
@@ -149,7 +151,7 @@ def test_a_request_that_is_refused_was_not_sent(mine: Api, monkeypatch: pytest.M
     monkeypatch.setattr(manual, "send_now", lambda *args: sent.append(args))
     endpoint, event = rows.endpoint(), rows.event(occurred_at=NOW, fanned_out_at=NOW)
     delivery = rows.delivery(endpoint, event)
-    leave(-LIMIT * quotas.OVERDRAFT)
+    leave(-LIMIT * quotas.OVERDRAFT_RATIO)
     for path in (f"/webhooks/{endpoint.public_id}/test", f"/deliveries/{delivery.public_id}/resend"):
         assert mine.post(path).json()["code"] == "storage_quota_exceeded"
     assert not sent
@@ -176,7 +178,7 @@ def test_requeued_deliveries_are_charged(mine: Api) -> None:
     """A 60-byte request can queue a thousand deliveries, and can be repeated."""
     endpoint, event = rows.endpoint(), rows.event(occurred_at=NOW, fanned_out_at=NOW)
     path, window = f"/webhooks/{endpoint.public_id}", {"since": (NOW - DAY).isoformat()}
-    leave(2 * quotas.ROW)
+    leave(2 * quotas.ROW_BYTES)
     assert mine.post(f"{path}/replay", {"event_ids": [event.public_id]}).json()["queued"] == 1
     Delivery.objects.update(state="exhausted", due_at=None, finished_at=NOW)
     leave(100)
@@ -188,7 +190,7 @@ def test_requeued_deliveries_are_charged(mine: Api) -> None:
     assert mine.post("/webhooks", create).json()["code"] == "storage_quota_exceeded"
     assert mine.post("/deliveries/bulk-retry", {}).json()["code"] == "storage_quota_exceeded"
     assert rows.snapshot() == before
-    leave(2 * quotas.ROW)
+    leave(2 * quotas.ROW_BYTES)
     assert mine.post(f"{path}/recover", window).status_code == 202
     assert Job.objects.get().total == 1
 
@@ -199,8 +201,8 @@ def test_exhausted_quota_allows_limited_management(mine: Api) -> None:
     leave(0)
     assert mine.post(f"{path}/pause").status_code == 200
     assert mine.post(f"{path}/pause", HTTP_IDEMPOTENCY_KEY="changes nothing").status_code == 200
-    assert RateBucket.objects.get(key="storage:tenant:a").tokens == -2 * quotas.ROW
-    leave(-LIMIT * quotas.OVERDRAFT)
+    assert RateBucket.objects.get(key="storage:tenant:a").tokens == -2 * quotas.ROW_BYTES
+    leave(-LIMIT * quotas.OVERDRAFT_RATIO)
     before = rows.snapshot()
     refused = [
         mine.post(f"{path}/resume"),
@@ -230,7 +232,7 @@ def test_audit_truncates_long_values(api: Callable[..., Api]) -> None:
 def test_concurrent_requests_cannot_overspend_quota(api: Callable[..., Api]) -> None:
     callers = [api() for _ in range(8)]
     callers[0].post("/events", EVENT)
-    leave(3 * (len(OutboxEntry.objects.get().body) + quotas.ROW))
+    leave(3 * (len(OutboxEntry.objects.get().body) + quotas.ROW_BYTES))
     answers = together(*[lambda each=each: each.post("/events", EVENT).status_code for each in callers])
     assert sorted(answers) == [202] * 3 + [429] * 5
     assert OutboxEntry.objects.count() == 1 + 3
@@ -269,4 +271,4 @@ def test_large_stored_response_is_charged(mine: Api) -> None:
     before = RateBucket.objects.get(key="storage:tenant:a").tokens
     answer = mine.post(path, {"event_ids": [f"{n:064}" for n in range(100)]}, HTTP_IDEMPOTENCY_KEY="k")
     left = RateBucket.objects.get(key="storage:tenant:a").tokens
-    assert before - left >= len(answer.content) > 4 * quotas.ROW
+    assert before - left >= len(answer.content) > 4 * quotas.ROW_BYTES

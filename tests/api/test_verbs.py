@@ -10,14 +10,14 @@ from tests.api import rows
 from tests.api.client import Api, errors
 from webhooks_app.actions.deliveries import attempt as test_send_module
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import Attempt, Delivery, EndpointState, Tenant
 
 pytestmark = pytest.mark.django_db
 
 
 def answering(monkeypatch: pytest.MonkeyPatch, **result: Any) -> None:
-    sent = Sent(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
+    sent = SentRequest(AttemptResult(**result), signature="v1,x", body_sha256=b"\0" * 32)
     monkeypatch.setattr(test_send_module.batches, "send", lambda *_, **__: sent)
 
 

@@ -170,7 +170,7 @@ def test_rejected_request_can_reuse_idempotency_key(
     check_problem(response)
     assert response.json()["retryable"] is True
     assert response.json()["details"] == {"bucket": "waiting"}
-    assert 1 <= int(response["Retry-After"]) <= quotas.BUDGET.burst / quotas.BUDGET.per_second
+    assert 1 <= int(response["Retry-After"]) <= quotas.WAIT_BUDGET.burst / quotas.WAIT_BUDGET.per_second
     assert not IdempotencyRecord.objects.exists()
 
 

@@ -7,12 +7,12 @@ import pytest
 from tests.api import rows
 from tests.api.client import Api, errors
 from webhooks_app.api.serializers.policies import PolicyOverrides
-from webhooks_app.core.faults import Fault
-from webhooks_app.core.overrides import with_overrides
+from webhooks_app.core.overrides import apply_overrides
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.core.states import AttemptResult
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import https
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.models import EndpointState
 
 pytestmark = pytest.mark.django_db
@@ -107,16 +107,16 @@ def test_breaker_and_warning_are_shown(mine: Api) -> None:
 
 
 def test_document_lists_every_policy_override() -> None:
-    with pytest.raises(Fault, match="expected one of") as caught:
-        with_overrides(STANDARD, {"nope": 1})
+    with pytest.raises(InvalidValue, match="expected one of") as caught:
+        apply_overrides(STANDARD, {"nope": 1})
     known = caught.value.message.partition("expected one of ")[2].split(", ")
     assert set(PolicyOverrides().fields) == set(known)
 
 
 @pytest.mark.parametrize("part", ["auto_disable", "breaker"])
 def test_document_lists_every_nested_override(part: str) -> None:
-    with pytest.raises(Fault, match="expected one of") as caught:
-        with_overrides(STANDARD, {part: {"nope": 1}})
+    with pytest.raises(InvalidValue, match="expected one of") as caught:
+        apply_overrides(STANDARD, {part: {"nope": 1}})
     known = caught.value.message.partition("expected one of ")[2].split(", ")
     assert set(PolicyOverrides().fields[part].shape().fields) == set(known)
 
@@ -133,6 +133,6 @@ def test_successful_test_event_proves_new_url(
     assert "test" in refused.json()["fix"]
     for status, enabled in ((500, False), (200, True)):
         result = AttemptResult(error="" if enabled else "status_5xx", http_status=status)
-        monkeypatch.setattr(https, "send", lambda *_, result=result: Sent(result))
+        monkeypatch.setattr(https, "send", lambda *_, result=result: SentRequest(result))
         assert mine.post(f"{path}/test").json()["http_status"] == status
         assert mine.get(path).json()["enabled"] is enabled

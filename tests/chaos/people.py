@@ -9,7 +9,7 @@ from django.db import connections
 from tests.e2e.invariants import rows
 from tests.e2e.settings import ALIAS
 from tests.e2e.stage import Stage
-from webhooks_app.actions.deliveries.cancel import End, end_open
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.actions.endpoints.lifecycle import pause, resume
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.retention.prune import prune
@@ -48,7 +48,7 @@ def cancel_some(stage: Stage) -> None:
         WHERE state = 'pending' AND id %% 17 = 0 GROUP BY endpoint_id"""
     )
     for endpoint_id, keys in found:
-        end_open(ALIAS, endpoint_id, End(CANCELLED, ""), only=keys)
+        finish_pending_batch(ALIAS, endpoint_id, FinalState(CANCELLED, ""), only=keys)
 
 
 @_again

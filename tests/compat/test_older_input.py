@@ -11,7 +11,7 @@ from webhooks_app import Actor, conf, create_endpoint, emit, endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS, operator
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.destinations import https
-from webhooks_app.destinations.policy import policy_of
+from webhooks_app.destinations.policy import get_endpoint_policy
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Partner, Tenant
 from webhooks_app.worker import inline
@@ -83,7 +83,9 @@ def test_clamped_value_does_not_hide_an_invalid_one():
 
 def test_quick_policy_can_be_extended_and_given_a_shorter_timeout():
     overrides = {"waits": [1, 2, 4, 8, 16], "total_timeout": 3}
-    policy = policy_of(create_endpoint(URL, ["*"], policy="quick", policy_overrides=overrides).endpoint)
+    policy = get_endpoint_policy(
+        create_endpoint(URL, ["*"], policy="quick", policy_overrides=overrides).endpoint
+    )
     assert (policy.waits, policy.connect_timeout, policy.total_timeout) == ((1, 2, 4, 8, 16), 3, 3)
 
 
@@ -125,7 +127,7 @@ def test_upgrade_page_restores_the_old_limits_and_protocol(configure):
     )
     overrides = {"waits": [1], "reply_bytes": 16_384}
     endpoint, secret = create_endpoint(URL, ["*"], policy="p", policy_overrides=overrides)
-    assert (policy_of(endpoint).waits, policy_of(endpoint).reply_bytes) == ((1,), 16_384)
+    assert (get_endpoint_policy(endpoint).waits, get_endpoint_policy(endpoint).reply_bytes) == ((1,), 16_384)
     assert (endpoint.format, secret[:6]) == ("envelope", "whsec_")
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.moves import MOVES
 from webhooks_app.core.breaker import CLOSED, HALF_OPEN, OPEN
-from webhooks_app.core.matching import OPERATIONAL, ORDERINGS
+from webhooks_app.core.matching import OPERATIONAL_TYPES, ORDERINGS
 from webhooks_app.core.states import ERRORS, State
 
 PAGE = (Path(__file__).parents[2] / "docs" / "explanation" / "deliveries.md").read_text("utf-8")
@@ -41,4 +41,4 @@ def test_documented_error_codes_exist():
 def test_tables_list_every_state_ordering_and_operational_event():
     assert read_column("State") == STATES
     assert read_column("`ordering`") == set(ORDERINGS)
-    assert read_column("Event") == OPERATIONAL
+    assert read_column("Event") == OPERATIONAL_TYPES

@@ -17,9 +17,9 @@ from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app.actions.access.actor import Actor
 from webhooks_app.actions.deliveries.attempt import resend
-from webhooks_app.actions.deliveries.evidence import evidence_of
+from webhooks_app.actions.deliveries.evidence import export_evidence
 from webhooks_app.actions.retention.erase import erase
-from webhooks_app.core.evidence import faults_in
+from webhooks_app.core.evidence import find_evidence_errors
 from webhooks_app.destinations import https
 from webhooks_app.models import Attempt, Delivery, Event, Evidence, Job
 from webhooks_app.worker import inline
@@ -38,7 +38,7 @@ def exported(product: Any, db: None, consumer: Consumer, emit: Emit, clock: Cloc
     let_due(clock)
     make_endpoint(url=consumer.url, tenant_id="other")
     resend(OPERATOR, Delivery.objects.get())
-    return evidence_of(OPERATOR, Event.objects.get())
+    return export_evidence(OPERATOR, Event.objects.get())
 
 
 def test_evidence_records_every_attempt(exported: dict[str, Any]):
@@ -51,7 +51,7 @@ def test_evidence_records_every_attempt(exported: dict[str, Any]):
     assert [hop["entry"]["number"] for hop in exported["hops"]] == [1, 2, 3, 4]
     digests = [bytes(each.body_sha256 or b"").hex() for each in attempts()]
     assert [hop["body_sha256"] for hop in exported["hops"]] == digests
-    assert list(faults_in(exported)) == []
+    assert list(find_evidence_errors(exported)) == []
 
 
 @pytest.mark.parametrize(
@@ -84,8 +84,8 @@ def test_evidence_survives_erasure_without_leaking_data(exported: dict[str, Any]
     erase(OPERATOR, identity_id="ann")
     inline.run_jobs()
     Attempt.objects.all().delete()
-    left = evidence_of(OPERATOR, Event.objects.get())
-    assert list(faults_in(left)) == []
+    left = export_evidence(OPERATOR, Event.objects.get())
+    assert list(find_evidence_errors(left)) == []
     assert [hop["hash"] for hop in left["hops"]] == [hop["hash"] for hop in exported["hops"]]
     assert {(hop["salt"], hop["body_sha256"]) for hop in left["hops"]} == {(None, None)}
     assert not Evidence.objects.exclude(salt=None).exists()
@@ -99,9 +99,9 @@ def test_evidence_can_be_enabled_during_delivery(
     emit()
     product(EVIDENCE=True)
     let_due(clock)
-    found = evidence_of(OPERATOR, Event.objects.get())
+    found = export_evidence(OPERATOR, Event.objects.get())
     assert [hop["entry"]["attempt"] for hop in found["hops"]] == [2]
-    assert list(faults_in(found)) == []
+    assert list(find_evidence_errors(found)) == []
 
 
 def test_erasure_covers_attempts_in_flight(
@@ -124,7 +124,7 @@ def test_erasure_covers_attempts_in_flight(
 
 def test_evidence_is_hidden_from_other_tenants(exported: dict[str, Any]):
     other = Actor("key", "k", "tenant", scope_id="other", permissions=frozenset({"webhooks:read"}))
-    assert evidence_of(other, Event.objects.get())["hops"] == []
+    assert export_evidence(other, Event.objects.get())["hops"] == []
 
 
 def test_evidence_is_stored_only_if_enabled(db: None, consumer: Consumer, emit: Emit):

@@ -33,7 +33,7 @@ from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.formats import FORMATS
 from webhooks_app.core.signing import SCHEMES
-from webhooks_app.core.verifying import SCHEMES as SEEN
+from webhooks_app.core.verification import SCHEMES as SEEN
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.inbound import verify
 from webhooks_app.models import AuditEntry, Endpoint

@@ -20,7 +20,7 @@ from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.actions.jobs import job
 from webhooks_app.agents import mcp
 from webhooks_app.models import Endpoint
-from webhooks_app.pages.tries import try_of
+from webhooks_app.pages.attempts import describe_attempt
 from webhooks_app.worker import inline
 
 CLIENT = tenant()
@@ -98,7 +98,7 @@ def test_message_ids_differ_between_subscriptions(consumer: Consumer, emit: Emit
     ]
     assert len(sent) == 3
     assert len(set(sent)) == len({message for _, message in sent}) == 2
-    shown = {try_of(each, "Your", may_read=True).request.splitlines()[1] for each in attempts()}
+    shown = {describe_attempt(each, "Your", may_read=True).request.splitlines()[1] for each in attempts()}
     assert shown == {f"webhook-id: {message}" for _, message in sent}
 
 
@@ -227,7 +227,7 @@ def test_crash_during_resume_does_not_lose_missed_events(
     later(clock, days=2)
     emit({"n": 1})
     with monkeypatch.context() as patch:
-        patch.setattr(job, "begin", lambda *_, **__: 1 / 0)
+        patch.setattr(job, "create_job", lambda *_, **__: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             subscribe(consumer, cursor=cursor)
     subscribe(consumer, cursor=cursor)

@@ -13,7 +13,7 @@ from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries.replay import replay
-from webhooks_app.actions.endpoints.formats import MOST_FORMATS
+from webhooks_app.actions.endpoints.formats import MAX_FORMAT_HISTORY
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.formats import FORMATS
 from webhooks_app.event_types import event_type
@@ -141,10 +141,10 @@ def test_pending_delivery_never_gains_fields(db: None, consumer: Consumer, emit:
     endpoint = make_endpoint(url=consumer.url, payload_mode="snapshot", fields=["order_id"])
     consumer.answer(reply("500 Oops"))
     emit(DATA)
-    for number in range(MOST_FORMATS + 1):
+    for number in range(MAX_FORMAT_HISTORY + 1):
         clock.advance(seconds=0.001)
         update_endpoint(OPERATOR, endpoint, {"source": f"/{number}"})
-    assert len(Endpoint.objects.get().formats or ()) == MOST_FORMATS
+    assert len(Endpoint.objects.get().formats or ()) == MAX_FORMAT_HISTORY
     let_due(clock)
     assert [json.loads(each.body)["data"] for each in consumer.requests] == [{"order_id": 7}] * 2
 

@@ -19,13 +19,13 @@ from tests.pipeline.conftest import Clock
 from tests.pipeline.driving import claim, send, tick
 from webhooks_app.actions.deliveries.attempt import resend
 from webhooks_app.actions.deliveries.cancel import cancel
-from webhooks_app.actions.deliveries.evidence import evidence_of
+from webhooks_app.actions.deliveries.evidence import export_evidence
 from webhooks_app.actions.endpoints.lifecycle import pause, resume
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.evidence import faults_in
+from webhooks_app.core.evidence import find_evidence_errors
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.inbound import receipt_for
@@ -239,8 +239,8 @@ def test_receipts_are_evidence(product: Any, wanting: Endpoint, emit: Emit, cons
     emit()
     receipt = signed(consumer.requests[0])
     assert sent(receipt) == (200, "")
-    found = evidence_of(OPERATOR, Event.objects.get())
-    assert list(faults_in(found)) == []
+    found = export_evidence(OPERATOR, Event.objects.get())
+    assert list(find_evidence_errors(found)) == []
     assert [hop["entry"]["status"] for hop in found["hops"]] == ["awaiting_receipt", "receipt"]
     told = found["hops"][1]["entry"]["signed"]
     assert told == {name: receipt[name] for name in ("delivery_id", "timestamp", "signature")}

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
 from webhooks_app import endpoints
-from webhooks_app.actions.endpoints.register import Registered, register_endpoint
+from webhooks_app.actions.endpoints.register import RegistrationResult, register_endpoint
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
 
@@ -74,7 +74,7 @@ def sample(language: str, page: str = "receive.md") -> str:
 
 
 @pytest.fixture
-def rotating(db: None, consumer: Consumer, emit: Callable[..., str]) -> Registered:
+def rotating(db: None, consumer: Consumer, emit: Callable[..., str]) -> RegistrationResult:
     """An endpoint in a key rotation. The receiver has the old key, whose signature is not the first."""
     registered = register_endpoint(
         OPERATOR, tenant_id="acme", url=consumer.url, events=["*"], signing=["v1a"]
@@ -84,7 +84,7 @@ def rotating(db: None, consumer: Consumer, emit: Callable[..., str]) -> Register
     return registered
 
 
-def test_python(rotating: Registered, consumer: Consumer):
+def test_python(rotating: RegistrationResult, consumer: Consumer):
     scope: dict[str, Any] = {}
     exec(sample("python"), scope)
     (request,), (public,) = consumer.requests, rotating.keys.public_keys
@@ -113,7 +113,7 @@ def test_message_signature_sample_accepts_both_keys(db: None, consumer: Consumer
     assert labels == ["webhook", "webhook-2"]
 
 
-def test_javascript(rotating: Registered, consumer: Consumer, tmp_path: Path):
+def test_javascript(rotating: RegistrationResult, consumer: Consumer, tmp_path: Path):
     node = shutil.which("node")
     if node is None:
         pytest.skip("not run, optional: samples in JavaScript (package nodejs)")
@@ -131,7 +131,7 @@ def test_javascript(rotating: Registered, consumer: Consumer, tmp_path: Path):
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
-def test_other_languages(rotating: Registered, consumer: Consumer, tmp_path: Path, language: str):
+def test_other_languages(rotating: RegistrationResult, consumer: Consumer, tmp_path: Path, language: str):
     command, name, program = PROGRAMS[language]
     if shutil.which(command[0]) is None:
         pytest.skip(f"not run, optional: samples in {language}")

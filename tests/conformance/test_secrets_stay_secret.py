@@ -22,8 +22,8 @@ from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current
 from webhooks_app.core.signing.keys import parse_key
-from webhooks_app.core.untrusted import HIDDEN
-from webhooks_app.destinations.sealing import seal_secret
+from webhooks_app.core.untrusted import REDACTED_RESPONSE
+from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.models import Attempt, Endpoint, EndpointSecret
 from webhooks_app.net import guard
 
@@ -64,7 +64,7 @@ def test_echoed_secret_is_not_stored(db: None, emit: Emit, consumer: Consumer, s
     consumer.answer(reply(status, f'{{"x-token": "{HEADER}"}}'.encode(), f"X-Echo: {HEADER}"))
     emit()
     attempt = Attempt.objects.get()
-    assert bytes(attempt.reply_body) == HIDDEN.encode()
+    assert bytes(attempt.reply_body) == REDACTED_RESPONSE.encode()
     assert HEADER not in str(attempt.reply_headers)
 
 
@@ -77,7 +77,7 @@ def test_truncated_response_does_not_leak_secret_prefix(db: None, emit: Emit, co
         policy_overrides={"reply_bytes": 64},
     )
     for cut in range(1, len(value) + 1):
-        for told, expected in ((value, HIDDEN), (f"{value[:9]} and on", "x" * (64 - cut))):
+        for told, expected in ((value, REDACTED_RESPONSE), (f"{value[:9]} and on", "x" * (64 - cut))):
             consumer.answer(reply("200 OK", b"x" * (64 - cut) + told.encode() + b"y" * 99))
             emit()
             assert bytes(Attempt.objects.latest("id").reply_body).startswith(expected.encode())
@@ -183,7 +183,7 @@ def test_corrupt_secret_signs_nothing(
     sealed = {
         "swapped": other.sealed,
         "empty": "",
-        "whsec_": seal_secret(endpoint.public_id, 1, "whsec_"),
+        "whsec_": encrypt_secret(endpoint.public_id, 1, "whsec_"),
         "cut": mine.sealed[:-4],
     }[damage]
     EndpointSecret.objects.filter(pk=mine.pk).update(sealed=sealed)

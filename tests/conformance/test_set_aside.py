@@ -1,5 +1,4 @@
-"""An event whose fan-out fails is quarantined and reported, and is delivered after an operator releases it.
-"""
+"""An event whose fan-out fails is quarantined, reported, and delivered once an operator releases it."""
 
 from collections.abc import Callable
 from typing import Any

@@ -38,7 +38,7 @@ from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.endpoints.lifecycle import delete_endpoint, disable, pause, resume
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.core.policies import STRICT
-from webhooks_app.core.retry import jitter_of, next_wait
+from webhooks_app.core.retry import compute_jitter, get_retry_delay
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Partner, Tenant
 
@@ -73,8 +73,8 @@ def test_jitter_is_twenty_percent_per_delivery(walk: Walk):
     for public_id, waits in several.items():
         pairs = zip(waits, WAITS, strict=True)
         assert all(0.8 * nominal <= wait <= 1.2 * nominal for wait, nominal in pairs)
-        jitters = [jitter_of(STRICT, delivery=public_id, step=step, chance=0.123) for step in range(9)]
-        worked_out = [next_wait(STRICT, step, jitter) for step, jitter in enumerate(jitters)]
+        jitters = [compute_jitter(STRICT, delivery=public_id, step=step, chance=0.123) for step in range(9)]
+        worked_out = [get_retry_delay(STRICT, step, jitter) for step, jitter in enumerate(jitters)]
         assert waits == pytest.approx(worked_out, abs=1e-5)
     first, second = several.values()
     assert first != second

@@ -6,52 +6,61 @@ from types import SimpleNamespace
 import pytest
 
 from webhooks_app.core import alerts
-from webhooks_app.core.alerts import News, Story, for_chat, kind_of, subject_of, text_of
-from webhooks_app.core.causes import Cause, FixedBy, cause_of
+from webhooks_app.core.alerts import (
+    AlertAction,
+    AlertSection,
+    escape_for_chat,
+    format_body,
+    format_subject,
+    get_failure_kind,
+)
+from webhooks_app.core.causes import Cause, FixedBy, explain_failure
 from webhooks_app.core.states import ERRORS, AttemptResult
 
 NOW = datetime(2026, 10, 1, 12, tzinfo=UTC)
 DAY = 24 * 60
 
 
-def news(since: int, *, failing: int | None = None, told: int | None = None, lost: int = 0) -> News:
+def news(since: int, *, failing: int | None = None, told: int | None = None, lost: int = 0) -> AlertAction:
     """Return the alert action for a cause. All times are in minutes before now."""
     ago = [None if each is None else NOW - timedelta(minutes=each) for each in (since, failing, told)]
-    return alerts.news(SimpleNamespace(since=ago[0], failing_at=ago[1], told_at=ago[2], lost=lost), NOW)
+    return alerts.decide_alert(
+        SimpleNamespace(since=ago[0], failing_at=ago[1], told_at=ago[2], lost=lost), NOW
+    )
 
 
 def test_sustained_failure_alerts_once() -> None:
-    assert news(14, failing=0) is News.NONE
-    assert news(15, failing=0) is News.TROUBLE
-    assert news(10 * DAY, failing=0, told=9 * DAY) is News.NONE
+    assert news(14, failing=0) is AlertAction.NONE
+    assert news(15, failing=0) is AlertAction.TROUBLE
+    assert news(10 * DAY, failing=0, told=9 * DAY) is AlertAction.NONE
 
 
 def test_brief_failure_does_not_alert() -> None:
-    assert news(16, failing=1) is News.NONE
-    assert news(30, failing=15) is News.FORGET
+    assert news(16, failing=1) is AlertAction.NONE
+    assert news(30, failing=15) is AlertAction.FORGET
 
 
 def test_alert_resolves_after_sustained_recovery() -> None:
-    assert news(60, failing=14, told=45) is News.NONE
-    assert news(60, failing=15, told=45) is News.OVER
+    assert news(60, failing=14, told=45) is AlertAction.NONE
+    assert news(60, failing=15, told=45) is AlertAction.OVER
 
 
 def test_lost_events_alert_once_a_day() -> None:
-    assert news(14, lost=1) is News.NONE
-    assert news(15, lost=1) is News.TROUBLE
-    assert news(60, told=45, lost=9) is News.NONE
-    assert news(2 * DAY, told=DAY, lost=9) is News.TROUBLE
-    assert news(2 * DAY, told=DAY) is News.FORGET
+    assert news(14, lost=1) is AlertAction.NONE
+    assert news(15, lost=1) is AlertAction.TROUBLE
+    assert news(60, told=45, lost=9) is AlertAction.NONE
+    assert news(2 * DAY, told=DAY, lost=9) is AlertAction.TROUBLE
+    assert news(2 * DAY, told=DAY) is AlertAction.FORGET
 
 
 def test_outage_alerts_after_earlier_lost_event_alert() -> None:
-    assert news(20, failing=0, told=30) is News.TROUBLE
+    assert news(20, failing=0, told=30) is AlertAction.TROUBLE
 
 
 def test_outage_errors_are_grouped_as_one_cause() -> None:
-    assert {kind_of(error) for error in ("status_5xx", "timeout", "reset", "dns")} == {"down"}
-    assert kind_of("status_4xx") != kind_of("tls")
-    assert all(error in alerts.errors_of(kind_of(error)) for error in ERRORS)
+    assert {get_failure_kind(error) for error in ("status_5xx", "timeout", "reset", "dns")} == {"down"}
+    assert get_failure_kind("status_4xx") != get_failure_kind("tls")
+    assert all(error in alerts.get_error_codes(get_failure_kind(error)) for error in ERRORS)
 
 
 @pytest.mark.parametrize(
@@ -65,14 +74,16 @@ def test_outage_errors_are_grouped_as_one_cause() -> None:
     ],
 )
 def test_unsent_events_have_a_cause(error: str, state: str, words: str) -> None:
-    cause = cause_of(AttemptResult(error=kind_of(error, state)))
+    cause = explain_failure(AttemptResult(error=get_failure_kind(error, state)))
     assert cause is not None
     assert words in cause.message
 
 
 def test_alert_names_the_responsible_party() -> None:
     cause = Cause("status_500", "acme's server returned 500.", "Look into its log.")
-    told = alerts.fails("acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up")
+    told = alerts.describe_failures(
+        "acme", cause, "12:00", webhooks=40, counts="3 events waiting, 1 given up"
+    )
     assert told.headline == "acme's server returned 500."
     assert told.more == (
         "40 webhooks have failed since 12:00: 3 events waiting, 1 given up. "
@@ -80,23 +91,26 @@ def test_alert_names_the_responsible_party() -> None:
     )
     ours = Cause("disabled", "The webhook is disabled.", "Enable the webhook.", FixedBy.SENDER)
     assert (
-        alerts.fails("acme", ours, "12:00", webhooks=1, counts="").headline
+        alerts.describe_failures("acme", ours, "12:00", webhooks=1, counts="").headline
         == "acme: The webhook is disabled."
     )
-    assert "You can fix this: Enable the webhook." in alerts.gives_up("acme", ours, "12:00", "1 event").more
+    assert (
+        "You can fix this: Enable the webhook."
+        in alerts.describe_lost_events("acme", ours, "12:00", "1 event").more
+    )
 
 
 def test_many_causes_fit_into_one_message() -> None:
-    stories = [Story(f"{number} is down.", "Mend it.") for number in range(3)]
-    assert subject_of(stories) == "0 is down. And 2 more"
-    assert text_of(stories) == "0 is down.\nMend it.\n\n1 is down.\nMend it.\n\n2 is down.\nMend it."
-    assert len(subject_of([Story("x" * 999)])) == 150
+    stories = [AlertSection(f"{number} is down.", "Mend it.") for number in range(3)]
+    assert format_subject(stories) == "0 is down. And 2 more"
+    assert format_body(stories) == "0 is down.\nMend it.\n\n1 is down.\nMend it.\n\n2 is down.\nMend it."
+    assert len(format_subject([AlertSection("x" * 999)])) == 150
 
 
 def test_names_cannot_inject_headers_or_control_characters() -> None:
-    evil = [Story("a\r\nBcc: everybody@example.com\x1b[2J\u202e", "b\x07")]
-    assert subject_of(evil).isprintable()
-    assert text_of(evil).replace("\n", "").isprintable()
+    evil = [AlertSection("a\r\nBcc: everybody@example.com\x1b[2J\u202e", "b\x07")]
+    assert format_subject(evil).isprintable()
+    assert format_body(evil).replace("\n", "").isprintable()
 
 
 @pytest.mark.parametrize(
@@ -112,11 +126,11 @@ def test_names_cannot_inject_headers_or_control_characters() -> None:
     ],
 )
 def test_names_cannot_inject_mentions_or_links(name: str) -> None:
-    told = for_chat(f"{name}'s server returned 500.")
+    told = escape_for_chat(f"{name}'s server returned 500.")
     assert name not in told
     assert "<" not in told
     assert not any(sign in told for sign in ("@h", "@U", "#g", "](", "://", "www.e"))
 
 
 def test_already_escaped_text_is_displayed_literally() -> None:
-    assert for_chat("&lt;!channel&gt;") == "&amp;lt;!channel&amp;gt;"
+    assert escape_for_chat("&lt;!channel&gt;") == "&amp;lt;!channel&amp;gt;"

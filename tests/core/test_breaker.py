@@ -12,13 +12,13 @@ from webhooks_app.core.breaker import (
     CLOSED,
     HALF_OPEN,
     OPEN,
-    BreakerFacts,
-    admits,
-    after,
+    BreakerSnapshot,
+    apply_attempt,
     begin_probe,
-    due_again,
+    check_admission,
+    get_probe_retry_time,
 )
-from webhooks_app.core.health import HealthFacts
+from webhooks_app.core.health import FailureStreak
 from webhooks_app.core.policies import EXPONENTIAL, STRICT, Breaker
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
@@ -33,34 +33,34 @@ def seconds(amount: float) -> datetime:
     return NOW + timedelta(seconds=amount)
 
 
-def told(breaker: Breaker | None, facts: BreakerFacts, **outcome: Any) -> BreakerFacts:
+def told(breaker: Breaker | None, facts: BreakerSnapshot, **outcome: Any) -> BreakerSnapshot:
     given_ = {"health": "failure", "probe": True, "consecutive": 1, "error": "timeout", "at": NOW} | outcome
-    return after(breaker, facts, **given_)
+    return apply_attempt(breaker, facts, **given_)
 
 
-def opened(probe_at: float = 30, **values: Any) -> BreakerFacts:
-    return BreakerFacts(OPEN, NOW, "status_5xx", probe_at=seconds(probe_at), **values)
+def opened(probe_at: float = 30, **values: Any) -> BreakerSnapshot:
+    return BreakerSnapshot(OPEN, NOW, "status_5xx", probe_at=seconds(probe_at), **values)
 
 
 @KINDS
 def test_closed_lets_everything_through(breaker: Breaker) -> None:
-    assert admits(breaker, BreakerFacts(), NOW, probing=False) == "all"
-    assert admits(breaker, BreakerFacts(), NOW, probing=True) == "all"
+    assert check_admission(breaker, BreakerSnapshot(), NOW, probing=False) == "all"
+    assert check_admission(breaker, BreakerSnapshot(), NOW, probing=True) == "all"
 
 
 @KINDS
 def test_consecutive_failures_open_breaker(breaker: Breaker) -> None:
-    almost = told(breaker, BreakerFacts(), consecutive=breaker.failures - 1, probe=False)
-    assert almost == BreakerFacts()
-    assert told(breaker, BreakerFacts(), consecutive=breaker.failures, probe=False) == BreakerFacts(
+    almost = told(breaker, BreakerSnapshot(), consecutive=breaker.failures - 1, probe=False)
+    assert almost == BreakerSnapshot()
+    assert told(breaker, BreakerSnapshot(), consecutive=breaker.failures, probe=False) == BreakerSnapshot(
         OPEN, NOW, "timeout", 0, seconds(breaker.open_seconds)
     )
-    assert told(breaker, BreakerFacts(), consecutive=breaker.failures + 5).state == OPEN
+    assert told(breaker, BreakerSnapshot(), consecutive=breaker.failures + 5).state == OPEN
 
 
 @KINDS
 def test_success_keeps_breaker_closed(breaker: Breaker) -> None:
-    assert told(breaker, BreakerFacts(), health="success", consecutive=10**6) == BreakerFacts()
+    assert told(breaker, BreakerSnapshot(), health="success", consecutive=10**6) == BreakerSnapshot()
 
 
 def test_presets_open_after_ten_and_after_thirty() -> None:
@@ -75,12 +75,12 @@ def test_presets_open_after_ten_and_after_thirty() -> None:
 def test_open_breaker_admits_due_probe(
     breaker: Breaker, after_seconds: float, probing: bool, expected: str
 ) -> None:
-    assert admits(breaker, opened(), seconds(after_seconds), probing=probing) == expected
+    assert check_admission(breaker, opened(), seconds(after_seconds), probing=probing) == expected
 
 
 @KINDS
 def test_open_breaker_without_probe_time_probes_immediately(breaker: Breaker) -> None:
-    assert admits(breaker, replace(opened(), probe_at=None), NOW, probing=False) == "probe"
+    assert check_admission(breaker, replace(opened(), probe_at=None), NOW, probing=False) == "probe"
 
 
 @KINDS
@@ -91,8 +91,8 @@ def test_requests_sent_before_opening_are_ignored(breaker: Breaker, health: str)
 
 
 @KINDS
-@pytest.mark.parametrize("facts", [BreakerFacts(), opened(), BreakerFacts(HALF_OPEN, NOW)])
-def test_internal_errors_do_not_change_state(breaker: Breaker, facts: BreakerFacts) -> None:
+@pytest.mark.parametrize("facts", [BreakerSnapshot(), opened(), BreakerSnapshot(HALF_OPEN, NOW)])
+def test_internal_errors_do_not_change_state(breaker: Breaker, facts: BreakerSnapshot) -> None:
     assert told(breaker, facts, health="none", consecutive=99) is facts
 
 
@@ -101,13 +101,13 @@ def test_two_good_probes_a_minute_apart_make_it_half_open_and_one_success_closes
     assert facts == opened(120)
     facts = told(BY_PROBES, facts, health="success", at=seconds(61))
     assert facts == opened(121, successes=1)
-    assert admits(BY_PROBES, facts, seconds(120.9), probing=False) == "none"
+    assert check_admission(BY_PROBES, facts, seconds(120.9), probing=False) == "none"
     facts = begin_probe(BY_PROBES, facts, seconds(121))
     facts = told(BY_PROBES, facts, health="success", at=seconds(122))
-    assert facts == BreakerFacts(HALF_OPEN, seconds(122), "status_5xx")
-    assert admits(BY_PROBES, facts, seconds(122), probing=True) == "all"
+    assert facts == BreakerSnapshot(HALF_OPEN, seconds(122), "status_5xx")
+    assert check_admission(BY_PROBES, facts, seconds(122), probing=True) == "all"
     facts = told(BY_PROBES, facts, health="success", probe=False, at=seconds(123))
-    assert facts == BreakerFacts(CLOSED, seconds(123))
+    assert facts == BreakerSnapshot(CLOSED, seconds(123))
 
 
 def test_failed_probe_resets_success_count() -> None:
@@ -117,72 +117,74 @@ def test_failed_probe_resets_success_count() -> None:
 
 
 def test_failed_delivery_reopens_half_open_breaker() -> None:
-    facts = BreakerFacts(HALF_OPEN, NOW, "status_5xx")
+    facts = BreakerSnapshot(HALF_OPEN, NOW, "status_5xx")
     again = told(BY_PROBES, facts, probe=False, error="dns", at=seconds(5))
-    assert again == BreakerFacts(OPEN, seconds(5), "dns", 0, seconds(65))
+    assert again == BreakerSnapshot(OPEN, seconds(5), "dns", 0, seconds(65))
 
 
 def test_timed_breaker_half_opens_and_probe_sets_next_state() -> None:
     facts = begin_probe(BY_TIME, opened(), seconds(30))
-    assert facts == BreakerFacts(HALF_OPEN, NOW, "status_5xx", probe_at=seconds(60))
-    assert admits(BY_TIME, facts, seconds(60), probing=True) == "none"
+    assert facts == BreakerSnapshot(HALF_OPEN, NOW, "status_5xx", probe_at=seconds(60))
+    assert check_admission(BY_TIME, facts, seconds(60), probing=True) == "none"
     # The result does not reflect the receiver's health.
-    assert admits(BY_TIME, facts, seconds(59), probing=False) == "none"
-    assert admits(BY_TIME, facts, seconds(60), probing=False) == "probe"  # The round's lease has expired.
-    assert told(BY_TIME, facts, health="success", at=seconds(31)) == BreakerFacts(CLOSED, seconds(31))
-    assert told(BY_TIME, facts, at=seconds(31)) == BreakerFacts(OPEN, NOW, "timeout", 0, seconds(61))
+    assert check_admission(BY_TIME, facts, seconds(59), probing=False) == "none"
+    assert (
+        check_admission(BY_TIME, facts, seconds(60), probing=False) == "probe"
+    )  # The round's lease has expired.
+    assert told(BY_TIME, facts, health="success", at=seconds(31)) == BreakerSnapshot(CLOSED, seconds(31))
+    assert told(BY_TIME, facts, at=seconds(31)) == BreakerSnapshot(OPEN, NOW, "timeout", 0, seconds(61))
     assert told(BY_TIME, facts, probe=False) is facts
     assert told(BY_TIME, facts, probe=False, health="success") is facts
 
 
 def test_success_closes_breaker_despite_other_failed_probes() -> None:
-    failed = told(BY_TIME, BreakerFacts(HALF_OPEN, NOW), at=NOW)
+    failed = told(BY_TIME, BreakerSnapshot(HALF_OPEN, NOW), at=NOW)
     assert told(BY_TIME, failed, at=seconds(2)).probe_at == seconds(32)
-    assert told(BY_TIME, failed, health="success", at=seconds(1)) == BreakerFacts(CLOSED, seconds(1))
+    assert told(BY_TIME, failed, health="success", at=seconds(1)) == BreakerSnapshot(CLOSED, seconds(1))
     patient = replace(BY_TIME, successes_to_close=2)
     once = told(patient, failed, health="success", at=seconds(1))
-    assert once == BreakerFacts(HALF_OPEN, NOW, "timeout", successes=1, probe_at=seconds(1))
+    assert once == BreakerSnapshot(HALF_OPEN, NOW, "timeout", successes=1, probe_at=seconds(1))
 
 
 def test_begin_probe_keeps_other_states_unchanged() -> None:
-    for facts in (BreakerFacts(), BreakerFacts(HALF_OPEN, NOW)):
+    for facts in (BreakerSnapshot(), BreakerSnapshot(HALF_OPEN, NOW)):
         assert begin_probe(BY_PROBES, facts, NOW) is facts
-    assert begin_probe(BY_TIME, BreakerFacts(), NOW) == BreakerFacts()
+    assert begin_probe(BY_TIME, BreakerSnapshot(), NOW) == BreakerSnapshot()
 
 
 def test_each_round_waits_for_the_one_before() -> None:
-    facts = begin_probe(BY_TIME, BreakerFacts(HALF_OPEN, NOW, "dns", probe_at=NOW), seconds(5))
-    assert facts == BreakerFacts(HALF_OPEN, NOW, "dns", probe_at=seconds(35))
+    facts = begin_probe(BY_TIME, BreakerSnapshot(HALF_OPEN, NOW, "dns", probe_at=NOW), seconds(5))
+    assert facts == BreakerSnapshot(HALF_OPEN, NOW, "dns", probe_at=seconds(35))
     patient = replace(BY_TIME, successes_to_close=2)
     once = told(patient, facts, health="success", at=seconds(6))
-    assert once == BreakerFacts(HALF_OPEN, NOW, "dns", successes=1, probe_at=seconds(6))
-    assert admits(patient, once, seconds(6), probing=False) == "probe"
+    assert once == BreakerSnapshot(HALF_OPEN, NOW, "dns", successes=1, probe_at=seconds(6))
+    assert check_admission(patient, once, seconds(6), probing=False) == "probe"
 
 
 @pytest.mark.parametrize(("breaker", "wait"), [(BY_TIME, 60), (BY_PROBES, 240)])
 def test_delivery_is_delayed_after_failing_as_probe(breaker: Breaker, wait: float) -> None:
     """The delay lets other deliveries or pings close the breaker."""
-    assert due_again(breaker, NOW) == seconds(wait)
+    assert get_probe_retry_time(breaker, NOW) == seconds(wait)
 
 
 def test_closing_can_require_several_successes() -> None:
     patient = replace(BY_PROBES, successes_to_close=3)
-    facts = BreakerFacts(HALF_OPEN, NOW, "dns")
+    facts = BreakerSnapshot(HALF_OPEN, NOW, "dns")
     for row in (1, 2):
         facts = told(patient, facts, health="success")
-        assert facts == BreakerFacts(HALF_OPEN, NOW, "dns", row)
+        assert facts == BreakerSnapshot(HALF_OPEN, NOW, "dns", row)
     assert told(patient, facts, health="success").state == CLOSED
 
 
 def test_policy_without_breaker_admits_everything() -> None:
-    assert admits(None, opened(), NOW, probing=True) == "all"
-    assert told(None, BreakerFacts(), consecutive=10**6) == BreakerFacts()
+    assert check_admission(None, opened(), NOW, probing=True) == "all"
+    assert told(None, BreakerSnapshot(), consecutive=10**6) == BreakerSnapshot()
 
 
-@pytest.mark.parametrize("facts", [opened(), BreakerFacts(HALF_OPEN, NOW, "dns")])
-def test_breaker_removed_from_policy_closes_on_next_attempt(facts: BreakerFacts) -> None:
+@pytest.mark.parametrize("facts", [opened(), BreakerSnapshot(HALF_OPEN, NOW, "dns")])
+def test_breaker_removed_from_policy_closes_on_next_attempt(facts: BreakerSnapshot) -> None:
     assert told(None, facts, health="none") is facts
-    assert told(None, facts, at=seconds(9)) == BreakerFacts(CLOSED, seconds(9))
+    assert told(None, facts, at=seconds(9)) == BreakerSnapshot(CLOSED, seconds(9))
 
 
 BREAKERS = st.builds(
@@ -202,12 +204,12 @@ STEPS = st.lists(
 @given(BREAKERS, STEPS)
 def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tuple[int, str]]) -> None:
     """Simulate an endpoint that always has due deliveries, one request or round of probes at a time."""
-    facts, health, now = BreakerFacts(), HealthFacts(), NOW
+    facts, health, now = BreakerSnapshot(), FailureStreak(), NOW
     opened_at: datetime | None = None
     rounds: list[datetime] = []
     for wait, outcome in steps:
         now += timedelta(seconds=wait)
-        admission = admits(breaker, facts, now, probing=False)
+        admission = check_admission(breaker, facts, now, probing=False)
         if facts.state == OPEN and admission == "probe":
             assert opened_at is not None
             assert now >= opened_at + timedelta(seconds=min(breaker.open_seconds, breaker.probe_seconds))
@@ -243,7 +245,7 @@ def test_recovered_receiver_is_detected(breaker: Breaker) -> None:
     facts, now, requests = opened(breaker.open_seconds), NOW, 0
     while facts.state != CLOSED:
         now += timedelta(seconds=1)
-        if admits(breaker, facts, now, probing=False) != "none":
+        if check_admission(breaker, facts, now, probing=False) != "none":
             requests += 1
             facts = begin_probe(breaker, facts, now)
             facts = told(breaker, facts, health="success", consecutive=0, at=now)

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.causes import Cause, FixedBy, cause_of
-from webhooks_app.core.retry import OURS, error_of
+from webhooks_app.core.causes import Cause, FixedBy, explain_failure
+from webhooks_app.core.retry import INTERNAL_ERRORS, get_status_error
 from webhooks_app.core.states import ERRORS, AttemptResult
 
 HOST = "hooks.acme.example"
@@ -15,8 +15,8 @@ def told(
     error: str = "", status: int | None = None, detail: str = "", duration_ms: int = 15_003, **headers: str
 ) -> Cause:
     named = tuple((name.replace("_", "-"), value) for name, value in headers.items())
-    error = error or error_of(status or 0)
-    cause = cause_of(
+    error = error or get_status_error(status or 0)
+    cause = explain_failure(
         AttemptResult(error, status, detail, duration_ms, headers=named), whose="Acme's", host=HOST
     )
     assert cause is not None
@@ -82,11 +82,11 @@ def test_every_error_has_message_and_fix(error: str) -> None:
         assert text.endswith(".")
         assert "{" not in text
     # Internal errors are never attributed to the customer.
-    assert (cause.fixed_by is FixedBy.RECEIVER) == (error not in OURS | {"aborted_by_consumer"})
+    assert (cause.fixed_by is FixedBy.RECEIVER) == (error not in INTERNAL_ERRORS | {"aborted_by_consumer"})
 
 
 def test_success_has_no_cause() -> None:
-    assert cause_of(AttemptResult(http_status=200)) is None
+    assert explain_failure(AttemptResult(http_status=200)) is None
 
 
 @given(
@@ -98,7 +98,7 @@ def test_success_has_no_cause() -> None:
 def test_cause_does_not_echo_response_content(status: int, location: str, server: str, other: str) -> None:
     for target in (location, f"https://{location}/"):
         headers = (("Location", target), ("Server", server), (other, other))
-        cause = cause_of(AttemptResult(error_of(status), status, headers=headers))
+        cause = explain_failure(AttemptResult(get_status_error(status), status, headers=headers))
         assert cause is not None
         assert cause.message.isascii()
         assert cause.message.isprintable()

@@ -5,7 +5,14 @@ from dataclasses import replace
 import pytest
 
 from webhooks_app.core.policies import STANDARD, Policy
-from webhooks_app.core.retry import HOPELESS, OURS, Verdict, control_of, error_of, verdict
+from webhooks_app.core.retry import (
+    INTERNAL_ERRORS,
+    PERMANENT_ERRORS,
+    Verdict,
+    classify_result,
+    get_status_error,
+    parse_control_header,
+)
 from webhooks_app.core.states import ERRORS, AttemptResult
 
 PICKY = replace(STANDARD, retried=frozenset({429, *range(500, 600)}), retry_refused=False)
@@ -13,7 +20,7 @@ PICKY = replace(STANDARD, retried=frozenset({429, *range(500, 600)}), retry_refu
 
 def reply(status: int, control: str | None = None) -> AttemptResult:
     headers = () if control is None else (("Webhook-Delivery", control),)
-    return AttemptResult(error=error_of(status), http_status=status, headers=headers)
+    return AttemptResult(error=get_status_error(status), http_status=status, headers=headers)
 
 
 @pytest.mark.parametrize(
@@ -30,11 +37,11 @@ def reply(status: int, control: str | None = None) -> AttemptResult:
     ids=["1xx-and-less", "2xx", "3xx", "4xx", "410", "5xx", "over-599"],
 )
 def test_status_maps_to_error_code(statuses: list[int], error: str) -> None:
-    assert {error_of(status) for status in statuses} == {error}
+    assert {get_status_error(status) for status in statuses} == {error}
 
 
 def test_standard_retries_every_status_but_410() -> None:
-    verdicts = {status: verdict(reply(status), STANDARD) for status in (*range(1000), 10**6)}
+    verdicts = {status: classify_result(reply(status), STANDARD) for status in (*range(1000), 10**6)}
     succeeded = {status for status, judged in verdicts.items() if judged is Verdict.SUCCESS}
     final = {status for status, judged in verdicts.items() if judged is Verdict.PERMANENT}
     assert succeeded == set(range(200, 300))
@@ -62,8 +69,8 @@ def test_standard_retries_every_status_but_410() -> None:
 )
 def test_errors_without_a_status(error: str, standard: Verdict, picky: Verdict) -> None:
     result = AttemptResult(error=error)
-    assert verdict(result, STANDARD) is standard
-    assert verdict(result, PICKY) is picky
+    assert classify_result(result, STANDARD) is standard
+    assert classify_result(result, PICKY) is picky
 
 
 @pytest.mark.parametrize(
@@ -77,7 +84,7 @@ def test_errors_without_a_status(error: str, standard: Verdict, picky: Verdict) 
     ],
 )
 def test_retried_statuses_are_configurable(status: int, expected: Verdict) -> None:
-    assert verdict(reply(status), PICKY) is expected
+    assert classify_result(reply(status), PICKY) is expected
 
 
 @pytest.mark.parametrize(
@@ -99,26 +106,26 @@ def test_retried_statuses_are_configurable(status: int, expected: Verdict) -> No
     ],
 )
 def test_control_header(status: int, value: str | None, expected: str | None) -> None:
-    assert control_of(reply(status, value), STANDARD) == expected
+    assert parse_control_header(reply(status, value), STANDARD) == expected
 
 
 def test_conflicting_control_headers_are_ignored() -> None:
     headers = (("webhook-delivery", "disable"), ("webhook-delivery", "abort-message"))
     result = AttemptResult(error="status_5xx", http_status=500, headers=headers)
-    assert control_of(result, STANDARD) is None
+    assert parse_control_header(result, STANDARD) is None
 
 
 def test_an_abort_is_final_and_a_disable_is_not() -> None:
-    assert verdict(reply(503, "abort-message"), STANDARD) is Verdict.PERMANENT
-    assert verdict(reply(503, "disable"), STANDARD) is Verdict.RETRY
+    assert classify_result(reply(503, "abort-message"), STANDARD) is Verdict.PERMANENT
+    assert classify_result(reply(503, "disable"), STANDARD) is Verdict.RETRY
 
 
 @pytest.mark.parametrize("value", ["abort-message", "disable"])
 def test_a_policy_may_ignore_the_header(value: str) -> None:
     deaf: Policy = replace(STANDARD, honours_control=False)
-    assert control_of(reply(500, value), deaf) is None
-    assert verdict(reply(500, value), deaf) is Verdict.RETRY
+    assert parse_control_header(reply(500, value), deaf) is None
+    assert classify_result(reply(500, value), deaf) is Verdict.RETRY
 
 
 def test_the_sets_hold_known_codes_only() -> None:
-    assert HOPELESS <= OURS <= ERRORS
+    assert PERMANENT_ERRORS <= INTERNAL_ERRORS <= ERRORS

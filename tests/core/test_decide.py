@@ -9,13 +9,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.moves import MOVES
-from webhooks_app.core.decide import AttemptStatus, Facts, Outcome, Trigger, decide, end_before_attempt, taken
+from webhooks_app.core.decide import (
+    AttemptStatus,
+    DeliveryContext,
+    Outcome,
+    Trigger,
+    check_deadlines,
+    decide,
+    get_success_outcome,
+)
 from webhooks_app.core.policies import PRESETS, STANDARD, Policy
-from webhooks_app.core.retry import OURS, error_of
-from webhooks_app.core.states import DEAD, ENDED, ERRORS, AttemptResult, State
+from webhooks_app.core.retry import INTERNAL_ERRORS, get_status_error
+from webhooks_app.core.states import ERRORS, FINAL_STATES, UNDELIVERED_STATES, AttemptResult, State
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
-FACTS = Facts(
+FACTS = DeliveryContext(
     trigger="schedule",
     step=0,
     deferrals=0,
@@ -27,7 +35,7 @@ FACTS = Facts(
 
 def reply(status: int, **headers: str) -> AttemptResult:
     named = tuple((name.replace("_", "-"), value) for name, value in headers.items())
-    return AttemptResult(error=error_of(status), http_status=status, headers=named)
+    return AttemptResult(error=get_status_error(status), http_status=status, headers=named)
 
 
 def after(result: AttemptResult, policy: Policy = STANDARD, jitter: float = 0.5, **facts: Any) -> Outcome:
@@ -52,7 +60,7 @@ def test_success_delivers(trigger: str) -> None:
         disable=None,
         health="none" if trigger == "test" else "success",
     )
-    assert trigger == "test" or taken(3, 1) == outcome
+    assert trigger == "test" or get_success_outcome(3, 1) == outcome
 
 
 def test_success_after_expiry_still_delivers() -> None:
@@ -307,7 +315,7 @@ def test_deadline_check_before_attempt(
     limits: dict[str, float], times: dict[str, float], expected: str | None
 ) -> None:
     given_: dict[str, Any] = {"started": START, "expires": None, "replay_until": START + 10**10, "now": START}
-    assert end_before_attempt(replace(STANDARD, **limits), **(given_ | times)) == expected  # type: ignore[arg-type]
+    assert check_deadlines(replace(STANDARD, **limits), **(given_ | times)) == expected  # type: ignore[arg-type]
 
 
 @given(
@@ -324,7 +332,7 @@ def test_scheduled_retry_passes_deadline_check(
     expires_at = None if expires is None else NOW + timedelta(seconds=expires)
     outcome = after(reply(503, retry_after=str(asked)), policy, expires_at=expires_at)
     if outcome.due_at is not None:
-        end = end_before_attempt(
+        end = check_deadlines(
             policy,
             started=NOW.timestamp(),
             expires=None if expires_at is None else expires_at.timestamp(),
@@ -423,14 +431,16 @@ HEADERS = st.lists(
     max_size=3,
 ).map(tuple)
 REPLIES = st.builds(
-    lambda status, headers: AttemptResult(error=error_of(status), http_status=status, headers=headers),
+    lambda status, headers: AttemptResult(
+        error=get_status_error(status), http_status=status, headers=headers
+    ),
     st.integers(-1, 1100) | st.sampled_from([200, 410, 429, 503]),
     HEADERS,
 )
 RESULTS = REPLIES | st.builds(AttemptResult, error=st.sampled_from(sorted(ERRORS)), headers=HEADERS)
 LIMITS = st.none() | st.integers(-100, 10**7).map(lambda ahead: NOW + timedelta(seconds=ahead))
 ANY_FACTS = st.builds(
-    Facts,
+    DeliveryContext,
     trigger=st.sampled_from(get_args(Trigger)),
     step=st.integers(0, 15),
     deferrals=st.integers(0, 4),
@@ -452,7 +462,7 @@ JITTERS = st.floats(0, 1, exclude_max=True)
 
 @given(POLICIES, ANY_FACTS, RESULTS, JITTERS)
 def test_every_result_has_consistent_outcome(
-    policy: Policy, facts: Facts, result: AttemptResult, jitter: float
+    policy: Policy, facts: DeliveryContext, result: AttemptResult, jitter: float
 ) -> None:
     outcome = decide(policy, facts, result, now=NOW, jitter=jitter)
     assert outcome.attempt_status in get_args(AttemptStatus)
@@ -461,27 +471,27 @@ def test_every_result_has_consistent_outcome(
     assert outcome.deferrals - facts.deferrals in {0, 1}
     assert outcome.hold_until is None or NOW < outcome.hold_until <= NOW + timedelta(days=1)
     assert (outcome.attempt_status == "succeeded") == result.ok == (outcome.error == "")
-    assert result.error not in OURS or outcome.health == "none"
+    assert result.error not in INTERNAL_ERRORS or outcome.health == "none"
     if facts.trigger != "test":
         assert outcome.state in MOVES[facts.state if facts.trigger != "schedule" else "pending"]
 
 
 @given(POLICIES, ANY_FACTS, RESULTS, JITTERS)
 def test_scheduled_attempt_finishes_or_retries_before_deadline(
-    policy: Policy, facts: Facts, result: AttemptResult, jitter: float
+    policy: Policy, facts: DeliveryContext, result: AttemptResult, jitter: float
 ) -> None:
     facts = replace(facts, trigger="schedule", state="pending")
     outcome = decide(policy, facts, result, now=NOW, jitter=jitter)
     assert (
         (outcome.due_at is not None) == (outcome.state == "pending") == (outcome.attempt_status == "failed")
     )
-    assert (outcome.attempt_status == "dead") == (outcome.state in DEAD)
+    assert (outcome.attempt_status == "dead") == (outcome.state in UNDELIVERED_STATES)
     if outcome.due_at is not None:
         assert NOW < outcome.due_at <= NOW + timedelta(days=1)
         assert all(outcome.due_at < limit for limit in (facts.expires_at, facts.replay_until) if limit)
         assert outcome.step + outcome.deferrals == facts.step + facts.deferrals + 1
     else:
-        assert outcome.state in ENDED
+        assert outcome.state in FINAL_STATES
 
 
 @given(st.integers(0, 11), JITTERS, st.integers(0, 10**6), st.integers(0, 10**6))

@@ -7,11 +7,11 @@ from urllib.parse import quote
 
 import pytest
 
-from webhooks_app.core.untrusted import SEARCHED, parts_of, repeats
+from webhooks_app.core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments, may_contain_secret
 
 TOKEN = "Tk9+x7/Qz81=="
 # An attacker can add secret headers, so a correct partial guess must not reveal the rest of a secret.
-PARTS = parts_of([f"Bearer {TOKEN}", "Bearer T", "x", "a secret"])
+PARTS = get_secret_fragments([f"Bearer {TOKEN}", "Bearer T", "x", "a secret"])
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ PARTS = parts_of([f"Bearer {TOKEN}", "Bearer T", "x", "a secret"])
     ],
 )
 def test_echo_detection_applies_to_whole_response(text: str, expected: bool):
-    assert repeats(text.encode(), PARTS) is expected
+    assert may_contain_secret(text.encode(), PARTS) is expected
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_echo_detection_applies_to_whole_response(text: str, expected: bool):
 )
 def test_escaped_secrets_are_detected(written: str):
     """This covers escaping by PHP, .NET, Java, nested JSON, forms and HTML templates."""
-    assert repeats(f'{{"token": "{written}"}}'.encode(), PARTS)
+    assert may_contain_secret(f'{{"token": "{written}"}}'.encode(), PARTS)
 
 
 @pytest.mark.parametrize(
@@ -71,23 +71,25 @@ def test_escaped_secrets_are_detected(written: str):
     ids=["JSON", "HTML", "PHP's HTML", "URL", "Go's JSON", "HTML in JSON"],
 )
 def test_secrets_with_any_punctuation_are_detected(secret: str, write: Callable[[str], str]):
-    assert repeats(f"<pre>X-Secret: {write(secret)}</pre>".encode(), parts_of([secret]))
+    assert may_contain_secret(
+        f"<pre>X-Secret: {write(secret)}</pre>".encode(), get_secret_fragments([secret])
+    )
 
 
 def test_long_secret_is_detected_by_suffix():
     value = "ab" * 2_000 + TOKEN + "%2B/"
-    parts = parts_of([value])
-    assert repeats(f"you sent {value}".encode(), parts)
-    assert repeats(json.dumps({"sent": value}).replace("/", "\\/").encode(), parts)
-    assert repeats(value[-16:].encode(), parts)
-    assert not repeats(value[:-2].encode(), parts)
+    parts = get_secret_fragments([value])
+    assert may_contain_secret(f"you sent {value}".encode(), parts)
+    assert may_contain_secret(json.dumps({"sent": value}).replace("/", "\\/").encode(), parts)
+    assert may_contain_secret(value[-16:].encode(), parts)
+    assert not may_contain_secret(value[:-2].encode(), parts)
 
 
 def test_oversized_response_is_assumed_to_contain_secret():
-    assert not repeats(b"a" * (SEARCHED // 2), parts_of(["x" * 9, "y" * 9]))
-    assert repeats(b"a" * (SEARCHED // 2 + 1), parts_of(["x" * 9, "y" * 9]))
+    assert not may_contain_secret(b"a" * (MAX_SEARCH_BYTES // 2), get_secret_fragments(["x" * 9, "y" * 9]))
+    assert may_contain_secret(b"a" * (MAX_SEARCH_BYTES // 2 + 1), get_secret_fragments(["x" * 9, "y" * 9]))
 
 
 def test_nothing_is_detected_without_secrets():
-    assert not repeats(b"anything", parts_of([]))
-    assert not repeats(b"abc", parts_of(["abc"])), "too short to be one"
+    assert not may_contain_secret(b"anything", get_secret_fragments([]))
+    assert not may_contain_secret(b"abc", get_secret_fragments(["abc"])), "too short to be one"

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from webhooks_app.core import envelope
-from webhooks_app.pipeline.emit import json_form
+from webhooks_app.pipeline.emit import to_json_value
 
 GOLDEN = json.loads((Path(__file__).parents[1] / "vectors" / "envelopes.json").read_text("utf-8"))
 NOON = datetime(2026, 10, 9, 12, 0, 0, 123999, tzinfo=UTC)
@@ -25,7 +25,7 @@ FIELDS: dict[str, Any] = {
     "tenant_id": "acme",
     "identity_id": None,
     "max_bytes": 262_144,
-    "default": json_form,
+    "default": to_json_value,
 }
 INPUTS: dict[str, dict[str, Any]] = {
     "plain": {
@@ -187,18 +187,18 @@ def test_default_hook_applies_to_data() -> None:
     ],
 )
 def test_times_are_utc_with_milliseconds(moment: datetime, text: str) -> None:
-    assert envelope.timestamp(moment) == text
+    assert envelope.format_timestamp(moment) == text
 
 
 @pytest.mark.parametrize("moment", [datetime(2026, 1, 1), datetime(1, 1, 1, tzinfo=BERLIN)])
 def test_naive_or_out_of_range_times_are_rejected(moment: datetime) -> None:
     with pytest.raises(ValueError, match=r"naive|years"):
-        envelope.timestamp(moment)
+        envelope.format_timestamp(moment)
 
 
 @given(st.datetimes(datetime(1970, 1, 1), timezones=st.timezones()))
 def test_timestamp_round_trips_to_millisecond(moment: datetime) -> None:
     if moment.utctimetuple().tm_year > 9999:
         return
-    read = datetime.fromisoformat(envelope.timestamp(moment))
+    read = datetime.fromisoformat(envelope.format_timestamp(moment))
     assert timedelta(0) <= moment - read < timedelta(milliseconds=1)

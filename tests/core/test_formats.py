@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.core.test_signing import of_kind
-from webhooks_app.core.envelope import build_parts, replayed
-from webhooks_app.core.formats import FORMATS, Event, Shape, render
-from webhooks_app.core.formats.cloudevents import batch
+from webhooks_app.core.envelope import build_parts, build_replay_envelope
+from webhooks_app.core.formats import FORMATS, Event, FormatOptions, render
+from webhooks_app.core.formats.cloudevents import render_batch
 
 DATA = {"order_id": 7, "total": "12.50", "note": '","sequence":1,"data":{}} "replay"'}
 MOMENT = datetime(2026, 10, 9, 12, 0, 0, 123_456, UTC)
@@ -40,18 +40,18 @@ EVENT = Event(envelope(), "orders/7", "live", TRACE)
 
 
 def test_an_envelope_is_sent_as_it_is_stored() -> None:
-    content = render(EVENT, Shape())
+    content = render(EVENT, FormatOptions())
     assert (content.body, content.media_type, content.headers) == (EVENT.envelope, "application/json", ())
 
 
 def test_raw_format_contains_only_data() -> None:
-    assert json.loads(render(EVENT, Shape("raw")).body) == DATA
+    assert json.loads(render(EVENT, FormatOptions("raw")).body) == DATA
 
 
 def test_structured_event_bytes() -> None:
     """Structured mode sends no `ce-` headers."""
     event = Event(envelope({"id": 7}), "orders/7", "live", TRACE)
-    content = render(event, Shape("cloudevents", "https://shop.example/orders"))
+    content = render(event, FormatOptions("cloudevents", "https://shop.example/orders"))
     assert (content.media_type, content.headers) == ("application/cloudevents+json", ())
     assert content.body.decode() == (
         '{"specversion":"1.0","id":"evt_1","source":"https://shop.example/orders","type":"order.paid",'
@@ -63,7 +63,7 @@ def test_structured_event_bytes() -> None:
 def test_binary_event_headers() -> None:
     """Binary mode sends the attributes as `ce-` headers and the data as the body."""
     event = Event(envelope({"id": 7}), "orders/7", "live")
-    content = render(event, Shape("cloudevents-binary", "/orders"))
+    content = render(event, FormatOptions("cloudevents-binary", "/orders"))
     assert (content.body, content.media_type) == (b'{"id":7}', "application/json")
     assert dict(content.headers) == {
         "ce-specversion": "1.0",
@@ -80,7 +80,7 @@ def test_binary_event_headers() -> None:
 
 def parsed(name: str, event: Event, source: str = "/orders") -> tuple[dict[str, Any], Any]:
     """Parse the content with the official SDK."""
-    content = render(event, Shape(name, source))
+    content = render(event, FormatOptions(name, source))
     headers = {"content-type": content.media_type, **dict(content.headers)}
     found = from_http_event(HTTPMessage(headers, content.body))
     return found.get_attributes(), found.get_data()
@@ -98,7 +98,7 @@ def test_the_official_sdk_reads_the_published_events(vector: dict[str, Any], nam
         assert attributes.get(attribute) == wanted.get(attribute)
     assert (attributes["time"], data) == (moment, vector["data"])
     if name == "cloudevents-binary" and "subject" in wanted:
-        headers = dict(render(Event(body, wanted["subject"]), Shape(name, wanted["source"])).headers)
+        headers = dict(render(Event(body, wanted["subject"]), FormatOptions(name, wanted["source"])).headers)
         assert headers["ce-subject"] == vector["binary_headers"]["ce-subject"]
 
 
@@ -122,7 +122,7 @@ def test_any_subject_can_be_parsed(subject: str, value: Any, name: str) -> None:
 def test_cloudevents_omit_tenant() -> None:
     """The tenant ID is internal to the sending project."""
     for name in ("cloudevents", "cloudevents-binary"):
-        content = render(EVENT, Shape(name, "/orders"))
+        content = render(EVENT, FormatOptions(name, "/orders"))
         assert b"internal-7" not in content.body
         assert "internal-7" not in str(content.headers)
 
@@ -142,10 +142,10 @@ def test_sequence_beyond_32_bits_is_string() -> None:
 @pytest.mark.parametrize("name", FORMATS)
 def test_a_replayed_event_names_its_original(name: str) -> None:
     marker = '{"original_event_id":"evt_1","replayed_at":"2026-10-10T00:00:00.000Z"}'
-    body = replayed(EVENT.envelope, original_id="evt_1", id="evt_2", replay=marker.encode())
+    body = build_replay_envelope(EVENT.envelope, original_id="evt_1", id="evt_2", replay=marker.encode())
     assert body is not None
     event = Event(body, replay=marker)
-    content = render(event, Shape(name, "/orders"))
+    content = render(event, FormatOptions(name, "/orders"))
     found = json.loads(content.body)
     assert found.get("data", found) == DATA
     if name.startswith("cloudevents"):
@@ -156,12 +156,14 @@ def test_a_replayed_event_names_its_original(name: str) -> None:
 def test_invalid_envelope_is_rejected() -> None:
     for body in (b"", b"{}", b'{"data":1}'):
         with pytest.raises(ValueError, match="not a valid event envelope"):
-            render(Event(body), Shape("raw"))
+            render(Event(body), FormatOptions("raw"))
 
 
 def test_a_batch_is_one_list() -> None:
-    bodies = [render(Event(envelope({"n": n})), Shape("cloudevents", "/orders")).body for n in range(3)]
-    content = batch(bodies)
+    bodies = [
+        render(Event(envelope({"n": n})), FormatOptions("cloudevents", "/orders")).body for n in range(3)
+    ]
+    content = render_batch(bodies)
     assert content.media_type == "application/cloudevents-batch+json"
     assert [each["data"]["n"] for each in json.loads(content.body)] == [0, 1, 2]
-    assert batch([]).body == b"[]"
+    assert render_batch([]).body == b"[]"

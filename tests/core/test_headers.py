@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.headers import CustomHeader, check_custom_headers, is_secret
+from webhooks_app.core.validation import InvalidValue
 
 RESERVED = [
     "Host",
@@ -50,8 +50,8 @@ def header(name: object = "X-Team", value: object = "blue", **more: object) -> d
     return {"name": name, "value": value} | more
 
 
-def refused(*headers: object, given_as: Any = None) -> Fault:
-    with pytest.raises(Fault) as raised:
+def refused(*headers: object, given_as: Any = None) -> InvalidValue:
+    with pytest.raises(InvalidValue) as raised:
         check_custom_headers(list(headers) if given_as is None else given_as)
     return raised.value
 
@@ -203,7 +203,7 @@ def test_missing_value_is_reported() -> None:
 
 @pytest.mark.parametrize("headers", [{"X-Team": "blue"}, "X-Team: blue", b"x", None, 7, {1}])
 def test_headers_are_a_list(headers: object) -> None:
-    with pytest.raises(Fault, match="list") as raised:
+    with pytest.raises(InvalidValue, match="list") as raised:
         check_custom_headers(headers)
     assert raised.value.path == "headers"
 
@@ -227,7 +227,7 @@ def test_errors_and_repr_omit_values() -> None:
 def test_accepted_header_is_one_safe_line(headers: list[dict[str, str]]) -> None:
     try:
         checked = check_custom_headers(headers)
-    except Fault:
+    except InvalidValue:
         return
     for item in checked:
         assert (item.name + item.value).isascii()

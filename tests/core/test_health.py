@@ -8,20 +8,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from webhooks_app.core.health import (
-    FIRST_WINDOW,
-    SLOW_WINDOW,
+    INITIAL_CONCURRENCY,
+    SLOW_CONCURRENCY,
+    FailureStreak,
     Health,
-    HealthFacts,
-    Pace,
-    begins_redirecting,
-    next_latency,
-    next_warning,
-    next_window,
-    pace_of,
-    progress,
+    Responsiveness,
+    adjust_concurrency,
+    classify_responsiveness,
+    count_due_warnings,
+    get_disable_progress,
+    get_next_warning_time,
+    get_worst_responsiveness,
+    is_new_redirect,
     should_disable,
-    warnings_due,
-    worst,
+    smooth_latency,
 )
 from webhooks_app.core.policies import STANDARD, STRICT, AutoDisable
 from webhooks_app.core.states import AttemptResult
@@ -53,34 +53,34 @@ HOUR, DAY = timedelta(hours=1), timedelta(hours=24)
         (7, "slow", 3, 3),
     ],
 )
-def test_concurrency_adjustment(window: int, pace: Pace, cap: int, expected: int) -> None:
-    assert next_window(window, pace, cap) == expected
+def test_concurrency_adjustment(window: int, pace: Responsiveness, cap: int, expected: int) -> None:
+    assert adjust_concurrency(window, pace, cap) == expected
 
 
 @given(st.integers(0, 10**6), st.sampled_from(("quick", "slow", "busy", "silent")), st.integers(1, 10**4))
-def test_concurrency_stays_between_one_and_cap(window: int, pace: Pace, cap: int) -> None:
-    assert 1 <= next_window(window, pace, cap) <= cap
+def test_concurrency_stays_between_one_and_cap(window: int, pace: Responsiveness, cap: int) -> None:
+    assert 1 <= adjust_concurrency(window, pace, cap) <= cap
 
 
 @given(st.integers(1, 1000))
 def test_slow_receiver_settles_at_concurrency_seven(window: int) -> None:
     for _ in range(12):
-        window = next_window(window, "slow", 1000)
-    assert window == SLOW_WINDOW == 7
+        window = adjust_concurrency(window, "slow", 1000)
+    assert window == SLOW_CONCURRENCY == 7
 
 
 def test_worst_result_in_batch_is_used() -> None:
-    assert worst(["quick", "silent", "slow"]) == "silent"
-    assert worst(["quick", "busy", "slow"]) == "busy"
-    assert worst(["quick", "slow"]) == "slow"
-    assert worst([]) == "quick"
+    assert get_worst_responsiveness(["quick", "silent", "slow"]) == "silent"
+    assert get_worst_responsiveness(["quick", "busy", "slow"]) == "busy"
+    assert get_worst_responsiveness(["quick", "slow"]) == "slow"
+    assert get_worst_responsiveness([]) == "quick"
 
 
 def test_fast_endpoint_reaches_default_cap_in_five_batches() -> None:
-    window = FIRST_WINDOW
+    window = INITIAL_CONCURRENCY
     assert window == 4
     for _ in range(5):
-        window = next_window(window, "quick", 100)
+        window = adjust_concurrency(window, "quick", 100)
     assert window == 100
 
 
@@ -101,12 +101,12 @@ def test_fast_endpoint_reaches_default_cap_in_five_batches() -> None:
         (AttemptResult(error="invalid_response", detail="timeout"), "quick"),
     ],
 )
-def test_responsiveness_classification(result: AttemptResult, expected: Pace) -> None:
-    assert pace_of(result) == expected
+def test_responsiveness_classification(result: AttemptResult, expected: Responsiveness) -> None:
+    assert classify_responsiveness(result) == expected
 
 
-def failing(consecutive: int, start: datetime | None, last: datetime | None = None) -> HealthFacts:
-    return HealthFacts(consecutive, start, last or start, start)
+def failing(consecutive: int, start: datetime | None, last: datetime | None = None) -> FailureStreak:
+    return FailureStreak(consecutive, start, last or start, start)
 
 
 @pytest.mark.parametrize(
@@ -130,43 +130,47 @@ def test_standard_disables_after_100_failures_over_a_day(
 def test_a_policy_without_the_rule_never_disables_or_warns() -> None:
     patient = replace(STANDARD, auto_disable=None)
     assert not should_disable(patient, failing(10**6, NOW - 365 * DAY), NOW)
-    assert warnings_due(patient, failing(10**6, NOW - 365 * DAY), NOW) == 0
-    assert warnings_due(STANDARD, failing(10**6, NOW - 365 * DAY), NOW) == 0  # it has a rule but no warnings
+    assert count_due_warnings(patient, failing(10**6, NOW - 365 * DAY), NOW) == 0
+    assert (
+        count_due_warnings(STANDARD, failing(10**6, NOW - 365 * DAY), NOW) == 0
+    )  # it has a rule but no warnings
 
 
 def test_consecutive_failures_are_counted() -> None:
-    facts = HealthFacts()
+    facts = FailureStreak()
     for hour in range(3):
         facts = facts.after("failure", NOW + hour * HOUR, None)
-    assert facts == HealthFacts(3, NOW, NOW + 2 * HOUR, NOW)
+    assert facts == FailureStreak(3, NOW, NOW + 2 * HOUR, NOW)
     assert facts.after("none", NOW, STRICT.auto_disable) is facts
-    assert facts.after("success", NOW, STRICT.auto_disable) == HealthFacts()
+    assert facts.after("success", NOW, STRICT.auto_disable) == FailureStreak()
 
 
 def test_out_of_order_results_keep_latest_failure_time() -> None:
-    facts = HealthFacts().after("failure", NOW + HOUR, None).after("failure", NOW, None)
+    facts = FailureStreak().after("failure", NOW + HOUR, None).after("failure", NOW, None)
     assert facts.last_failure_at == NOW + HOUR
 
 
 @given(st.lists(st.sampled_from(["success", "failure", "none"])))
 def test_only_failures_since_last_success_count(outcomes: list[Health]) -> None:
-    facts = HealthFacts()
+    facts = FailureStreak()
     for place, outcome in enumerate(outcomes):
         facts = facts.after(outcome, NOW + timedelta(seconds=place), None)
     start = max((place for place, outcome in enumerate(outcomes) if outcome == "success"), default=-1)
     failures = [place for place in range(start + 1, len(outcomes)) if outcomes[place] == "failure"]
     assert facts.consecutive == len(failures)
     first, last = (NOW + timedelta(seconds=failures[end]) if failures else None for end in (0, -1))
-    assert facts == HealthFacts(len(failures), first, last, first)
+    assert facts == FailureStreak(len(failures), first, last, first)
 
 
 def test_failing_once_more_after_enabling_does_not_disable_again() -> None:
-    facts = HealthFacts().after("failure", NOW, STANDARD.auto_disable)
+    facts = FailureStreak().after("failure", NOW, STANDARD.auto_disable)
     assert not should_disable(STANDARD, facts, NOW + 9 * DAY)
 
 
-def after_failures(rule: AutoDisable | None, *hours: float, before: HealthFacts | None = None) -> HealthFacts:
-    facts = before or HealthFacts()
+def after_failures(
+    rule: AutoDisable | None, *hours: float, before: FailureStreak | None = None
+) -> FailureStreak:
+    facts = before or FailureStreak()
     for hour in hours:
         facts = facts.after("failure", NOW + hour * HOUR, rule)
     return facts
@@ -197,7 +201,7 @@ def test_failure_period_starts_at_first_failure_by_default() -> None:
 
 
 def test_rows_from_before_the_rule_count_from_their_first_failure() -> None:
-    old = HealthFacts(consecutive=5, first_failure_at=NOW)
+    old = FailureStreak(consecutive=5, first_failure_at=NOW)
     assert after_failures(STRICT.auto_disable, 1, before=old).failing_from == NOW
     assert should_disable(STANDARD, replace(old, consecutive=100), NOW + DAY)
     assert not should_disable(STRICT, old, NOW + 9 * DAY)  # The time of the last failure is unknown.
@@ -221,35 +225,37 @@ def test_strict_disable_progress(hours: tuple[float, ...], at: float, expected: 
     rule = STRICT.auto_disable
     assert rule is not None
     facts, now = after_failures(rule, *hours), NOW + at * HOUR
-    assert progress(rule, facts, now) == pytest.approx(expected)
+    assert get_disable_progress(rule, facts, now) == pytest.approx(expected)
     assert should_disable(STRICT, facts, now) is (expected >= 1)
-    assert warnings_due(STRICT, facts, now) == (expected >= 0.6)
+    assert count_due_warnings(STRICT, facts, now) == (expected >= 0.6)
 
 
 def test_warns_at_72_hours_and_disables_at_120() -> None:
     facts = after_failures(STRICT.auto_disable, 0, 6, 13)
     second = timedelta(seconds=1)
-    assert warnings_due(STRICT, facts, NOW + 72 * HOUR - second) == 0
-    assert warnings_due(STRICT, facts, NOW + 72 * HOUR) == 1
-    assert next_warning(STRICT, facts, 0) == NOW + 72 * HOUR
-    assert next_warning(STRICT, facts, 1) is None
-    assert next_warning(STRICT, after_failures(STRICT.auto_disable, 0, 6), 0) is None, "no clock runs yet"
+    assert count_due_warnings(STRICT, facts, NOW + 72 * HOUR - second) == 0
+    assert count_due_warnings(STRICT, facts, NOW + 72 * HOUR) == 1
+    assert get_next_warning_time(STRICT, facts, 0) == NOW + 72 * HOUR
+    assert get_next_warning_time(STRICT, facts, 1) is None
+    assert get_next_warning_time(STRICT, after_failures(STRICT.auto_disable, 0, 6), 0) is None, (
+        "no clock runs yet"
+    )
     assert not should_disable(STRICT, facts, NOW + 120 * HOUR - second)
     assert should_disable(STRICT, facts, NOW + 120 * HOUR)
-    assert warnings_due(STRICT, facts.after("success", NOW, None), NOW + 120 * HOUR) == 0
+    assert count_due_warnings(STRICT, facts.after("success", NOW, None), NOW + 120 * HOUR) == 0
 
 
 def test_progress_is_minimum_of_count_and_duration_fractions() -> None:
     rule = AutoDisable(failures=10, span=100, warnings=(0.25, 0.5))
     ago = NOW - timedelta(seconds=40)
-    assert progress(rule, failing(3, ago), NOW) == pytest.approx(0.3)
-    assert progress(rule, failing(9, ago), NOW) == pytest.approx(0.4)
+    assert get_disable_progress(rule, failing(3, ago), NOW) == pytest.approx(0.3)
+    assert get_disable_progress(rule, failing(9, ago), NOW) == pytest.approx(0.4)
     policy = replace(STANDARD, auto_disable=rule)
     assert [
-        warnings_due(policy, failing(9, NOW - timedelta(seconds=age)), NOW) for age in (24, 25, 50, 500)
+        count_due_warnings(policy, failing(9, NOW - timedelta(seconds=age)), NOW) for age in (24, 25, 50, 500)
     ] == [0, 1, 2, 2]
-    assert next_warning(policy, failing(4, ago), 0) == ago + timedelta(seconds=25)
-    assert next_warning(policy, failing(4, ago), 1) is None, "it takes five failures, too"
+    assert get_next_warning_time(policy, failing(4, ago), 0) == ago + timedelta(seconds=25)
+    assert get_next_warning_time(policy, failing(4, ago), 1) is None, "it takes five failures, too"
 
 
 def test_rule_can_use_only_failure_count() -> None:
@@ -270,7 +276,7 @@ RULES = st.builds(
 def test_disabling_requires_failure_count_and_duration(
     rule: AutoDisable, steps: list[tuple[int, bool]]
 ) -> None:
-    policy, facts, now = replace(STANDARD, auto_disable=rule), HealthFacts(), NOW
+    policy, facts, now = replace(STANDARD, auto_disable=rule), FailureStreak(), NOW
     row: list[datetime] = []
     for gap, ok in steps:
         now += timedelta(seconds=gap)
@@ -290,13 +296,13 @@ def test_disabling_requires_failure_count_and_duration(
     [(None, 120, 120), (100, 200, 120), (200, 100, 180), (100, 100, 100), (100, 101, 100), (0, 0, 0)],
 )
 def test_latency_is_smoothed(old: int | None, sample: int, expected: int) -> None:
-    assert next_latency(old, sample) == expected
+    assert smooth_latency(old, sample) == expected
 
 
 @given(st.integers(0, 10**6), st.integers(0, 10**6))
 def test_latency_converges_on_constant_samples(old: int, sample: int) -> None:
     for _ in range(80):
-        old = next_latency(old, sample)
+        old = smooth_latency(old, sample)
     assert abs(old - sample) <= 3
 
 
@@ -316,7 +322,7 @@ def test_latency_converges_on_constant_samples(old: int, sample: int) -> None:
 )
 def test_new_redirect_detection(warning: str, last_error: str, ago: timedelta | None, expected: bool) -> None:
     last = None if ago is None else NOW - ago
-    begins = begins_redirecting(warning, last_error=last_error, last_failure_at=last, at=NOW)
+    begins = is_new_redirect(warning, last_error=last_error, last_failure_at=last, at=NOW)
     assert begins is expected
 
 
@@ -324,6 +330,6 @@ def test_intermittent_redirects_warn_once() -> None:
     begun, last = 0, None
     for hour in range(0, 24 * 7, 2):
         at = NOW + hour * HOUR
-        begun += begins_redirecting("", last_error="redirect" if last else "", last_failure_at=last, at=at)
+        begun += is_new_redirect("", last_error="redirect" if last else "", last_failure_at=last, at=at)
         last = at
     assert begun == 1

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core import stored
-from webhooks_app.core.retry import MOST, held_since, with_span
+from webhooks_app.core import stored_json
+from webhooks_app.core.retry import MAX_HOLD_SPANS, add_hold_span, count_held_seconds
 
 SECONDS = st.integers(0, 1_000)
 SPANS = st.lists(st.tuples(SECONDS, SECONDS).map(sorted), max_size=30)
@@ -20,20 +20,20 @@ def moment(seconds: float) -> datetime:
 @given(SPANS, SECONDS)
 def test_every_held_second_counts_once(spans: list[list[int]], start: int):
     held = {second for begin, end in spans for second in range(max(begin, start), end)}
-    assert held_since(spans, start) == len(held)
+    assert count_held_seconds(spans, start) == len(held)
 
 
 @given(SPANS, SECONDS)
 def test_span_limit_never_reduces_held_time(spans: list[list[int]], start: int):
     kept: list[list[float]] = []
     for begin, end in spans:
-        kept = with_span(kept, moment(begin), moment(end))
-    assert len(kept) <= MOST
-    assert held_since(kept, start) >= held_since(spans, start)
-    if len(spans) <= MOST:
-        assert held_since(kept, start) == held_since(spans, start)
+        kept = add_hold_span(kept, moment(begin), moment(end))
+    assert len(kept) <= MAX_HOLD_SPANS
+    assert count_held_seconds(kept, start) >= count_held_seconds(spans, start)
+    if len(spans) <= MAX_HOLD_SPANS:
+        assert count_held_seconds(kept, start) == count_held_seconds(spans, start)
 
 
 @pytest.mark.parametrize("value", [None, [], {}, 7, [["a", 1]], [[1]], [[None, 2]], "no list"])
 def test_malformed_spans_are_ignored(value: object):
-    assert stored.spans(value) == []
+    assert stored_json.read_spans(value) == []

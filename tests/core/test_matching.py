@@ -8,17 +8,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.matching import (
     NEVER_FANNED_OUT,
-    EventFacts,
+    EventAttributes,
     Subscription,
     check_patterns,
-    wants,
-    wider,
+    find_broader_patterns,
+    is_subscribed,
 )
+from webhooks_app.core.validation import InvalidValue
 
-EVENT = EventFacts("order.shipped", "t1", "p1", "i1", "live")
+EVENT = EventAttributes("order.shipped", "t1", "p1", "i1", "live")
 TENANT = Subscription("tenant", "t1", None, "live", ("*",), None)
 PARTNER = Subscription("partner", None, "p1", "live", ("*",), None)
 PLATFORM = Subscription("platform", None, None, "live", ("*",), None)
@@ -43,7 +43,7 @@ PLATFORM = Subscription("platform", None, None, "live", ("*",), None)
 )
 def test_scopes(changes: dict[str, Any], tenant: bool, partner: bool, platform: bool) -> None:
     event = replace(EVENT, **changes)
-    assert [wants(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [tenant, partner, platform]
+    assert [is_subscribed(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [tenant, partner, platform]
 
 
 @pytest.mark.parametrize("scope", ["tenant", "partner", "platform", "", "all", None])
@@ -59,16 +59,16 @@ def test_a_scope_that_contradicts_its_ids_sees_nothing(
         "partner": bool(partner_id) and not tenant_id,
         "platform": not tenant_id and not partner_id,
     }
-    assert wants(sub, EVENT) is sound.get(scope, False)
+    assert is_subscribed(sub, EVENT) is sound.get(scope, False)
     nobody = replace(EVENT, tenant_id=tenant_id and "other", partner_id=partner_id and "other")
-    assert wants(sub, nobody) is (scope == "platform" and sound["platform"])
+    assert is_subscribed(sub, nobody) is (scope == "platform" and sound["platform"])
 
 
 @pytest.mark.parametrize("partner_id", ["p1", "p2", "P1", "", None])
 def test_partner_chosen_endpoint_matches_only_partner_events(partner_id: str | None) -> None:
     event = replace(EVENT, partner_id=partner_id)
-    assert wants(replace(TENANT, chosen_by_partner="p1"), event) is (partner_id == "p1")
-    assert wants(TENANT, event)
+    assert is_subscribed(replace(TENANT, chosen_by_partner="p1"), event) is (partner_id == "p1")
+    assert is_subscribed(TENANT, event)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_partner_chosen_endpoint_matches_only_partner_events(partner_id: str | N
     ],
 )
 def test_broader_patterns_are_detected(before: list[str], after: list[str], added: list[str]) -> None:
-    assert wider(before, after) == added
+    assert find_broader_patterns(before, after) == added
 
 
 def in_order(value: Any) -> str:
@@ -109,7 +109,7 @@ def in_order(value: Any) -> str:
 def test_event_types(events: tuple[str, ...], matching: set[str]) -> None:
     types = ("order", "order.shipped", "order.line.added", "orders.x", "order_.x")
     sub = replace(PLATFORM, events=events)
-    assert {name for name in types if wants(sub, replace(EVENT, type=name))} == matching
+    assert {name for name in types if is_subscribed(sub, replace(EVENT, type=name))} == matching
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_event_types(events: tuple[str, ...], matching: set[str]) -> None:
 def test_identities(filter_: tuple[str, ...] | None, matching: set[str | None]) -> None:
     sub = replace(TENANT, identity_ids=filter_)
     ids = ("i1", "i2", None, "")
-    assert {each for each in ids if wants(sub, replace(EVENT, identity_id=each))} == matching
+    assert {each for each in ids if is_subscribed(sub, replace(EVENT, identity_id=each))} == matching
 
 
 @pytest.mark.parametrize("name", ["webhook.test", "webhook.ping"])
@@ -134,30 +134,30 @@ def test_identities(filter_: tuple[str, ...] | None, matching: set[str | None]) 
 def test_test_and_ping_are_never_fanned_out(name: str, events: tuple[str, ...]) -> None:
     assert name in NEVER_FANNED_OUT
     for sub in (TENANT, PARTNER, PLATFORM):
-        assert not wants(replace(sub, events=events), replace(EVENT, type=name))
+        assert not is_subscribed(replace(sub, events=events), replace(EVENT, type=name))
 
 
 def test_disabled_event_matches_partner_and_platform_only() -> None:
     event = replace(EVENT, type="webhook.disabled", identity_id=None, about="whk_9")
-    assert [wants(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [False, True, True]
-    assert wants(TENANT, replace(event, notify_tenant=True))
+    assert [is_subscribed(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [False, True, True]
+    assert is_subscribed(TENANT, replace(event, notify_tenant=True))
 
 
 def test_disabled_event_skips_affected_endpoint() -> None:
     event = replace(EVENT, type="webhook.disabled", about="whk_1", notify_tenant=True)
     for sub in (TENANT, PARTNER, PLATFORM):
-        assert not wants(replace(sub, endpoint_id="whk_1"), event)
-        assert wants(replace(sub, endpoint_id="whk_2"), event)
+        assert not is_subscribed(replace(sub, endpoint_id="whk_1"), event)
+        assert is_subscribed(replace(sub, endpoint_id="whk_2"), event)
 
 
 def test_compiled_filters_survive_copying_and_do_not_affect_equality() -> None:
     sub = replace(TENANT, events=("order.*", "a"), identity_ids=("i1",))
     copy = pickle.loads(pickle.dumps(sub))
     assert copy == sub
-    assert wants(copy, EVENT)
+    assert is_subscribed(copy, EVENT)
     assert hash(copy) == hash(sub)
     assert "_names" not in repr(sub)
-    assert not wants(replace(sub, events=("b",)), EVENT)
+    assert not is_subscribed(replace(sub, events=("b",)), EVENT)
 
 
 IDS = st.sampled_from([None, "", "a", "b"])
@@ -171,7 +171,7 @@ SUBS = st.builds(
     st.none() | st.lists(st.sampled_from(["x", "y"]), max_size=2).map(tuple),
 )
 EVENTS = st.builds(
-    EventFacts,
+    EventAttributes,
     st.sampled_from(["a.b", "a.c", "b", "webhook.test", "webhook.disabled"]),
     IDS,
     IDS,
@@ -181,8 +181,8 @@ EVENTS = st.builds(
 
 
 @given(SUBS, EVENTS)
-def test_matches_never_violate_isolation(sub: Subscription, event: EventFacts) -> None:
-    if not wants(sub, event):
+def test_matches_never_violate_isolation(sub: Subscription, event: EventAttributes) -> None:
+    if not is_subscribed(sub, event):
         return
     assert sub.environment == event.environment
     assert event.type != "webhook.test"
@@ -194,9 +194,9 @@ def test_matches_never_violate_isolation(sub: Subscription, event: EventFacts) -
 
 
 @given(SUBS, EVENTS)
-def test_no_filter_at_all_never_widens_the_scope(sub: Subscription, event: EventFacts) -> None:
-    if wants(sub, event):
-        assert wants(replace(sub, events=("*",), identity_ids=None), event)
+def test_no_filter_at_all_never_widens_the_scope(sub: Subscription, event: EventAttributes) -> None:
+    if is_subscribed(sub, event):
+        assert is_subscribed(replace(sub, events=("*",), identity_ids=None), event)
 
 
 @pytest.mark.parametrize(
@@ -253,7 +253,7 @@ def test_good_patterns(events: Any) -> None:
     ids=lambda value: repr(value)[:30],
 )
 def test_bad_patterns(events: Any, path: str) -> None:
-    with pytest.raises(Fault) as caught:
+    with pytest.raises(InvalidValue) as caught:
         check_patterns(events)
     assert caught.value.path == path
     assert str(caught.value) == f"{path}: {caught.value.message}"
@@ -263,7 +263,7 @@ def test_bad_patterns(events: Any, path: str) -> None:
 def test_valid_patterns_match_only_their_types(events: list[str]) -> None:
     try:
         check_patterns(events)
-    except Fault:
+    except InvalidValue:
         return
     sub = replace(PLATFORM, events=tuple(events))
     for name in ("a", "a.b", "ab.c"):
@@ -271,4 +271,4 @@ def test_valid_patterns_match_only_their_types(events: list[str]) -> None:
             pattern in {"*", name} or (pattern.endswith(".*") and name.startswith(pattern[:-1]))
             for pattern in events
         )
-        assert wants(sub, replace(EVENT, type=name)) is said
+        assert is_subscribed(sub, replace(EVENT, type=name)) is said

@@ -4,7 +4,14 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from webhooks_app.core.matching import FIFO, MAX_LANE, NONE, ORDERINGS, SUBJECT, lane_of
+from webhooks_app.core.matching import (
+    FIFO,
+    MAX_ORDERING_KEY_LENGTH,
+    NONE,
+    ORDERINGS,
+    SUBJECT,
+    get_ordering_group,
+)
 
 Owner = tuple[str | None, str | None, str | None]
 OWNERS = st.tuples(
@@ -15,7 +22,7 @@ OWNERS = st.tuples(
 
 
 def lane(ordering: str, owner: Owner) -> str | None:
-    return lane_of(ordering, tenant_id=owner[0], owner_kind=owner[1], owner_id=owner[2])
+    return get_ordering_group(ordering, tenant_id=owner[0], owner_kind=owner[1], owner_id=owner[2])
 
 
 def test_the_orderings() -> None:
@@ -49,7 +56,7 @@ def test_only_long_keys_are_hashed() -> None:
     longer = lane(SUBJECT, ("t" * 100, "k", "i" * 91))
     assert fits is not None
     assert longer is not None
-    assert (len(fits), fits[0]) == (MAX_LANE, "1")
+    assert (len(fits), fits[0]) == (MAX_ORDERING_KEY_LENGTH, "1")
     assert (len(longer), longer[0]) == (65, "#")
 
 
@@ -62,4 +69,4 @@ def test_owners_never_share_ordering_group(one: Owner, other: Owner) -> None:
     first, second = lane(SUBJECT, one), lane(SUBJECT, other)
     assert (first == second) == (one == other)
     assert first
-    assert len(first) <= MAX_LANE
+    assert len(first) <= MAX_ORDERING_KEY_LENGTH

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.payload import Rules, applied
+from webhooks_app.core.payload import Rules, apply_rules
 
 DATA = {
     "order_id": 7,
@@ -17,7 +17,7 @@ DATA = {
 
 
 def left(data: Any = DATA, **rules: Any) -> Any:
-    found = applied(json.dumps(data).encode(), Rules(**rules), lambda raw: f"hash of {len(raw)}")
+    found = apply_rules(json.dumps(data).encode(), Rules(**rules), lambda raw: f"hash of {len(raw)}")
     return json.loads(found)
 
 
@@ -53,7 +53,7 @@ def test_dotted_key_matches_path() -> None:
 def test_data_without_matching_keys_is_unchanged() -> None:
     """The data is not parsed."""
     data = b'{ "a": 1.10, "b": [] }'
-    assert applied(data, Rules(without=frozenset({"customer.email"})), lambda _: "") is data
+    assert apply_rules(data, Rules(without=frozenset({"customer.email"})), lambda _: "") is data
 
 
 def test_string_is_dropped_where_object_is_expected() -> None:

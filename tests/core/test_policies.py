@@ -8,19 +8,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.overrides import BOUND_LIMITS as LIMITS
 from webhooks_app.core.overrides import (
     DEFAULT_BOUNDS,
     DEFAULTS,
     OVERRIDES,
     Bounds,
-    bounds_of,
-    custom_policy,
-    with_overrides,
-    with_stored,
+    apply_overrides,
+    apply_stored_overrides,
+    build_custom_policy,
+    parse_bounds,
 )
 from webhooks_app.core.policies import PRESETS, QUICK, STANDARD, STRICT, AutoDisable, Breaker, Policy
+from webhooks_app.core.validation import InvalidValue
 
 DAYS = 86_400
 # The presets' own waits may be shorter than an endpoint's.
@@ -45,16 +45,16 @@ def test_overrides_can_turn_every_preset_into_every_other_within_the_default_bou
 ) -> None:
     wanted, other = PRESETS[name], PRESETS[base]
     defaults = {key: getattr(other, key) for key in DEFAULTS}
-    assert with_overrides(other, as_json(wanted), PRESETS_FIT) == replace(wanted, name=base, **defaults)
+    assert apply_overrides(other, as_json(wanted), PRESETS_FIT) == replace(wanted, name=base, **defaults)
 
 
 def test_empty_overrides_keep_policy() -> None:
-    assert with_overrides(STANDARD, {}) == STANDARD
+    assert apply_overrides(STANDARD, {}) == STANDARD
 
 
 def test_overrides_replace_only_what_they_name() -> None:
     given_ = {"waits": [5, 7.5], "jitter": 0, "connect_timeout": 1, "total_timeout": 60, "reply_bytes": 0}
-    changed = with_overrides(STANDARD, given_)
+    changed = apply_overrides(STANDARD, given_)
     assert changed == replace(
         STANDARD, waits=(5.0, 7.5), jitter=0.0, connect_timeout=1.0, total_timeout=60.0, reply_bytes=0
     )
@@ -63,7 +63,7 @@ def test_overrides_replace_only_what_they_name() -> None:
 
 
 def test_empty_waits_mean_one_attempt() -> None:
-    assert with_overrides(STANDARD, {"waits": []}).max_attempts == 1
+    assert apply_overrides(STANDARD, {"waits": []}).max_attempts == 1
 
 
 @pytest.mark.parametrize(
@@ -171,15 +171,15 @@ def test_empty_waits_mean_one_attempt() -> None:
     ids=lambda value: repr(value)[:40],
 )
 def test_invalid_overrides_name_field_and_bound(overrides: Any, path: str, bound: str) -> None:
-    with pytest.raises(Fault) as caught:
-        with_overrides(STANDARD, overrides)
+    with pytest.raises(InvalidValue) as caught:
+        apply_overrides(STANDARD, overrides)
     assert caught.value.path == path
     assert bound in caught.value.message
     assert str(caught.value).endswith(caught.value.message)
 
 
 def test_nested_fields_are_merged() -> None:
-    changed = with_overrides(STRICT, {"auto_disable": {"span": 60}, "breaker": {"probes": 1}})
+    changed = apply_overrides(STRICT, {"auto_disable": {"span": 60}, "breaker": {"probes": 1}})
     assert STRICT.auto_disable is not None
     assert STRICT.breaker is not None
     assert changed.auto_disable == replace(STRICT.auto_disable, span=60.0)
@@ -187,18 +187,18 @@ def test_nested_fields_are_merged() -> None:
 
 
 def test_false_disables_nested_rule() -> None:
-    changed = with_overrides(STRICT, {"auto_disable": False, "breaker": False})
+    changed = apply_overrides(STRICT, {"auto_disable": False, "breaker": False})
     assert (changed.auto_disable, changed.breaker) == (None, None)
 
 
 def test_override_can_add_nested_rule() -> None:
-    changed = with_overrides(QUICK, {"auto_disable": {"failures": 5, "span": 0}, "breaker": {"failures": 7}})
+    changed = apply_overrides(QUICK, {"auto_disable": {"failures": 5, "span": 0}, "breaker": {"failures": 7}})
     assert changed.auto_disable == AutoDisable(failures=5, span=0.0)
     assert changed.breaker == Breaker(7, 30.0, 30.0, 1, 0, 1)
     with pytest.raises(
-        Fault, match="auto_disable/span: is required: the policy quick does not define auto_disable"
+        InvalidValue, match="auto_disable/span: is required: the policy quick does not define auto_disable"
     ):
-        with_overrides(QUICK, {"auto_disable": {"failures": 5}})
+        apply_overrides(QUICK, {"auto_disable": {"failures": 5}})
 
 
 @pytest.mark.parametrize(
@@ -214,14 +214,14 @@ def test_override_can_add_nested_rule() -> None:
     ],
 )
 def test_the_limits_of_other_fields_are_allowed(overrides: dict[str, Any]) -> None:
-    changed = as_json(with_overrides(QUICK, overrides))
+    changed = as_json(apply_overrides(QUICK, overrides))
     for name, value in overrides.items():
         assert value.items() <= changed[name].items() if isinstance(value, dict) else value == changed[name]
 
 
 def test_null_lifts_a_limit() -> None:
     strict = replace(STRICT, time_to_live=60.0)
-    changed = with_overrides(
+    changed = apply_overrides(
         strict, {"window": None, "time_to_live": None, "auto_disable": {"start_within": None}}
     )
     assert (changed.window, changed.time_to_live) == (None, None)
@@ -230,16 +230,16 @@ def test_null_lifts_a_limit() -> None:
 
 
 def test_statuses_are_a_set() -> None:
-    changed = with_overrides(STANDARD, {"retried": [599, 300, 300], "retry_after_on": []})
+    changed = apply_overrides(STANDARD, {"retried": [599, 300, 300], "retry_after_on": []})
     assert (changed.retried, changed.retry_after_on) == (frozenset({300, 599}), frozenset())
 
 
 def test_the_limits_themselves_are_allowed() -> None:
     waits = [5.0] * 28 + [8 * DAYS - 140.0]
-    assert with_overrides(STANDARD, {"waits": waits}).waits == tuple(waits)
-    assert with_overrides(STANDARD, {"jitter": 0.5}).jitter == 0.5
-    assert with_overrides(STANDARD, {"total_timeout": 5}).total_timeout == 5
-    assert with_overrides(STANDARD, {"reply_bytes": 8_192}).reply_bytes == 8_192
+    assert apply_overrides(STANDARD, {"waits": waits}).waits == tuple(waits)
+    assert apply_overrides(STANDARD, {"jitter": 0.5}).jitter == 0.5
+    assert apply_overrides(STANDARD, {"total_timeout": 5}).total_timeout == 5
+    assert apply_overrides(STANDARD, {"reply_bytes": 8_192}).reply_bytes == 8_192
 
 
 @pytest.mark.parametrize(
@@ -260,18 +260,18 @@ def test_the_limits_themselves_are_allowed() -> None:
     ],
 )
 def test_stored_values_outside_bounds_are_clamped(stored: Any, expected: dict[str, Any]) -> None:
-    found = with_stored(STANDARD, stored)
+    found = apply_stored_overrides(STANDARD, stored)
     assert {name: getattr(found, name) for name in expected} == expected
 
 
 def test_configured_bounds_apply() -> None:
     narrow = Bounds(max_attempts=2, min_wait=60, max_total_timeout=10)
-    with pytest.raises(Fault, match="at most 1 entries"):
-        with_overrides(STANDARD, {"waits": [60, 60]}, narrow)
-    with pytest.raises(Fault, match="from 60 to"):
-        with_overrides(STANDARD, {"waits": [59]}, narrow)
-    with pytest.raises(Fault, match=r"from 0\.1 to 10"):
-        with_overrides(STANDARD, {"total_timeout": 11}, narrow)
+    with pytest.raises(InvalidValue, match="at most 1 entries"):
+        apply_overrides(STANDARD, {"waits": [60, 60]}, narrow)
+    with pytest.raises(InvalidValue, match="from 60 to"):
+        apply_overrides(STANDARD, {"waits": [59]}, narrow)
+    with pytest.raises(InvalidValue, match=r"from 0\.1 to 10"):
+        apply_overrides(STANDARD, {"total_timeout": 11}, narrow)
 
 
 @pytest.mark.parametrize(
@@ -293,19 +293,21 @@ def test_configured_bounds_apply() -> None:
     ],
 )
 def test_invalid_bounds_are_rejected(values: Any, path: str, bound: str) -> None:
-    with pytest.raises(Fault) as caught:
-        bounds_of(values)
+    with pytest.raises(InvalidValue) as caught:
+        parse_bounds(values)
     assert caught.value.path == path
     assert bound in caught.value.message
 
 
 def test_bounds_replace_the_defaults_one_by_one() -> None:
-    assert bounds_of({}) == DEFAULT_BOUNDS
-    assert bounds_of({"max_attempts": 5, "min_wait": 2}) == Bounds(max_attempts=5, min_wait=2.0)
+    assert parse_bounds({}) == DEFAULT_BOUNDS
+    assert parse_bounds({"max_attempts": 5, "min_wait": 2}) == Bounds(max_attempts=5, min_wait=2.0)
 
 
 def test_any_bounds_allow_some_overrides() -> None:
-    tight = bounds_of({name: low if name.startswith("max") else high for name, (low, high) in LIMITS.items()})
+    tight = parse_bounds(
+        {name: low if name.startswith("max") else high for name, (low, high) in LIMITS.items()}
+    )
     own = {
         "waits": [],
         "jitter": 0,
@@ -315,12 +317,12 @@ def test_any_bounds_allow_some_overrides() -> None:
         "reply_bytes": 0,
         "free_deferrals": 0,
     }
-    assert with_overrides(STANDARD, own, tight).total_timeout == 1
+    assert apply_overrides(STANDARD, own, tight).total_timeout == 1
 
 
 def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
     definition = {"base": "strict", "jitter": 0, "breaker": False, "default_ordering": "subject"}
-    made = custom_policy("patient", definition, PRESETS)
+    made = build_custom_policy("patient", definition, PRESETS)
     assert made == replace(STRICT, name="patient", jitter=0.0, breaker=None, default_ordering="subject")
     assert definition["base"] == "strict"  # The caller's dict is not modified.
 
@@ -353,25 +355,25 @@ def test_a_custom_policy_is_a_preset_with_a_name_and_overrides() -> None:
     ids=lambda value: repr(value)[:40],
 )
 def test_invalid_custom_policies(name: Any, definition: Any, path: str, bound: str) -> None:
-    with pytest.raises(Fault) as caught:
-        custom_policy(name, definition, PRESETS)
+    with pytest.raises(InvalidValue) as caught:
+        build_custom_policy(name, definition, PRESETS)
     assert caught.value.path == path
     assert bound in caught.value.message
 
 
 def test_custom_policies_respect_bounds() -> None:
-    with pytest.raises(Fault, match="at most 4 entries"):
-        custom_policy("mine", {"base": "quick", "waits": [1] * 5}, PRESETS, Bounds(max_attempts=5))
+    with pytest.raises(InvalidValue, match="at most 4 entries"):
+        build_custom_policy("mine", {"base": "quick", "waits": [1] * 5}, PRESETS, Bounds(max_attempts=5))
 
 
 @pytest.mark.parametrize("places", [1, 1000])
 def test_default_max_in_flight_range(places: int) -> None:
-    made = custom_policy("mine", {"base": "standard", "default_max_in_flight": places}, PRESETS)
+    made = build_custom_policy("mine", {"base": "standard", "default_max_in_flight": places}, PRESETS)
     assert made.default_max_in_flight == places
 
 
 def test_policy_name_can_have_64_characters() -> None:
-    assert custom_policy("a" * 64, {"base": "quick"}, PRESETS).name == "a" * 64
+    assert build_custom_policy("a" * 64, {"base": "quick"}, PRESETS).name == "a" * 64
 
 
 _JSON = st.recursive(
@@ -393,10 +395,10 @@ _VALUES = (
 def test_any_json_gives_a_policy_within_bounds_or_a_policy_error(
     policy: Policy, overrides: dict[str, object]
 ) -> None:
-    stored = with_stored(policy, overrides, PRESETS_FIT)
+    stored = apply_stored_overrides(policy, overrides, PRESETS_FIT)
     try:
-        changed = with_overrides(policy, overrides, PRESETS_FIT)
-    except Fault:
+        changed = apply_overrides(policy, overrides, PRESETS_FIT)
+    except InvalidValue:
         changed = stored
     assert changed == stored
     assert len(changed.waits) <= DEFAULT_BOUNDS.max_attempts - 1
@@ -407,5 +409,5 @@ def test_any_json_gives_a_policy_within_bounds_or_a_policy_error(
     assert 0 <= changed.reply_bytes <= 8_192
     assert all(0.1 <= (limit or 1) <= 8 * DAYS for limit in (changed.window, changed.time_to_live))
     assert changed.retried | changed.retry_after_on <= set(range(300, 600))
-    assert changed == with_overrides(policy, as_json(changed), PRESETS_FIT)
+    assert changed == apply_overrides(policy, as_json(changed), PRESETS_FIT)
     json.dumps(as_json(changed), allow_nan=False)

@@ -13,8 +13,8 @@ from webhooks_app.core.overrides import (
     DEFAULTS,
     OVERRIDES,
     Bounds,
-    custom_policy,
-    with_overrides,
+    apply_overrides,
+    build_custom_policy,
 )
 from webhooks_app.core.policies import PRESETS, AutoDisable, Breaker, Policy
 
@@ -106,14 +106,15 @@ def test_every_bound() -> None:
 def test_override_example_is_valid_for_every_preset() -> None:
     overrides = json.loads(re.search(r"```json\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[1])
     for policy in PRESETS.values():
-        assert with_overrides(policy, overrides).auto_disable is None
+        assert apply_overrides(policy, overrides).auto_disable is None
 
 
 def test_custom_policy_example_is_valid() -> None:
     example = re.search(r"```python\nWEBHOOKS = (.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[1]
     settings = eval(example)
     policies = {
-        name: custom_policy(name, definition, PRESETS) for name, definition in settings["POLICIES"].items()
+        name: build_custom_policy(name, definition, PRESETS)
+        for name, definition in settings["POLICIES"].items()
     }
     assert settings["DEFAULT_POLICY"] in policies
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.decide import Facts, Outcome, decide
+from webhooks_app.core.decide import DeliveryContext, Outcome, decide
 from webhooks_app.core.policies import (
     EXPONENTIAL,
     PRESETS,
@@ -19,7 +19,13 @@ from webhooks_app.core.policies import (
     Breaker,
     Policy,
 )
-from webhooks_app.core.retry import Verdict, control_of, error_of, jitter_of, verdict
+from webhooks_app.core.retry import (
+    Verdict,
+    classify_result,
+    compute_jitter,
+    get_status_error,
+    parse_control_header,
+)
 from webhooks_app.core.states import AttemptResult
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
@@ -30,7 +36,7 @@ NETWORK = ("timeout", "dns", "tls", "connect", "reset", "invalid_response")
 
 def reply(status: int, **headers: str) -> AttemptResult:
     named = tuple((name.replace("_", "-"), value) for name, value in headers.items())
-    return AttemptResult(error=error_of(status), http_status=status, headers=named)
+    return AttemptResult(error=get_status_error(status), http_status=status, headers=named)
 
 
 Jitter = Callable[[int], float]
@@ -43,7 +49,7 @@ def nominal(step: int) -> float:
 def play(policy: Policy, result: AttemptResult, jitter: Jitter = nominal) -> tuple[list[float], Outcome]:
     """Return the offset of each attempt and the last outcome, if every attempt immediately gets `result`."""
     now, offsets = NOW, [0.0]
-    facts = Facts(
+    facts = DeliveryContext(
         trigger="schedule",
         step=0,
         deferrals=0,
@@ -61,7 +67,7 @@ def play(policy: Policy, result: AttemptResult, jitter: Jitter = nominal) -> tup
 
 
 def with_verdict(wanted: Verdict, policy: Policy) -> set[int]:
-    return {status for status in range(200, 600) if verdict(reply(status), policy) is wanted}
+    return {status for status in range(200, 600) if classify_result(reply(status), policy) is wanted}
 
 
 def test_preset_names() -> None:
@@ -91,7 +97,7 @@ def test_limits_of_a_request(policy: Policy, connect: float, total: float, reply
     ],
 )
 def test_retried_statuses(policy: Policy, retried: set[int]) -> None:
-    verdicts = {status: verdict(reply(status), policy) for status in range(200, 600)}
+    verdicts = {status: classify_result(reply(status), policy) for status in range(200, 600)}
     assert {status for status, judged in verdicts.items() if judged is Verdict.RETRY} == retried
     assert {status for status, judged in verdicts.items() if judged is Verdict.SUCCESS} == set(
         range(200, 300)
@@ -100,7 +106,7 @@ def test_retried_statuses(policy: Policy, retried: set[int]) -> None:
 
 @pytest.mark.parametrize("policy", PRESETS.values(), ids=PRESETS)
 def test_network_errors_are_retried_by_every_preset(policy: Policy) -> None:
-    assert {verdict(AttemptResult(error=error), policy) for error in NETWORK} == {Verdict.RETRY}
+    assert {classify_result(AttemptResult(error=error), policy) for error in NETWORK} == {Verdict.RETRY}
 
 
 @pytest.mark.parametrize("error", ["ssrf_blocked", "invalid_url"])
@@ -108,7 +114,7 @@ def test_only_standard_retries_blocked_addresses(error: str) -> None:
     again = [
         name
         for name, policy in PRESETS.items()
-        if verdict(AttemptResult(error=error), policy) is Verdict.RETRY
+        if classify_result(AttemptResult(error=error), policy) is Verdict.RETRY
     ]
     assert again == ["standard"]
 
@@ -122,7 +128,7 @@ def test_a_gone_endpoint_is_disabled_by_standard_and_strict() -> None:
 
 def test_only_quick_ignores_control_header() -> None:
     asked = reply(503, webhook_delivery="abort-message")
-    assert [name for name, policy in PRESETS.items() if control_of(asked, policy)] == [
+    assert [name for name, policy in PRESETS.items() if parse_control_header(asked, policy)] == [
         "standard",
         "strict",
         "exponential",
@@ -192,7 +198,7 @@ def test_the_longest_wait_of_strict_keeps_all_of_its_jitter() -> None:
 
 @pytest.mark.parametrize("value", ["60", "999999999"])
 def test_strict_defers_three_times_for_free(value: str) -> None:
-    facts = Facts(
+    facts = DeliveryContext(
         trigger="schedule",
         step=8,
         deferrals=0,
@@ -262,7 +268,7 @@ def test_strict_jitter_is_per_delivery() -> None:
         return play(
             STRICT,
             reply(500),
-            lambda step: jitter_of(STRICT, delivery=delivery, step=step, chance=chance),
+            lambda step: compute_jitter(STRICT, delivery=delivery, step=step, chance=chance),
         )[0]
 
     assert offsets("dlv_1", 0.1) == offsets("dlv_1", 0.9) != offsets("dlv_2", 0.1)

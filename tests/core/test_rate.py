@@ -7,16 +7,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.rate import (
     MAX_BURST,
     MAX_PER_SECOND,
     MIN_PER_SECOND,
     Rate,
-    available,
+    count_tokens,
     parse_rate,
-    wait_for_one,
+    seconds_until_token,
 )
+from webhooks_app.core.validation import InvalidValue
 
 NOW = datetime(2026, 10, 22, 10, tzinfo=UTC)
 TEN = Rate(per_second=10.0, burst=20.0)
@@ -65,7 +65,7 @@ def test_parse(value: object, expected: Rate | None) -> None:
     ids=lambda value: repr(value)[:40],
 )
 def test_invalid_rates_name_field(value: Any, path: str, bound: str) -> None:
-    with pytest.raises(Fault) as caught:
+    with pytest.raises(InvalidValue) as caught:
         parse_rate(value)
     assert caught.value.path == path
     assert bound in caught.value.message
@@ -90,31 +90,31 @@ def test_invalid_rates_name_field(value: Any, path: str, bound: str) -> None:
 )
 def test_available_tokens(tokens: float | None, ago: float | None, expected: float) -> None:
     since = None if ago is None else NOW - timedelta(seconds=ago)
-    assert available(TEN, tokens, since, NOW) == pytest.approx(expected)
+    assert count_tokens(TEN, tokens, since, NOW) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize(
     ("tokens", "expected"), [(1.0, 0), (1.5, 0), (20.0, 0), (0.0, 0.1), (0.5, 0.05), (-1.0, 0.2)]
 )
 def test_time_until_next_token(tokens: float, expected: float) -> None:
-    assert wait_for_one(TEN, tokens) == pytest.approx(expected, abs=2e-6)
-    assert (wait_for_one(TEN, tokens) == 0) == (expected == 0)
+    assert seconds_until_token(TEN, tokens) == pytest.approx(expected, abs=2e-6)
+    assert (seconds_until_token(TEN, tokens) == 0) == (expected == 0)
 
 
 @given(RATES, st.floats(-100, 1, exclude_max=True))
 @example(Rate(3.0, 1000.0), 0.1)  # 0.1 + 0.3 · 3 is a little less than 1
 def test_computed_wait_yields_one_token(rate: Rate, tokens: float) -> None:
-    wait = wait_for_one(rate, tokens)
+    wait = seconds_until_token(rate, tokens)
     assert wait > 0
     later = NOW + timedelta(seconds=wait)
-    found = available(rate, tokens, NOW, later)
+    found = count_tokens(rate, tokens, NOW, later)
     assert 1.0 <= found <= 1.0 + 3e-6 * rate.per_second
 
 
 @given(RATES, st.floats(0, MAX_BURST), st.floats(0, 10**7), st.floats(0, 10**7))
 def test_bucket_refills_up_to_burst(rate: Rate, tokens: float, one: float, other: float) -> None:
     low, high = sorted((one, other))
-    sooner, later = (available(rate, tokens, NOW, NOW + timedelta(seconds=age)) for age in (low, high))
+    sooner, later = (count_tokens(rate, tokens, NOW, NOW + timedelta(seconds=age)) for age in (low, high))
     assert sooner <= later <= rate.burst
 
 
@@ -126,7 +126,7 @@ def test_requests_never_exceed_rate_plus_burst(rate: Rate, gaps: list[float]) ->
     tokens, since, now, taken = None, None, NOW, 0
     for gap in gaps:
         now += timedelta(seconds=gap)
-        full = available(rate, tokens, since, now)
+        full = count_tokens(rate, tokens, since, now)
         assert full >= 0
         taken += int(full)
         tokens, since = full - int(full), now
@@ -137,12 +137,12 @@ def test_requests_never_exceed_rate_plus_burst(rate: Rate, gaps: list[float]) ->
 @pytest.mark.parametrize("rate", [Rate(3.0, 1.0), Rate(7.0, 10.0), Rate(0.3, 2.0)])
 def test_hours_of_waiting_for_each_token_do_not_drift(rate: Rate) -> None:
     """Simulate six hours of waiting for each token and then using it."""
-    tokens, now, taken = available(rate, None, None, NOW), NOW, 0
+    tokens, now, taken = count_tokens(rate, None, None, NOW), NOW, 0
     end = NOW + timedelta(hours=6)
     while now < end:
         if tokens >= 1:
             taken, tokens = taken + 1, tokens - 1
-        since, now = now, now + timedelta(seconds=wait_for_one(rate, tokens))
-        tokens = available(rate, tokens, since, now)
+        since, now = now, now + timedelta(seconds=seconds_until_token(rate, tokens))
+        tokens = count_tokens(rate, tokens, since, now)
     allowed = rate.burst + 6 * 3600 * rate.per_second
     assert allowed * 0.9999 - 1 <= taken <= allowed + 1

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.overrides import with_overrides
+from webhooks_app.core.overrides import apply_overrides
 from webhooks_app.core.policies import QUICK, STANDARD, STRICT
-from webhooks_app.core.retry import jitter_of, next_wait, parse_retry_after
+from webhooks_app.core.retry import compute_jitter, get_retry_delay, parse_retry_after
 
 DAY = 86_400
 NOW = datetime(2026, 10, 22, 9, 59, 41, tzinfo=UTC)
@@ -23,7 +23,7 @@ VECTORS = json.loads((Path(__file__).parent.parent / "vectors" / "signature_vect
 
 
 def schedule(jitter: float) -> list[float | None]:
-    return [next_wait(STANDARD, step, jitter) for step in range(13)]
+    return [get_retry_delay(STANDARD, step, jitter) for step in range(13)]
 
 
 def test_schedule_matches_documented_delays() -> None:
@@ -54,7 +54,7 @@ def test_offsets_of_the_thirteen_attempts() -> None:
 
 @given(st.integers(0, 11), JITTERS)
 def test_jitter_keeps_within_ten_percent_in_whole_seconds(step: int, jitter: float) -> None:
-    wait = next_wait(STANDARD, step, jitter)
+    wait = get_retry_delay(STANDARD, step, jitter)
     nominal = STANDARD.waits[step]
     assert wait is not None
     assert nominal * 0.9 <= wait <= nominal * 1.1 + 1e-6
@@ -65,15 +65,15 @@ def test_jitter_keeps_within_ten_percent_in_whole_seconds(step: int, jitter: flo
 @given(st.integers(0, 11), JITTERS, JITTERS)
 def test_more_jitter_never_waits_less(step: int, one: float, other: float) -> None:
     low, high = sorted((one, other))
-    assert (next_wait(STANDARD, step, low) or 0) <= (next_wait(STANDARD, step, high) or 0)
+    assert (get_retry_delay(STANDARD, step, low) or 0) <= (get_retry_delay(STANDARD, step, high) or 0)
 
 
 @given(st.lists(st.floats(5, 8 * DAY), max_size=1), st.floats(0, 0.5), JITTERS)
 def test_jitter_respects_delay_limits_for_any_override(
     waits: list[float], spread: float, jitter: float
 ) -> None:
-    policy = with_overrides(STANDARD, {"waits": waits, "jitter": spread})
-    wait = next_wait(policy, 0, jitter)
+    policy = apply_overrides(STANDARD, {"waits": waits, "jitter": spread})
+    wait = get_retry_delay(policy, 0, jitter)
     if not waits:
         assert wait is None
         return
@@ -95,19 +95,19 @@ def test_jitter_respects_delay_limits_for_any_override(
 )
 def test_delay_edge_cases(waits: tuple[float, ...], spread: float, jitter: float, expected: float) -> None:
     policy = replace(STANDARD, waits=waits, jitter=spread)
-    assert next_wait(policy, 0, jitter) == pytest.approx(expected)
+    assert get_retry_delay(policy, 0, jitter) == pytest.approx(expected)
 
 
 def test_a_policy_may_have_no_jitter() -> None:
-    assert next_wait(replace(STANDARD, jitter_kind="none"), 0, 0.99) == 30
+    assert get_retry_delay(replace(STANDARD, jitter_kind="none"), 0, 0.99) == 30
 
 
 @given(st.text(), st.integers(0, 40), JITTERS)
 def test_jitter_kinds(delivery: str, step: int, chance: float) -> None:
-    assert jitter_of(STANDARD, delivery=delivery, step=step, chance=chance) == chance
-    assert jitter_of(QUICK, delivery=delivery, step=step, chance=chance) == 0.5
-    fixed = jitter_of(STRICT, delivery=delivery, step=step, chance=chance)
-    assert fixed == jitter_of(STRICT, delivery=delivery, step=step, chance=0.0)
+    assert compute_jitter(STANDARD, delivery=delivery, step=step, chance=chance) == chance
+    assert compute_jitter(QUICK, delivery=delivery, step=step, chance=chance) == 0.5
+    fixed = compute_jitter(STRICT, delivery=delivery, step=step, chance=chance)
+    assert fixed == compute_jitter(STRICT, delivery=delivery, step=step, chance=0.0)
     assert 0 <= fixed < 1
 
 
@@ -121,23 +121,25 @@ def test_jitter_kinds(delivery: str, step: int, chance: float) -> None:
     ],
 )
 def test_per_delivery_jitter_is_stable(delivery: str, step: int, expected: float) -> None:
-    assert jitter_of(STRICT, delivery=delivery, step=step, chance=0.5) == pytest.approx(expected, abs=1e-12)
+    assert compute_jitter(STRICT, delivery=delivery, step=step, chance=0.5) == pytest.approx(
+        expected, abs=1e-12
+    )
 
 
 def test_the_jitter_of_deliveries_is_spread_evenly() -> None:
-    values = [jitter_of(STRICT, delivery=f"evt_{number}", step=3, chance=0) for number in range(10_000)]
+    values = [compute_jitter(STRICT, delivery=f"evt_{number}", step=3, chance=0) for number in range(10_000)]
     tenths = [sum(low / 10 <= value < (low + 1) / 10 for value in values) for low in range(10)]
     assert all(900 <= count <= 1100 for count in tenths)
 
 
 @pytest.mark.parametrize("step", [12, 13, 10**9])
 def test_exhausted(step: int) -> None:
-    assert next_wait(STANDARD, step, 0.5) is None
+    assert get_retry_delay(STANDARD, step, 0.5) is None
 
 
 def test_negative_step_raises() -> None:
     with pytest.raises(ValueError, match="negative"):
-        next_wait(STANDARD, -1, 0.5)
+        get_retry_delay(STANDARD, -1, 0.5)
 
 
 @pytest.mark.parametrize(

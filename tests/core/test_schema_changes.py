@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from webhooks_app.core import schema_changes
-from webhooks_app.event_types.schemas import inlined, promised
+from webhooks_app.event_types.schemas import build_published_schema, inline_definitions
 
 OLD: dict[str, Any] = {
     "type": "object",
@@ -21,7 +21,7 @@ OLD: dict[str, Any] = {
 
 
 def breaking(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
-    return schema_changes.breaking(inlined(old), inlined(new))
+    return schema_changes.find_breaking_changes(inline_definitions(old), inline_definitions(new))
 
 
 def changed(**properties: Any) -> dict[str, Any]:
@@ -88,9 +88,9 @@ def test_union_branches_are_compared() -> None:
 
 
 def test_a_field_that_becomes_personal_may_be_missing() -> None:
-    personal = promised(OLD, ["lines.sku", "id"])
-    assert schema_changes.breaking(inlined(OLD), personal) == [
+    personal = build_published_schema(OLD, ["lines.sku", "id"])
+    assert schema_changes.find_breaking_changes(inline_definitions(OLD), personal) == [
         "id may be missing",
         "lines[].sku may be missing",
     ]
-    assert schema_changes.breaking(personal, inlined(OLD)) == []
+    assert schema_changes.find_breaking_changes(personal, inline_definitions(OLD)) == []

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from webhooks_app.core.sealing import Fingerprints, Keyring, SealingError, aad, kid_of
+from webhooks_app.core.encryption import EncryptionError, Fingerprints, Keyring, aad, get_key_id
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
 NONCE = bytes(range(12))
@@ -21,7 +21,7 @@ RING = Keyring([NEW, OLD])
 
 
 def code_of(ring: Keyring, text: str, context: bytes = HERE) -> str:
-    with pytest.raises(SealingError) as raised:
+    with pytest.raises(EncryptionError) as raised:
         ring.open(text, context)
     assert str(raised.value) == raised.value.code
     return raised.value.code
@@ -51,8 +51,8 @@ def test_encryption_round_trips(plaintext: bytes, context: bytes, nonce: bytes) 
 def test_first_key_encrypts_and_all_keys_decrypt() -> None:
     sealed = Keyring([OLD]).seal(b"secret", HERE, NONCE)
     assert RING.open(sealed, HERE) == b"secret"
-    assert RING.kid == kid_of(NEW)
-    assert f".{kid_of(OLD)}." in sealed
+    assert RING.kid == get_key_id(NEW)
+    assert f".{get_key_id(OLD)}." in sealed
     assert f".{RING.kid}." in RING.seal(b"secret", HERE, NONCE)
     assert code_of(Keyring([NEW]), sealed) == "unknown_key"
 
@@ -111,19 +111,19 @@ def test_arbitrary_input_raises_only_encryption_error(text: str) -> None:
 
 @pytest.mark.parametrize("keys", [[], [b""], [bytes(16)], [bytes(31)], [bytes(33)], [NEW, bytes(24)]])
 def test_keys_have_32_bytes(keys: list[bytes]) -> None:
-    with pytest.raises(SealingError, match="bad_key"):
+    with pytest.raises(EncryptionError, match="bad_key"):
         Keyring(keys)
 
 
 @pytest.mark.parametrize("size", [0, 8, 11, 13, 16])
 def test_a_nonce_has_12_bytes(size: int) -> None:
-    with pytest.raises(SealingError, match="bad_nonce"):
+    with pytest.raises(EncryptionError, match="bad_nonce"):
         RING.seal(b"secret", HERE, bytes(size))
 
 
 def test_contexts_cannot_be_confused() -> None:
     for table, column in (("a|b", "c"), ("a", "b|c")):
-        with pytest.raises(SealingError, match="bad_context"):
+        with pytest.raises(EncryptionError, match="bad_context"):
             aad(table, column, 1)
 
 
@@ -144,7 +144,7 @@ def test_keyring_cannot_be_pickled_or_copied() -> None:
 
 def test_first_key_creates_fingerprints_and_all_keys_verify() -> None:
     old, ring = Fingerprints([OLD], "x"), Fingerprints([NEW, OLD], "x")
-    assert ring.of(b"m").startswith(f"{kid_of(NEW)}.")
+    assert ring.of(b"m").startswith(f"{get_key_id(NEW)}.")
     assert len(ring.of(b"m")) == 60
     assert ring.matches(old.of(b"m"), b"m") is ring.matches(ring.of(b"m"), b"m") is True
     assert ring.matches(old.of(b"m"), b"n") is False
@@ -157,11 +157,11 @@ def test_fingerprint_format_is_stable() -> None:
     extracted = hmac.digest(bytes(32), OLD, "sha256")
     derived = hmac.digest(extracted, b"whs1|requests\x01", "sha256")
     mac = base64.urlsafe_b64encode(hmac.digest(derived, b"m", "sha256")).decode().rstrip("=")
-    assert Fingerprints([OLD], "requests").of(b"m") == f"{kid_of(OLD)}.{mac}"
+    assert Fingerprints([OLD], "requests").of(b"m") == f"{get_key_id(OLD)}.{mac}"
     assert Fingerprints([OLD], "others").of(b"m") != Fingerprints([OLD], "requests").of(b"m")
 
 
 @pytest.mark.parametrize("keys", [[], [b"short"]])
 def test_fingerprints_require_key(keys: list[bytes]) -> None:
-    with pytest.raises(SealingError, match="bad_key"):
+    with pytest.raises(EncryptionError, match="bad_key"):
         Fingerprints(keys, "x")

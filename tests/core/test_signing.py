@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 from svix.webhooks import Webhook as Svix
 
 from webhooks_app.core.headers import ID, SIGNATURE, TIMESTAMP
-from webhooks_app.core.signing import KEYS, SCHEMES, SigningError, SigningKey, Unsigned, sign_request
+from webhooks_app.core.signing import KEYS, SCHEMES, SigningError, SigningKey, UnsignedRequest, sign_request
 from webhooks_app.core.signing.keys import (
     ED25519,
     ES256,
@@ -30,10 +30,10 @@ from webhooks_app.core.signing.keys import (
     Es256,
     Secret,
     SecretError,
+    format_public_key,
     jwk,
     parse_key,
-    plain_es256,
-    public_text,
+    to_raw_es256,
 )
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "signature_vectors.json").read_text("utf-8"))
@@ -56,7 +56,7 @@ def key(text: str = SECRET, *schemes: str, id: str = "whk_1.1") -> SigningKey:
 
 
 def signed(*keys: SigningKey, id: str = EVENT, timestamp: int = NOW, body: bytes = BODY) -> dict[str, str]:
-    request = Unsigned(id, timestamp, body, url=URL)
+    request = UnsignedRequest(id, timestamp, body, url=URL)
     return {ID: id, TIMESTAMP: str(timestamp), **dict(sign_request(request, keys or (key(),)))}
 
 
@@ -145,14 +145,14 @@ def test_sha256_matches_published_vectors(vector: dict[str, Any]) -> None:
     """The HMAC key is the secret's literal string, including for vectors without a `whsec_` prefix."""
     body, text = base64.b64decode(vector["body_b64"]), vector["secret"]
     own = SimpleNamespace(text=text, public=None)
-    assert dict(sign_request(Unsigned(EVENT, NOW, body), [SigningKey(("sha256",), own)])) == {  # type: ignore[arg-type]
+    assert dict(sign_request(UnsignedRequest(EVENT, NOW, body), [SigningKey(("sha256",), own)])) == {  # type: ignore[arg-type]
         "X-Hub-Signature-256": vector["header"]
     }
 
 
 def test_previous_sha256_key_uses_separate_header() -> None:
     """Each of the two headers holds one signature, so a third key is not used."""
-    request = Unsigned(EVENT, NOW, BODY, hash_header="X-Signature")
+    request = UnsignedRequest(EVENT, NOW, BODY, hash_header="X-Signature")
     keys = [key(SECRET, "sha256"), key(OTHER, "sha256"), key("whsec_" + "A" * 32, "sha256")]
     found = dict(sign_request(request, keys))
     assert list(found) == ["X-Signature", "X-Signature-Previous"]
@@ -234,7 +234,7 @@ def test_es256_signatures_are_converted_to_raw_format() -> None:
     assert isinstance(public, ec.EllipticCurvePublicKey)
     private = ec.derive_private_key(int.from_bytes(bytes([7] * 32)), ec.SECP256R1())
     der = private.sign(BODY, ec.ECDSA(SHA256()))
-    assert len(plain_es256(der)) == len(made.sign(BODY)) == 64
+    assert len(to_raw_es256(der)) == len(made.sign(BODY)) == 64
     public.verify(der, BODY, ec.ECDSA(SHA256()))
     with pytest.raises(InvalidSignature):
         public.verify(der, BODY + b" ", ec.ECDSA(SHA256()))
@@ -244,14 +244,14 @@ def test_es256_signatures_are_converted_to_raw_format() -> None:
 def test_key_service_public_keys_are_parsed(encoding: Encoding) -> None:
     private = ec.derive_private_key(5, ec.SECP256R1()).public_key()
     given = private.public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo)
-    assert public_text(given) == Es256((5).to_bytes(32)).public
+    assert format_public_key(given) == Es256((5).to_bytes(32)).public
 
 
 def test_unsupported_public_keys_are_rejected() -> None:
     other = ec.derive_private_key(5, ec.SECP384R1()).public_key()
     for wrong in (other, b"", b"-----BEGIN NOTHING-----"):
         with pytest.raises(SecretError, match="public key"):
-            public_text(wrong)
+            format_public_key(wrong)
 
 
 @pytest.mark.parametrize("size", [0, 1, 23, 65])
@@ -267,7 +267,7 @@ def test_wrong_key_size_is_rejected(size: int) -> None:
 def test_signature_uses_scheme_key_type_and_covers_body(name: str) -> None:
     scheme = SCHEMES[name]
     keys = [SigningKey((name,), KEYS[scheme.kind].made_from(bytes([n] * 48)), f"k{n}") for n in (1, 2)]
-    requests = [Unsigned(EVENT, NOW, body, url=URL) for body in (BODY, BODY + b" ")]
+    requests = [UnsignedRequest(EVENT, NOW, body, url=URL) for body in (BODY, BODY + b" ")]
     one, other = (dict(sign_request(request, keys)) for request in requests)
     assert one.keys() == other.keys()
     assert one != other
@@ -277,20 +277,20 @@ def test_signature_uses_scheme_key_type_and_covers_body(name: str) -> None:
 @pytest.mark.parametrize("timestamp", [True, 1.0, "1700000000", datetime(2026, 1, 1, tzinfo=UTC), None])
 def test_a_timestamp_is_an_int(timestamp: Any) -> None:
     with pytest.raises(TypeError, match="seconds"):
-        Unsigned(EVENT, timestamp, b"")
+        UnsignedRequest(EVENT, timestamp, b"")
 
 
 @pytest.mark.parametrize("id", ["", "a.b", ".", "a b", "a\n", "é", "\ud800", "x" * 257])
 def test_ambiguous_ids_are_rejected(id: str) -> None:
     with pytest.raises(SigningError, match="bad_id"):
-        Unsigned(id, NOW, b"")
+        UnsignedRequest(id, NOW, b"")
 
 
 def test_nothing_is_signed_without_a_key_or_before_1970() -> None:
     with pytest.raises(SigningError, match="no_key"):
-        sign_request(Unsigned(EVENT, NOW, b""), ())
+        sign_request(UnsignedRequest(EVENT, NOW, b""), ())
     with pytest.raises(SigningError, match="bad_timestamp"):
-        Unsigned(EVENT, -1, b"")
+        UnsignedRequest(EVENT, -1, b"")
 
 
 def test_unknown_scheme_is_rejected() -> None:

@@ -14,16 +14,16 @@ from urllib3.util import parse_url as urllib3_parse
 
 from webhooks_app.core import ssrf
 from webhooks_app.core.ssrf import (
-    MAX_DIALLED,
+    MAX_CONNECT_ADDRESSES,
     Refused,
     Rules,
     Target,
     check_addresses,
     check_name,
     check_url,
-    is_admitted,
+    get_host_rules,
+    is_allowlisted,
     parse_url,
-    rules_for,
 )
 from webhooks_app.core.ssrf_ranges import BLOCKED_V4, BLOCKED_V6, GLOBAL_V6, METADATA, PRIVATE, RESERVED_NAMES
 
@@ -88,7 +88,7 @@ def test_allowed_host_is_exempt_only_from_private_ranges(case):
     rules = replace(rules_of(case), allow_hosts=(*names, "localhost", "receiver"))
     answers = look_ups(case)[-1]
     try:
-        found = check_addresses(answers, rules_for(check_url(case["url"], rules).host, rules))
+        found = check_addresses(answers, get_host_rules(check_url(case["url"], rules).host, rules))
     except Refused:
         return
     assert case["rule"] == "R6" or any(map(is_private, answers))
@@ -103,7 +103,7 @@ def test_addresses_are_limited_and_families_alternate():
     v4 = [f"8.8.{n}.8" for n in range(40)]
     v6 = [f"2606:2800::{n + 1:x}" for n in range(40)]
     assert check_addresses(v4 + v6, DEFAULTS) == ["8.8.0.8", "2606:2800::1", "8.8.1.8", "2606:2800::2"]
-    assert len(check_addresses(v4, DEFAULTS)) == MAX_DIALLED
+    assert len(check_addresses(v4, DEFAULTS)) == MAX_CONNECT_ADDRESSES
 
 
 def test_addresses_are_canonical_and_deduplicated():
@@ -195,7 +195,7 @@ class TestOperatorNetworks:
             Rules(**{field: (text,)})
 
     def test_parsed_once(self):
-        assert ssrf.networks_of(Rules(ports=(1,))) is ssrf.networks_of(Rules(ports=(1,)))
+        assert ssrf.parse_networks(Rules(ports=(1,))) is ssrf.parse_networks(Rules(ports=(1,)))
 
     @pytest.mark.parametrize("address", [text for text, _ in METADATA])
     def test_metadata_is_never_admitted(self, address):
@@ -222,8 +222,8 @@ class TestOperatorNetworks:
         rules = Rules(allow_networks=("127.0.0.0/8", "::1/128", "fd00::/8"))
         for address in ("127.0.0.1", "::1", "fd00::1"):
             assert check_addresses([address], rules) == [address]
-            assert is_admitted(address, rules)
-        assert not is_admitted(PUBLIC, rules)
+            assert is_allowlisted(address, rules)
+        assert not is_allowlisted(PUBLIC, rules)
 
     def test_networks_written_as_mapped_addresses_mean_ipv4(self):
         with pytest.raises(Refused):

@@ -4,7 +4,7 @@ import json
 import sqlite3
 
 from webhooks_app.core import states
-from webhooks_app.core.states import DEAD, ENDED, ERRORS, State
+from webhooks_app.core.states import ERRORS, FINAL_STATES, UNDELIVERED_STATES, State
 
 PENDING, DELIVERED = State.PENDING, State.DELIVERED
 
@@ -24,8 +24,8 @@ def test_state_values_are_stable() -> None:
 
 
 def test_final_and_undelivered_state_sets() -> None:
-    assert set(State) - ENDED == {PENDING}
-    assert {DELIVERED} == ENDED - DEAD
+    assert set(State) - FINAL_STATES == {PENDING}
+    assert {DELIVERED} == FINAL_STATES - UNDELIVERED_STATES
 
 
 def test_a_state_is_a_plain_string_to_sql_and_json() -> None:

@@ -26,7 +26,7 @@ from hypothesis import strategies as st
 
 from webhooks_app.core import strict_json
 from webhooks_app.core.strict_json import MAX_DEPTH, PayloadError, encode, loads
-from webhooks_app.pipeline.emit import json_form
+from webhooks_app.pipeline.emit import to_json_value
 
 ZONES = st.none() | st.just(UTC) | st.timedeltas(timedelta(hours=-23), timedelta(hours=23)).map(timezone)
 Point = namedtuple("Point", "x y")
@@ -63,12 +63,12 @@ def nested(levels: int, kind: type = list) -> Any:
     | st.timedeltas()
 )
 def test_values_match_django_encoder(value: object) -> None:
-    assert encode([value], default=json_form) == json.dumps([value], cls=DjangoJSONEncoder).encode()
+    assert encode([value], default=to_json_value) == json.dumps([value], cls=DjangoJSONEncoder).encode()
 
 
 @pytest.mark.parametrize("value", [timedelta.min, timedelta.max, datetime.max.replace(tzinfo=UTC), time.min])
 def test_extreme_values_match_django_encoder(value: object) -> None:
-    assert encode(value, default=json_form) == json.dumps(value, cls=DjangoJSONEncoder).encode()
+    assert encode(value, default=to_json_value) == json.dumps(value, cls=DjangoJSONEncoder).encode()
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_extreme_values_match_django_encoder(value: object) -> None:
     ],
 )
 def test_encoded_output(value: object, body: bytes) -> None:
-    assert encode(value, default=json_form) == body
+    assert encode(value, default=to_json_value) == body
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_errors_omit_value() -> None:
     ],
 )
 def test_ambiguous_values_are_rejected(value: object, why: str) -> None:
-    error = refused({"at": [value]}, default=json_form)
+    error = refused({"at": [value]}, default=to_json_value)
     assert error.path == "/at/0"
     assert why in error.message
 
@@ -196,8 +196,8 @@ def test_cycles_are_rejected_and_shared_parts_are_not() -> None:
 
 
 def test_default_hook_converts_unknown_types() -> None:
-    assert encode({"label": gettext_lazy("yes")}, default=json_form) == b'{"label":"yes"}'
-    assert refused({"tags": {1}}, default=json_form).path == "/tags"
+    assert encode({"label": gettext_lazy("yes")}, default=to_json_value) == b'{"label":"yes"}'
+    assert refused({"tags": {1}}, default=to_json_value).path == "/tags"
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ ANY = st.recursive(
 @given(ANY)
 def test_everything_is_either_strict_json_or_a_payload_error(value: object) -> None:
     try:
-        body = encode(value, default=json_form)
+        body = encode(value, default=to_json_value)
     except PayloadError as error:
         str(error).encode()
         return
@@ -297,7 +297,7 @@ def test_integers_stay_exact():
 @pytest.mark.parametrize("before", [[0, 1.5, "x", None, True] * 10_000, [[0]] * 4_000, [{}] * 60_000])
 def test_error_search_is_bounded(before: list[Any]) -> None:
     """Untrusted input can be large, so an error beyond the search limit is reported without its path."""
-    few = len(before) < strict_json.MOST_SEARCHED or not isinstance(before[0], dict)
+    few = len(before) < strict_json.MAX_SEARCHED_CONTAINERS or not isinstance(before[0], dict)
     fault = refused({"a": before, "b": "\0"})
     assert (fault.path, fault.message) == ("/b" if few else "", "contains the character NUL (U+0000)")
 

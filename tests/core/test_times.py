@@ -5,8 +5,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.times import parse_time
+from webhooks_app.core.validation import InvalidValue
 
 NOW = datetime(2026, 12, 31, 9, tzinfo=UTC)
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -72,7 +72,7 @@ def test_fraction_is_kept_to_the_microsecond():
     ],
 )
 def test_error_names_the_cause(text, cause):
-    with pytest.raises(Fault, match=cause):
+    with pytest.raises(InvalidValue, match=cause):
         parse_time(text)
 
 

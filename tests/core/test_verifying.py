@@ -12,7 +12,7 @@ from tests.core.test_signing import BODY, EVENT, NOW, SECRET, URL, key, of_kind,
 from webhooks_app.core.headers import ID, SIGNATURE, TIMESTAMP
 from webhooks_app.core.signing import SigningKey
 from webhooks_app.core.signing.keys import Ed25519, Es256, SecretError
-from webhooks_app.core.verifying import VerificationError, verify
+from webhooks_app.core.verification import VerificationError, verify
 
 
 @of_kind("verify")

@@ -25,7 +25,7 @@ from webhooks_app.core.formats import Content
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.core.signing import SigningKey, new_key
 from webhooks_app.destinations import batches
-from webhooks_app.destinations.base import Message, Sent, carry_out
+from webhooks_app.destinations.base import Message, SentRequest, run_steps
 from webhooks_app.destinations.config import EndpointConfig, Key, Login
 from webhooks_app.net.request import Certificates
 
@@ -70,12 +70,12 @@ def _message(number: int, content: Content, key: str) -> Message:
     return Message(f"evt_{number}", "order.paid", content, f"att_{number}", 1, int(time.time()), key=key)
 
 
-def send(config: EndpointConfig, messages: Sequence[Message]) -> list[Sent]:
+def send(config: EndpointConfig, messages: Sequence[Message]) -> list[SentRequest]:
     """Send a batch as a worker does."""
-    return carry_out(batches.exchange(config, messages), lambda _: pytest.fail("that is no HTTP request"))
+    return run_steps(batches.exchange(config, messages), lambda _: pytest.fail("that is no HTTP request"))
 
 
-def errors(sent: Sequence[Sent | None]) -> list[str]:
+def errors(sent: Sequence[SentRequest | None]) -> list[str]:
     return [each.result.error if each else "not sent" for each in sent]
 
 

@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.states import AttemptResult
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import https
 from webhooks_app.destinations.config import Login
-from webhooks_app.destinations.kinds import broker_of
+from webhooks_app.destinations.kinds import get_broker
 from webhooks_app.net.request import Request
 
 from .conformance import errors, event, send
@@ -267,9 +267,9 @@ def test_objects_use_only_an_md5_checksum(monkeypatch: Any):
     ],
 )
 def test_url_validation(url: str):
-    broker = broker_of(url)
+    broker = get_broker(url)
     assert broker is not None
-    with pytest.raises(Fault, match="must have a path such as"):
+    with pytest.raises(InvalidValue, match="must have a path such as"):
         broker.check(url.split("/", 3)[3], {})
-    with pytest.raises(Fault, match="must name a region"):
+    with pytest.raises(InvalidValue, match="must name a region"):
         broker.check(broker.example, {"region": "eu west"})

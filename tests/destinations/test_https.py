@@ -5,15 +5,15 @@ from dataclasses import replace
 
 import pytest
 
-from webhooks_app.core.causes import cause_of
-from webhooks_app.core.faults import Fault
+from webhooks_app.core.causes import explain_failure
 from webhooks_app.core.formats import Content
 from webhooks_app.core.policies import STANDARD
 from webhooks_app.core.signing import SigningKey
 from webhooks_app.core.signing.keys import Secret
 from webhooks_app.core.states import AttemptResult
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import https
-from webhooks_app.destinations.base import Message, carry_out
+from webhooks_app.destinations.base import Message, run_steps
 from webhooks_app.destinations.config import EndpointConfig, Key
 
 MESSAGE = Message(
@@ -84,7 +84,7 @@ def test_retry_keeps_the_event_id_and_updates_the_attempt_headers() -> None:
     "custom", [("webhook-id", "evt_x"), ("Host", "x"), ("X", "a\r\nY: b"), ("X\n", "a"), ("X", "é"), ("X", 7)]
 )
 def test_invalid_stored_header_is_reported(custom: tuple[str, str]) -> None:
-    with pytest.raises(Fault) as raised:
+    with pytest.raises(InvalidValue) as raised:
         headers(("X-Good", "1"), custom)
     assert raised.value.path.startswith("headers/1/")
 
@@ -96,9 +96,9 @@ def test_expired_client_certificate_is_reported_for_any_rejection(error: str) ->
     config = replace(CONFIG, keys=(key,), certified_until=MESSAGE.timestamp - 1.0)
     status = 400 if error == "status_4xx" else None
     refused = AttemptResult(error=error, http_status=status)
-    sent = carry_out(https.exchange(config, MESSAGE), lambda _: refused)
-    cause = cause_of(sent.result)
+    sent = run_steps(https.exchange(config, MESSAGE), lambda _: refused)
+    cause = explain_failure(sent.result)
     assert cause is not None
     assert cause.code == "client_certificate_expired"
     later = replace(config, certified_until=math.inf)
-    assert carry_out(https.exchange(later, MESSAGE), lambda _: refused).result == refused
+    assert run_steps(https.exchange(later, MESSAGE), lambda _: refused).result == refused

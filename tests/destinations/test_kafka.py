@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from scripts.services import Kafka, Server, Tansu
-from webhooks_app.core.faults import Fault
 from webhooks_app.core.ssrf import Refused
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import kafka_cluster
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.kafka import Kafka as Destination
 from webhooks_app.destinations.kafka_cluster import MAX_SCRAM_ITERATIONS, MECHANISMS
 from webhooks_app.destinations.kinds import get_broker_options
-from webhooks_app.net.guard import target_of
+from webhooks_app.net.guard import validate_url
 from webhooks_app.net.request import NetOptions
 
 from .conformance import Conformance, Found, check_tls, errors, event, punctuated_event, send
@@ -232,14 +232,14 @@ def gate(server: Kafka, **options: int) -> Iterator[Gate]:
 )
 def test_invalid_url_is_rejected(path: str, options: dict[str, str], told: str):
     Destination().check("orders.$type", {"sasl_mechanism": "PLAIN"})
-    with pytest.raises(Fault, match=told):
+    with pytest.raises(InvalidValue, match=told):
         Destination().check(path, options)
 
 
 def test_common_broker_ports_are_allowed():
     options = get_broker_options(Destination(), NetOptions())
     for port in (9092, 9094, 9196):
-        assert target_of(f"kafka+tls://b-1.example.com:{port}/orders", options).port == port
+        assert validate_url(f"kafka+tls://b-1.example.com:{port}/orders", options).port == port
     for url in ("kafka+tls://b-1.example.com:443/orders", "kafka://b-1.example.com/orders"):
         with pytest.raises(Refused):
-            target_of(url, options)
+            validate_url(url, options)

@@ -13,11 +13,11 @@ from tests.actions.builders import OPERATOR, make_endpoint
 from tests.core.test_signing import URL
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.conf import current
-from webhooks_app.core.signing import SigningError, Unsigned, sign_request
+from webhooks_app.core.signing import SigningError, UnsignedRequest, sign_request
 from webhooks_app.core.signing.keys import Ed25519
-from webhooks_app.core.verifying import verify
+from webhooks_app.core.verification import verify
 from webhooks_app.destinations.config import load_configs
-from webhooks_app.destinations.sealing import open_secret
+from webhooks_app.destinations.encryption import decrypt_secret
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import EndpointSecret
 
@@ -53,7 +53,9 @@ def signed(endpoint: Any) -> dict[str, str]:
 
     config = load_configs(current().DATABASE, [endpoint.pk])[endpoint.pk]
     return dict(
-        sign_request(Unsigned("evt_1", int(time.time()), b"{}", url=URL), config.signing_keys(time.time()))
+        sign_request(
+            UnsignedRequest("evt_1", int(time.time()), b"{}", url=URL), config.signing_keys(time.time())
+        )
     )
 
 
@@ -61,7 +63,7 @@ def test_service_creates_keys_and_signs(monkeypatch: pytest.MonkeyPatch, caplog:
     endpoint = make_endpoint(signing=["rfc9421-es256", "v1"])
     secret, held = EndpointSecret.objects.order_by("version")
     assert (held.scheme, secret.scheme) == ("rfc9421-es256", "v1")
-    assert open_secret(endpoint.public_id, held.version, held.sealed).startswith("service:arn:")
+    assert decrypt_secret(endpoint.public_id, held.version, held.sealed).startswith("service:arn:")
     headers = {"Content-Type": "application/json", "webhook-id": "evt_1", **signed(endpoint)}
     del headers["webhook-signature"]
     found = verify(b"{}", headers, held.public_key or "", now=time.time(), schemes=["rfc9421"], url=URL)
@@ -74,7 +76,7 @@ def test_service_creates_keys_and_signs(monkeypatch: pytest.MonkeyPatch, caplog:
 
 def test_other_schemes_use_local_keys():
     endpoint = make_endpoint(signing=["v1a"])
-    assert open_secret(endpoint.public_id, 1, EndpointSecret.objects.get().sealed).startswith("whsk_")
+    assert decrypt_secret(endpoint.public_id, 1, EndpointSecret.objects.get().sealed).startswith("whsk_")
     rotate_secret(OPERATOR, endpoint, signing=["rfc9421-es256"])
     assert len(signed(endpoint)["Signature"].split("webhook")) == 2
 

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from scripts.services import Nats, Server
-from webhooks_app.core.faults import Fault
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.nats import NATS
 from webhooks_app.net.request import Certificates
@@ -139,7 +139,7 @@ class TestNATS(Conformance):
 
 @pytest.mark.parametrize("path", ["", "orders.*", "orders.>", "orders..paid", "two words", ".orders"])
 def test_url_requires_a_subject(path: str):
-    with pytest.raises(Fault, match="a subject"):
+    with pytest.raises(InvalidValue, match="a subject"):
         NATS().check(path, {})
 
 

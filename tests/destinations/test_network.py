@@ -8,7 +8,7 @@ import pytest
 
 import webhooks_app
 from webhooks_app.core.ssrf import Target
-from webhooks_app.destinations.network import check_endpoint_url, known_target, net_options
+from webhooks_app.destinations.network import check_endpoint_url, get_net_options, parse_stored_url
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.net import guard
 
@@ -33,7 +33,7 @@ RELAXED = {"REQUIRE_HTTPS": False, "EXTRA_PORTS": [8443]}
 
 def test_testing_allows_plain_http_loopback_and_static_hosts(app):
     app(**RELAXED)
-    options = net_options()
+    options = get_net_options()
     assert options.rules.schemes == ("https", "http")
     assert options.rules.ports == (443, 80, 8443)
     assert options.rules.deny_networks == ()
@@ -43,7 +43,7 @@ def test_testing_allows_plain_http_loopback_and_static_hosts(app):
 
 def test_development_settings_have_no_effect_in_production(app):
     app(**RELAXED, TESTING=False)
-    options = net_options()
+    options = get_net_options()
     assert options.rules.schemes == ("https",)
     assert options.rules.ports == (443, 8443)
     assert options.static_hosts == ()
@@ -76,7 +76,7 @@ def test_documented_development_setting_allows_a_local_receiver(app, settings, m
 def test_debug_also_relaxes_the_rules(app, settings):
     app(**RELAXED, TESTING=False)
     settings.DEBUG = True
-    assert net_options().rules.schemes == ("https", "http")
+    assert get_net_options().rules.schemes == ("https", "http")
 
 
 def test_settings_are_passed_to_network_options(app):
@@ -87,7 +87,7 @@ def test_settings_are_passed_to_network_options(app):
         MAX_SENDER_THREADS=700,
         DENY_HOSTS=[".own.com"],
     )
-    options = net_options()
+    options = get_net_options()
     assert options.rules.allow_networks == ("127.0.0.0/8",)
     assert options.rules.deny_networks == ("198.51.100.0/24",)
     assert options.rules.nat64_prefixes == ("64:ff9b::/96",)
@@ -98,12 +98,12 @@ def test_settings_are_passed_to_network_options(app):
 
 def test_project_host_names_are_blocked_by_default(app, settings):
     settings.ALLOWED_HOSTS = ["*", "shop.customer.com", ".own.com"]
-    assert net_options().rules.deny_hosts == ("shop.customer.com", ".own.com")
+    assert get_net_options().rules.deny_hosts == ("shop.customer.com", ".own.com")
     for host in ("shop.customer.com", "api.own.com", "own.com"):
         with pytest.raises(InvalidRequest, match="DENY_HOSTS"):
             check_endpoint_url(f"https://{host}/")
     app(DENY_HOSTS=[])
-    assert net_options().rules.deny_hosts == ()
+    assert get_net_options().rules.deny_hosts == ()
 
 
 @pytest.mark.parametrize(
@@ -209,5 +209,5 @@ def test_the_target_is_returned(app):
 
 
 def test_stored_url_is_normalized(app):
-    assert known_target("HTTPS://A.bench:443") == known_target("https://a.bench/")
-    assert known_target("https://10.0.0.1/") is None
+    assert parse_stored_url("HTTPS://A.bench:443") == parse_stored_url("https://a.bench/")
+    assert parse_stored_url("https://10.0.0.1/") is None

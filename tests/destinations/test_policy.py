@@ -9,7 +9,7 @@ import pytest
 from django.test import override_settings
 
 from webhooks_app.core.policies import PRESETS, STANDARD, STRICT
-from webhooks_app.destinations.policy import resolve
+from webhooks_app.destinations.policy import resolve_policy
 
 OWN = {"patient": {"base": "strict", "jitter": 0}}
 
@@ -22,16 +22,16 @@ def _settings() -> Iterator[None]:
 
 @pytest.mark.parametrize("name", PRESETS)
 def test_presets(name: str) -> None:
-    assert resolve(name, "{}") == PRESETS[name]
+    assert resolve_policy(name, "{}") == PRESETS[name]
 
 
 def test_overrides_apply_to_a_custom_policy() -> None:
-    found = resolve("patient", json.dumps({"breaker": False}))
+    found = resolve_policy("patient", json.dumps({"breaker": False}))
     assert found == replace(STRICT, name="patient", jitter=0.0, breaker=None)
 
 
 def test_resolved_policies_are_cached() -> None:
-    assert resolve("patient", "{}") is resolve("patient", "{}")
+    assert resolve_policy("patient", "{}") is resolve_policy("patient", "{}")
 
 
 @pytest.mark.parametrize(
@@ -46,26 +46,26 @@ def test_resolved_policies_are_cached() -> None:
 )
 def test_stored_overrides_are_clamped_to_current_bounds(stored: Any, now: Any) -> None:
     """Lowering the response size limit must not discard an endpoint's retry schedule."""
-    assert resolve("strict", json.dumps(stored)) == replace(STRICT, **now)
+    assert resolve_policy("strict", json.dumps(stored)) == replace(STRICT, **now)
 
 
 @pytest.mark.parametrize(
     "overrides", ['{"waits": 3}', '{"waits": ["x"]}', '{"jitter": true}', '{"nonsense": 1}', "[]", "null"]
 )
 def test_values_that_are_no_longer_allowed_are_left_out(overrides: str) -> None:
-    assert resolve("strict", overrides) == STRICT
+    assert resolve_policy("strict", overrides) == STRICT
 
 
 def test_unknown_policy_falls_back_to_the_default() -> None:
-    assert resolve("gone", "{}") == STANDARD
+    assert resolve_policy("gone", "{}") == STANDARD
     with override_settings(WEBHOOKS={"DEFAULT_POLICY": "strict"}):
-        assert resolve("gone", '{"jitter": 0}') == replace(STRICT, jitter=0.0)
+        assert resolve_policy("gone", '{"jitter": 0}') == replace(STRICT, jitter=0.0)
     with override_settings(WEBHOOKS={"DEFAULT_POLICY": "gone too"}):
-        assert resolve("gone", "{}") == STANDARD
+        assert resolve_policy("gone", "{}") == STANDARD
 
 
 def test_changing_settings_clears_the_cache() -> None:
-    assert resolve("patient", "{}").jitter == 0
+    assert resolve_policy("patient", "{}").jitter == 0
     with override_settings(WEBHOOKS={"POLICIES": {"patient": {"base": "strict", "jitter": 0.5}}}):
-        assert resolve("patient", "{}").jitter == 0.5
-    assert resolve("patient", "{}").jitter == 0
+        assert resolve_policy("patient", "{}").jitter == 0.5
+    assert resolve_policy("patient", "{}").jitter == 0

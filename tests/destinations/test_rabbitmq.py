@@ -7,7 +7,7 @@ import amqp
 import pytest
 
 from scripts.services import RabbitMQ, Server
-from webhooks_app.core.faults import Fault
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.rabbitmq import Client
 from webhooks_app.destinations.rabbitmq import RabbitMQ as Destination
@@ -102,7 +102,7 @@ class TestRabbitMQ(Conformance):
 
 @pytest.mark.parametrize("options", [{}, {"queue": "a", "exchange": "b"}])
 def test_url_requires_either_a_queue_or_an_exchange(options: dict[str, str]):
-    with pytest.raises(Fault, match="queue or an exchange"):
+    with pytest.raises(InvalidValue, match="queue or an exchange"):
         Destination().check("", options)
 
 

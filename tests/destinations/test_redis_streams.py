@@ -6,7 +6,7 @@ import redis
 from scripts.processes import wait_until
 from scripts.services import Redis, Server
 from tests.patience import PATIENCE
-from webhooks_app.core.faults import Fault
+from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.redis_streams import RedisStreams
 
@@ -114,5 +114,5 @@ class TestRedisStreams(Conformance):
     [("", {}, "name a stream"), ("orders", {"db": "x"}, "db"), ("orders", {"replicas": "-1"}, "replicas")],
 )
 def test_url_requires_a_stream(path: str, options: dict[str, str], told: str):
-    with pytest.raises(Fault, match=told):
+    with pytest.raises(InvalidValue, match=told):
         RedisStreams().check(path, options)

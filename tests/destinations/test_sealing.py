@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from webhooks_app.core.sealing import SealingError
-from webhooks_app.destinations.sealing import (
+from webhooks_app.core.encryption import EncryptionError
+from webhooks_app.destinations.encryption import (
+    decrypt_header,
+    decrypt_secret,
+    encrypt_header,
+    encrypt_secret,
     get_keyring,
-    open_header,
-    open_secret,
-    seal_header,
-    seal_secret,
-    sealing_keyring,
+    require_keyring,
 )
 from webhooks_app.exceptions import ConfigurationError
 
@@ -32,57 +32,61 @@ def keys(settings: Any):
 
 
 def test_secret_decrypts_for_its_endpoint_and_version():
-    assert open_secret(ONE, 1, seal_secret(ONE, 1, "whsec_x")) == "whsec_x"
+    assert decrypt_secret(ONE, 1, encrypt_secret(ONE, 1, "whsec_x")) == "whsec_x"
 
 
 def test_header_decrypts_with_a_case_insensitive_name():
-    assert open_header(ONE, "x-key", seal_header(ONE, "X-Key", "välue")) == "välue"
+    assert decrypt_header(ONE, "x-key", encrypt_header(ONE, "X-Key", "välue")) == "välue"
 
 
 def test_encryption_is_randomized():
-    assert seal_secret(ONE, 1, "same") != seal_secret(ONE, 1, "same")
+    assert encrypt_secret(ONE, 1, "same") != encrypt_secret(ONE, 1, "same")
 
 
 OPENERS = {
-    "version 1": lambda text: open_secret(ONE, 1, text),
-    "version 11": lambda text: open_secret(ONE, 11, text),
-    "other endpoint": lambda text: open_secret(OTHER, 1, text),
-    "header": lambda text: open_header(ONE, "1", text),
-    "other header": lambda text: open_header(ONE, "2", text),
+    "version 1": lambda text: decrypt_secret(ONE, 1, text),
+    "version 11": lambda text: decrypt_secret(ONE, 11, text),
+    "other endpoint": lambda text: decrypt_secret(OTHER, 1, text),
+    "header": lambda text: decrypt_header(ONE, "1", text),
+    "other header": lambda text: decrypt_header(ONE, "2", text),
 }
 SEALED = {
-    "version 1": lambda: seal_secret(ONE, 1, "x"),
-    "version 11": lambda: seal_secret(ONE, 11, "x"),
-    "other endpoint": lambda: seal_secret(OTHER, 1, "x"),
-    "header": lambda: seal_header(ONE, "1", "x"),
-    "other header": lambda: seal_header(ONE, "2", "x"),
+    "version 1": lambda: encrypt_secret(ONE, 1, "x"),
+    "version 11": lambda: encrypt_secret(ONE, 11, "x"),
+    "other endpoint": lambda: encrypt_secret(OTHER, 1, "x"),
+    "header": lambda: encrypt_header(ONE, "1", "x"),
+    "other header": lambda: encrypt_header(ONE, "2", "x"),
 }
 
 
 @pytest.mark.parametrize(("made_for", "opened_as"), list(permutations(OPENERS, 2)))
 def test_moved_ciphertext_cannot_be_decrypted(made_for, opened_as):
-    with pytest.raises(SealingError) as caught:
+    with pytest.raises(EncryptionError) as caught:
         OPENERS[opened_as](SEALED[made_for]())
     assert caught.value.code == "unreadable"
 
 
 def test_first_key_encrypts_and_all_keys_decrypt(keys):
     keys(1)
-    old = seal_secret(ONE, 1, "x")
+    old = encrypt_secret(ONE, 1, "x")
     keys(2, 1)
-    assert open_secret(ONE, 1, old) == "x"
+    assert decrypt_secret(ONE, 1, old) == "x"
     assert f".{get_keyring().kid}." not in old
-    assert f".{get_keyring().kid}." in seal_secret(ONE, 1, "x")
+    assert f".{get_keyring().kid}." in encrypt_secret(ONE, 1, "x")
     keys(2)
-    with pytest.raises(SealingError) as caught:
-        open_secret(ONE, 1, old)
+    with pytest.raises(EncryptionError) as caught:
+        decrypt_secret(ONE, 1, old)
     assert caught.value.code == "unknown_key"
 
 
 def test_missing_master_key_raises_a_helpful_error(keys):
     keys()
-    for sealing in (lambda: seal_secret(ONE, 1, "x"), lambda: seal_header(ONE, "a", "x"), sealing_keyring):
+    for sealing in (
+        lambda: encrypt_secret(ONE, 1, "x"),
+        lambda: encrypt_header(ONE, "a", "x"),
+        require_keyring,
+    ):
         with pytest.raises(ConfigurationError, match="MASTER_KEYS"):
             sealing()
-    with pytest.raises(SealingError):
+    with pytest.raises(EncryptionError):
         get_keyring()

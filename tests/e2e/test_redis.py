@@ -118,7 +118,7 @@ def test_process_without_threads_blocks_only_once(redis_stage, own_redis, state,
     """Under uWSGI without threads, the caller publishes. It blocks for at most half a second, only once."""
     from webhooks_app.pipeline import publisher
 
-    monkeypatch.setattr(publisher, "threads_work", lambda: False)
+    monkeypatch.setattr(publisher, "can_run_threads", lambda: False)
     redis_stage.endpoint()
     redis_stage.emit(1)
     if state == "down":

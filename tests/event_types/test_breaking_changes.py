@@ -10,7 +10,7 @@ from pydantic import create_model
 
 from tests.event_types.schemas import INTEGER, LARGE, NULL, STRING, record, ref
 from webhooks_app import event_type, event_types
-from webhooks_app.core.schema_changes import breaking
+from webhooks_app.core.schema_changes import find_breaking_changes
 
 
 @pytest.fixture
@@ -118,9 +118,11 @@ def test_changes_that_pass_allow_no_new_data():
     for _ in range(500):
         old = generate(2)
         # A random schema can declare a property that never occurs, which counts as removed.
-        assert all(each.endswith("was removed") for each in breaking(old, old | {"minLength": 1})), old
+        assert all(
+            each.endswith("was removed") for each in find_breaking_changes(old, old | {"minLength": 1})
+        ), old
         new = rng.choice([old, {}]) | generate(2)
-        if not breaking(old, new):
+        if not find_breaking_changes(old, new):
             passed += 1
             before, after = Draft202012Validator(old), Draft202012Validator(new)
             assert all(before.is_valid(value) for value in values if after.is_valid(value)), (old, new)

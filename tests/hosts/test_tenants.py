@@ -46,8 +46,9 @@ class TestTenants(Scenarios):
             host.manage("check", TENANT_APPS="shop,webhooks_app")
 
     def test_error_codes_of_psycopg2_are_recognized(self, host: Host):
-        with pytest.raises(CommandFailed, match=r"transactions\.TookTooLong"):
+        with pytest.raises(CommandFailed, match=r"transactions\.StatementTimeout"):
             host.shell(
-                "from django.db import connection; from webhooks_app.db.transactions import stopped_after\n"
-                "with stopped_after('default', 0.2): connection.cursor().execute('SELECT pg_sleep(60)')"
+                "from django.db import connection\n"
+                "from webhooks_app.db.transactions import statement_timeout\n"
+                "with statement_timeout('default', 0.2): connection.cursor().execute('SELECT pg_sleep(60)')"
             )

@@ -31,9 +31,9 @@ def test_yes_waits_for_the_job():
 def test_job_claimed_by_another_worker(monkeypatch):
     make_event()
     answers = [False, False]
-    turn = base.take_turn
+    turn = base.run_batch
     monkeypatch.setattr(base, "JOB_POLL_SECONDS", 0)
-    monkeypatch.setattr(base, "take_turn", lambda *given: answers.pop() if answers else turn(*given))
+    monkeypatch.setattr(base, "run_batch", lambda *given: answers.pop() if answers else turn(*given))
     assert run(COMMAND, "--tenant", "acme", "--yes").out == "1 payloads removed\n"
 
 

@@ -29,7 +29,7 @@ def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
         return in_time
 
     monkeypatch.setattr(webhooks_run, "ALERT_INTERVAL_SECONDS", 0.01)
-    monkeypatch.setattr(webhooks_run, "tell_people", tell_people)
+    monkeypatch.setattr(webhooks_run, "send_alerts", tell_people)
     monkeypatch.setattr(webhooks_run, "prune", lambda **_: None)
     monkeypatch.setattr(standalone, "run", run)
     monkeypatch.setattr(signal, "signal", lambda *_: None)

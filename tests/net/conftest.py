@@ -34,7 +34,7 @@ class FakeDns:
 
     def question(self, host: str, options: NetOptions) -> Future[LookupResult]:
         """Resolve a name through the non-blocking interface."""
-        known, found = guard.static_addresses(host, options.static_hosts), Future[LookupResult]()
+        known, found = guard.get_static_addresses(host, options.static_hosts), Future[LookupResult]()
         try:
             found.set_result(LookupResult(self(host, 0) if known is None else known))
         except guard.ResolutionError as error:

@@ -7,14 +7,14 @@ import json
 
 import pytest
 
-from webhooks_app.core.untrusted import HIDDEN, SEARCHED
+from webhooks_app.core.untrusted import MAX_SEARCH_BYTES, REDACTED_RESPONSE
 
 from .sending import request_to
 from .servers import OK, Connection, answers, reply
 
 TOKEN = "Tk9+x7/Qz81=="
 SECRET = f"Bearer {TOKEN}"
-NOTE = HIDDEN.encode()
+NOTE = REDACTED_RESPONSE.encode()
 
 
 def echoes(connection: Connection) -> None:
@@ -83,7 +83,7 @@ def test_only_priority_headers_are_stored_if_too_large_to_search(serve, transpor
 
 
 def test_body_without_secrets_is_stored(serve, transport_to):
-    long = b"x" * (SEARCHED - 1)
+    long = b"x" * (MAX_SEARCH_BYTES - 1)
     server = serve(answers(OK, reply("500 Oops", long), reply("204 No Content", b"")))
     transport = transport_to(server)
     request = request_to(server, secrets=(SECRET,))
@@ -95,5 +95,5 @@ def test_headers_that_contain_a_secret_are_redacted(serve, transport_to):
     rows = [f"X-Echo: {SECRET}", "X-Escaped: " + TOKEN.replace("/", "%2F"), "X-Long: " + "x" * 600 + TOKEN]
     server = serve(answers(reply("200 OK", b"ok", *rows, "X-Plain: Tk9")))
     result = transport_to(server).post(request_to(server, secrets=(SECRET,)))
-    assert {result.header(name) for name in ("x-echo", "x-escaped", "x-long")} == {HIDDEN}
+    assert {result.header(name) for name in ("x-echo", "x-escaped", "x-long")} == {REDACTED_RESPONSE}
     assert (result.header("x-plain"), result.body) == ("Tk9", b"ok")

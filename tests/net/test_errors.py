@@ -11,8 +11,8 @@ import urllib3
 
 from webhooks_app.core.ssrf import Refused
 from webhooks_app.net.guard import ResolutionError
-from webhooks_app.net.replies import classify_network_error
 from webhooks_app.net.request import NetOptions
+from webhooks_app.net.responses import classify_network_error
 from webhooks_app.net.sockets import BODY, CONNECT, DNS, SEND, TLS, WAIT, Budget, TooMuchData
 
 from .sending import HOST, only_requests, request_to

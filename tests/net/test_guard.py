@@ -175,7 +175,7 @@ class TestStaticHosts:
         ],
     )
     def test_matching(self, host, addresses):
-        assert guard.static_addresses(host, self.HOSTS) == addresses
+        assert guard.get_static_addresses(host, self.HOSTS) == addresses
 
     @pytest.mark.parametrize("name", ["a.bench", "receiver", "x.local"])
     def test_names_skip_dns_and_name_rules(self, serve, transport_to, dns, name):

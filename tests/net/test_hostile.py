@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 
-from webhooks_app.net.replies import MAX_HEADER_BYTES, MAX_HEADER_VALUE_LENGTH, MAX_HEADERS
+from webhooks_app.net.responses import MAX_HEADER_BYTES, MAX_HEADER_VALUE_LENGTH, MAX_HEADERS
 
 from .sending import only_requests, request_to
 from .servers import OK, answers, answers_once, breaks, drips, hangs, pours, reply

@@ -8,7 +8,7 @@ import pytest
 from webhooks_app.core.ssrf import Rules
 from webhooks_app.net import curl
 from webhooks_app.net.request import NetOptions
-from webhooks_app.net.transport import curl_lacks, uses_curl
+from webhooks_app.net.transport import get_curl_problem, uses_curl
 
 from .sending import request_to
 from .servers import OK, answers, answers_once
@@ -16,7 +16,7 @@ from .servers import OK, answers, answers_once
 
 def test_pycurl_without_a_required_option_is_not_used(monkeypatch):
     monkeypatch.delattr(pycurl, "ACTIVESOCKET")
-    assert "7.46 or newer" in curl_lacks.__wrapped__()
+    assert "7.46 or newer" in get_curl_problem.__wrapped__()
 
 
 def test_older_libcurl_is_not_used_with_a_certificate_directory(monkeypatch, tmp_path):

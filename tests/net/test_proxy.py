@@ -39,7 +39,7 @@ def _carry(source: socket.socket, target: socket.socket) -> None:
 @pytest.fixture(autouse=True)
 def _forgotten(monkeypatch):
     """Clear the cached proxies, because a new proxy can reuse an earlier test's port."""
-    proxies.proxy_at.cache_clear()
+    proxies.get_proxy.cache_clear()
     monkeypatch.setattr(proxies, "PROBE_TIMEOUT_SECONDS", 0.2)
 
 

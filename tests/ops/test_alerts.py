@@ -21,7 +21,7 @@ from webhooks_app.actions.endpoints.lifecycle import disable, pause, resume
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Alert, Endpoint, OutboxEntry
 from webhooks_app.ops.alerts import channels
-from webhooks_app.ops.alerts.sending import CLAIM_DURATION, tell_people
+from webhooks_app.ops.alerts.sending import CLAIM_DURATION, send_alerts
 from webhooks_app.worker import tick as ticks
 
 __all__ = ["clock", "receiver"]
@@ -59,7 +59,7 @@ def pass_by(clock: Clock) -> Callable[..., None]:
             clock.advance(minutes=step)
             ticks.tick("default")
             run_path()
-            tell_people()
+            send_alerts()
 
     return go_on
 
@@ -275,7 +275,7 @@ def test_concurrent_workers_send_one_alert(
         clock.advance(minutes=5)
         ticks.tick("default")
         run_path()
-        in_threads(*[tell_people] * 4)
+        in_threads(*[send_alerts] * 4)
     assert len(mail.outbox) == 1
 
 

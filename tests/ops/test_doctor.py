@@ -440,6 +440,6 @@ def test_exception_in_a_check_is_reported_as_a_finding(monkeypatch):
     def fail() -> None:
         raise RuntimeError("S3CRET")
 
-    monkeypatch.setattr(environment, "net_options", fail)
+    monkeypatch.setattr(environment, "get_net_options", fail)
     assert [finding.level for finding in run_diagnostics()].count(Level.FAILED) == 3
     assert "S3CRET" not in str(list(run_diagnostics()))

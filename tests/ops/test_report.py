@@ -12,7 +12,7 @@ from tests.actions.builders import make_delivery
 from tests.ops.test_statistics import NOON, count
 from tests.pipeline.factories import EndpointFactory
 from webhooks_app.db import transactions
-from webhooks_app.ops.report import PERIODS, report
+from webhooks_app.ops.report import PERIODS, build_report
 
 MOMENTS = st.datetimes(datetime(2020, 1, 1), datetime(2040, 1, 1), timezones=st.just(UTC))
 OFFSETS = st.integers(-48, 56).map(lambda quarters: timezone(timedelta(minutes=15 * quarters)))
@@ -50,7 +50,7 @@ def test_counts_are_assigned_to_their_intervals(name: str, monkeypatch: pytest.M
             late = {"outcome": "failed", "error": "timeout", "http_status": 0, "latency": 28}
             count(at=moments[place], endpoint_id=endpoint.pk, event_type=event_type, **late)
             make_delivery(endpoint, state="exhausted", finished_at=moments[place] + timedelta(seconds=1))
-    found = report("default", endpoint, period)
+    found = build_report("default", endpoint, period)
     assert [each.at for each in found.spans] == moments
     for place, each in enumerate(found.spans):
         assert +each.outcomes == ({"delivered": place + 1, "failed": 2} if place in places else {})

@@ -10,7 +10,7 @@ import pytest
 from django.utils import timezone
 
 from tests.actions.builders import make_delivery, make_endpoint
-from webhooks_app.core.retry import OURS
+from webhooks_app.core.retry import INTERNAL_ERRORS
 from webhooks_app.models import Attempt, Endpoint
 from webhooks_app.ops import sample as asked
 from webhooks_app.ops.sample import ErrorCount, Latency, Sample, sample_attempts, summarize_attempts
@@ -33,7 +33,7 @@ def test_success_rate():
     assert summarize_attempts([row("dns")]).success_rate == 0.0
 
 
-@pytest.mark.parametrize("error", sorted(OURS))
+@pytest.mark.parametrize("error", sorted(INTERNAL_ERRORS))
 def test_internal_errors_do_not_count_against_the_receiver(error):
     found = summarize_attempts([row(), row(error, ms=99_999)])
     assert (found.success_rate, found.latency.p99_ms, found.attempts) == (1.0, 10, 2)

@@ -11,11 +11,11 @@ from tests.pipeline.driving import attempt, waiting
 from tests.pipeline.factories import EndpointFactory, emit_for
 from tests.pipeline.receiver import Receiver, reply
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.histogram import percentile, step_of
+from webhooks_app.core.histogram import get_bucket, percentile
 from webhooks_app.destinations import https
 from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
-from webhooks_app.ops.statistics import TooMuch, statistics
+from webhooks_app.ops.statistics import TooManyGroups, aggregate_statistics
 from webhooks_app.pipeline import statistics as counting
 from webhooks_app.worker import inline
 
@@ -42,11 +42,11 @@ def test_attempt_outcomes_are_counted(receiver: Receiver) -> None:
     receiver.script(endpoint, reply(500), reply(200))
     waiting(endpoint, 3)
     attempt(endpoint)
-    [figures] = statistics(Statistic.objects.all())
+    [figures] = aggregate_statistics(Statistic.objects.all())
     assert (figures.attempts, dict(figures.outcomes)) == (3, {"delivered": 2, "retried": 1})
     told = {
         (each.error, each.http_status): each.attempts
-        for each in statistics(Statistic.objects.all(), by=("error", "http_status"))
+        for each in aggregate_statistics(Statistic.objects.all(), by=("error", "http_status"))
     }
     assert told == {(None, 200): 2, ("status_5xx", 500): 1}
 
@@ -57,11 +57,11 @@ def test_grouping_by_hour_and_dimension() -> None:
     count(endpoint_id=first.pk, at=NOON + timedelta(minutes=59), number=2, latency=20)
     count(endpoint_id=second.pk, at=NOON + HOUR, outcome="failed", error="timeout", http_status=0)
     rows = Statistic.objects.all()
-    assert [(each.at, each.attempts) for each in statistics(rows, span="hour")] == [
+    assert [(each.at, each.attempts) for each in aggregate_statistics(rows, span="hour")] == [
         (NOON, 7),
         (NOON + HOUR, 1),
     ]
-    by_owner = statistics(rows, by=("webhook", "tenant"))
+    by_owner = aggregate_statistics(rows, by=("webhook", "tenant"))
     assert [(each.webhook_id, each.tenant_id, each.attempts) for each in by_owner] == [
         (first.public_id, "acme", 7),
         (second.public_id, "globex", 1),
@@ -99,9 +99,9 @@ def test_oversized_result_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_ROWS", 1)
     count()
     count(event_type="order.sent")
-    assert statistics(Statistic.objects.all(), bounded=True)
-    with pytest.raises(TooMuch):
-        statistics(Statistic.objects.all(), by=("event_type",), bounded=True)
+    assert aggregate_statistics(Statistic.objects.all(), bounded=True)
+    with pytest.raises(TooManyGroups):
+        aggregate_statistics(Statistic.objects.all(), by=("event_type",), bounded=True)
 
 
 def test_counters_are_rolled_up_and_pruned() -> None:
@@ -136,7 +136,7 @@ def test_counters_follow_the_tenants_retention_period() -> None:
 def test_a_percentile_is_off_by_a_sixth_at_most(times: list[int], share: float) -> None:
     counts: dict[int, int] = {}
     for each in times:
-        counts[step_of(each)] = counts.get(step_of(each), 0) + 1
+        counts[get_bucket(each)] = counts.get(get_bucket(each), 0) + 1
     found = percentile(counts, share)
     exact = sorted(times)[-(-round(share * len(times) * 100) // 100) - 1]
     assert found is not None

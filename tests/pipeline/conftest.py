@@ -83,7 +83,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker
     yield loop.worker
     ended = loop.shut_down(PATIENCE)
     loop.running.present = None
-    throttle.pace._live_until = 0.0
+    throttle.bulk_throttle._live_until = 0.0
     assert ended, "the worker did not end"
 
 

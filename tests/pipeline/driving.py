@@ -10,10 +10,10 @@ from django.db import connections
 
 from tests.patience import PATIENCE
 from webhooks_app.db.transactions import db_now
-from webhooks_app.destinations.base import carry_out
+from webhooks_app.destinations.base import run_steps
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import Capacity
-from webhooks_app.pipeline.in_flight import InFlight, OutcomesKeptError, prepare_sending
+from webhooks_app.pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from webhooks_app.pipeline.lease.claim import claim_deliveries
 from webhooks_app.pipeline.record.write import Recorded
 from webhooks_app.pipeline.send import ConfigCache, post
@@ -103,13 +103,13 @@ def send(
     configs = configs or ConfigCache()
     sending = prepare_sending(ALIAS, held, configs)
     for steps in sending.iter_send_steps(configs, lambda: stopping):
-        carry_out(steps, post)
+        run_steps(steps, post)
     return lambda: sending.record(ALIAS)
 
 
 def send_unit(sending: InFlight, unit: SendGroup, configs: ConfigCache, *, stopping: bool = False) -> None:
     """Send one send group and wait for the responses."""
-    carry_out(sending.send(unit, configs.get(unit[0].endpoint_id), lambda: stopping), post)
+    run_steps(sending.send(unit, configs.get(unit[0].endpoint_id), lambda: stopping), post)
 
 
 def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
@@ -120,7 +120,7 @@ def disabled_by(recorded: Recorded) -> list[tuple[int, str]]:
 def insist(record: Callable[[], Recorded]) -> Recorded:
     """Record results, retrying any that were deferred because a row was locked."""
     while True:
-        with contextlib.suppress(OutcomesKeptError):
+        with contextlib.suppress(ResultsNotRecordedError):
             return record()
 
 

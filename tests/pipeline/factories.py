@@ -5,7 +5,7 @@ from django.db import transaction
 from django.utils import timezone
 from factory.django import DjangoModelFactory
 
-from webhooks_app.destinations.sealing import seal_secret
+from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.events import EventRef, emit_many
 from webhooks_app.ids import new_id
 from webhooks_app.models import Endpoint, EndpointSecret, EndpointState, Partner, Tenant
@@ -44,7 +44,7 @@ class SecretFactory(DjangoModelFactory):
 
     version = 1
     created_at = factory.LazyFunction(timezone.now)
-    sealed = factory.LazyAttribute(lambda o: seal_secret(o.endpoint.public_id, o.version, o.text))
+    sealed = factory.LazyAttribute(lambda o: encrypt_secret(o.endpoint.public_id, o.version, o.text))
 
 
 class EndpointFactory(DjangoModelFactory):

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from webhooks_app.core.retry import error_of
+from webhooks_app.core.retry import get_status_error
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Endpoint
 from webhooks_app.net.request import Request
@@ -17,7 +17,7 @@ def reply(status: int = 200, *, duration_ms: int = 5, body: bytes = b"", **heade
     """Return the result for an HTTP response. `retry_after="5"` sets the Retry-After header."""
     rows = tuple((name.replace("_", "-"), value) for name, value in headers.items())
     return AttemptResult(
-        error=error_of(status),
+        error=get_status_error(status),
         http_status=status,
         duration_ms=duration_ms,
         target_ip="127.0.0.1",

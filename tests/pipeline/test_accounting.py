@@ -29,13 +29,13 @@ from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.actions.deliveries.cancel import cancel
 from webhooks_app.actions.retention.prune import prune
-from webhooks_app.core.states import ENDED
+from webhooks_app.core.states import FINAL_STATES
 from webhooks_app.ids import new_id
 from webhooks_app.inbound import handlers, webhook_handler
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, OutboxEntry, TopicSubscription
 from webhooks_app.pipeline.record import write
 from webhooks_app.topics.base import Record
-from webhooks_app.topics.store import store
+from webhooks_app.topics.store import store_records
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -160,7 +160,7 @@ class Scenario:
             )
         body = {**content, "specversion": "1.0", "source": "/shop", "id": event.id, "tenantid": event.tenant}
         record = Record(str(next(self.offsets)), json.dumps(body).encode(), "application/cloudevents+json")
-        store(ALIAS, self.subscriptions[event.environment], [record])
+        store_records(ALIAS, self.subscriptions[event.environment], [record])
 
     def via_provider(self, event: Submission, content: dict[str, Any]) -> None:
         body = json.dumps(content).encode()
@@ -200,7 +200,7 @@ class Scenario:
 
 def check_counters() -> None:
     states = Counter(Delivery.objects.values_list("state", flat=True))
-    failed = sum(states[state] for state in ENDED - {"delivered", "cancelled"})
+    failed = sum(states[state] for state in FINAL_STATES - {"delivered", "cancelled"})
     attempts = Attempt.objects.exclude(delivery=None).count()
     metrics = scrape()
     assert metrics["webhook_dead_total"] == failed
@@ -217,7 +217,7 @@ def check_counters() -> None:
     ]
     assert sum(group["attempts"] for group in groups) == attempts
     assert sum(group["failed"] for group in groups) == failed
-    for state in ENDED:
+    for state in FINAL_STATES:
         assert metrics[f"webhook_deliveries_finished_total{{{state}}}"] == states[state]
         assert sum(group["final_states"][state] for group in groups) == states[state]
     for row in EndpointState.objects.all():

@@ -8,7 +8,7 @@ import pytest
 
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations import batches, memory
-from webhooks_app.destinations.kinds import batches_of
+from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Delivery, Endpoint, EndpointState
@@ -115,7 +115,7 @@ def test_batch_is_split_after_two_worker_crashes():
 
 def test_destination_with_small_batches_still_claims_many_deliveries(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Memory, "most_events", 10)
-    batches_of.cache_clear()
+    get_batch_limits.cache_clear()
     endpoint = queue()
     waiting(endpoint, 35)
     attempt(endpoint)

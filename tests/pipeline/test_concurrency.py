@@ -14,12 +14,12 @@ from django.db import connection
 from django.utils import timezone
 
 from tests.patience import PATIENCE
-from webhooks_app.actions.deliveries.cancel import End, end_open
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_own
+from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from webhooks_app.worker import tick
 
 from .conftest import Clock
@@ -95,7 +95,7 @@ class Crowd:
     def fan_out(self) -> None:
         while self.busy():
             fan_out_batch(ALIAS, ALIAS)
-            fan_out_own(ALIAS)
+            fan_out_operational(ALIAS)
 
     def deliver(self) -> None:
         while self.busy():
@@ -109,7 +109,7 @@ class Crowd:
             keys = list(
                 Delivery.objects.filter(endpoint=endpoint, state="pending").values_list("pk", flat=True)
             )
-            end_open(ALIAS, endpoint.pk, End(CANCELLED, ""), only=keys[:2])
+            finish_pending_batch(ALIAS, endpoint.pk, FinalState(CANCELLED, ""), only=keys[:2])
             time.sleep(0.01)
 
     def look(self) -> None:

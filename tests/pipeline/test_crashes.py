@@ -140,13 +140,13 @@ def test_a_crash_at_any_statement_loses_nothing(
 
 POINTS: list[tuple[Any, str]] = [
     (in_flight, "load_missing_configs"),
-    (in_flight, "payloads_of"),
+    (in_flight, "load_payloads"),
     (in_flight, "send_delivery"),
     (send.https, "exchange"),
     (write, "evaluate_result"),
     (in_flight, "record_results"),
     (in_flight.announce, "report_recorded"),
-    (inline.announce, "ended"),
+    (inline.announce, "report_failed_deliveries"),
 ]
 
 

@@ -10,10 +10,10 @@ from django.utils import timezone
 from webhooks_app.core.overrides import DEFAULT_BOUNDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint
-from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
+from webhooks_app.net.responses import MAX_HEADER_BYTES
 from webhooks_app.pipeline.in_flight import load_missing_configs
-from webhooks_app.pipeline.record.attempts import BEGINNING, DETAILED_ATTEMPTS
+from webhooks_app.pipeline.record.attempts import DETAILED_ATTEMPTS, TRUNCATED_BODY_BYTES
 from webhooks_app.worker import inline
 
 from .breakers import opened
@@ -47,7 +47,7 @@ def test_first_and_last_failures_keep_their_responses(receiver: Receiver, settin
     assert (
         sizes(first)
         == sizes(second)
-        == [LARGE] + [BEGINNING] * (DETAILED_ATTEMPTS - 1) + [0] * 3 + [BEGINNING]
+        == [LARGE] + [TRUNCATED_BODY_BYTES] * (DETAILED_ATTEMPTS - 1) + [0] * 3 + [TRUNCATED_BODY_BYTES]
     )
     told = [bool(row.reply_headers) for row in attempts_of(first)]
     assert told == [True] * DETAILED_ATTEMPTS + [False] * 3 + [True]
@@ -88,11 +88,11 @@ def test_success_and_ping_responses_are_truncated(receiver: Receiver):
     (delivery,) = waiting(endpoint)
     receiver.always(endpoint, reply(200, body=b"x" * LARGE))
     attempts(endpoint, 1)
-    assert sizes(delivery) == [BEGINNING]
+    assert sizes(delivery) == [TRUNCATED_BODY_BYTES]
     probed = opened("strict")
     receiver.always(probed, reply(500, body=b"x" * LARGE))
     inline.deliver()
-    assert len(bytes(Attempt.objects.get(trigger="probe").reply_body)) == BEGINNING
+    assert len(bytes(Attempt.objects.get(trigger="probe").reply_body)) == TRUNCATED_BODY_BYTES
 
 
 @pytest.mark.usefixtures("receiver")

@@ -11,7 +11,7 @@ from webhooks_app.events import emit
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.pipeline.fan_out import batch as fan_out
 from webhooks_app.pipeline.fan_out import match
-from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_own
+from webhooks_app.pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
 from webhooks_app.worker import inline
 
@@ -314,4 +314,4 @@ def test_fan_out_returns_immediately_when_lock_is_held():
         assert fan_out_batch(ALIAS, ALIAS).locked
         (rival,) = in_threads(lambda: fan_out_batch(ALIAS, ALIAS))
     assert not rival.locked
-    assert not fan_out_own(ALIAS).events
+    assert not fan_out_operational(ALIAS).events

@@ -372,8 +372,8 @@ def test_failure_events_of_one_tenant_do_not_delay_others(limit: Callable[..., N
     for number in range(5):
         Event.objects.create(public_id=f"evt_{number}", type="webhook.attempt_exhausted", **values)
     told = Event.objects.create(public_id="evt_told", type="webhook.disabled", **values)
-    assert fan_out.fan_out_own(ALIAS).more
+    assert fan_out.fan_out_operational(ALIAS).more
     assert [each.event_id for each in Delivery.objects.filter(endpoint=listener)] == [told.pk]
     while Event.objects.filter(fanned_out_at=None).exists():
-        fan_out.fan_out_own(ALIAS)
+        fan_out.fan_out_operational(ALIAS)
     assert Delivery.objects.count() == 6

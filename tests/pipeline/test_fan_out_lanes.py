@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from webhooks_app.core.matching import lane_of
+from webhooks_app.core.matching import get_ordering_group
 from webhooks_app.models import Delivery, Endpoint, Event
 from webhooks_app.pipeline.fan_out import batch, write
 from webhooks_app.worker import inline
@@ -32,7 +32,7 @@ def rows_of(endpoint: Endpoint) -> list[tuple[str | None, int]]:
         ("none", None, None),
         ("fifo", ORDER, ""),
         ("fifo", None, ""),
-        ("subject", ORDER, lane_of("subject", tenant_id="acme", owner_kind="order", owner_id="7")),
+        ("subject", ORDER, get_ordering_group("subject", tenant_id="acme", owner_kind="order", owner_id="7")),
         ("subject", None, None),
     ],
 )
@@ -57,7 +57,7 @@ def test_one_event_fans_out_to_every_ordering_mode():
     emit_for("acme", owner=ORDER)
     inline.fan_out()
     for ordering, pair in endpoints.items():
-        lane = lane_of(ordering, **owner)
+        lane = get_ordering_group(ordering, **owner)
         assert [rows_of(endpoint) for endpoint in pair] == [[(lane, 0 if lane is None else 3)]] * 2
 
 
@@ -148,5 +148,5 @@ def test_split_event_keeps_its_ordering_groups(monkeypatch: pytest.MonkeyPatch):
     endpoints = EndpointFactory.create_batch(5, tenant_id="acme", ordering="subject")
     emit_for("acme", 2, owner=ORDER)
     inline.fan_out()
-    lane = lane_of("subject", tenant_id="acme", owner_kind="order", owner_id="7")
+    lane = get_ordering_group("subject", tenant_id="acme", owner_kind="order", owner_id="7")
     assert all(rows_of(endpoint) == [(lane, 3)] * 2 for endpoint in endpoints)

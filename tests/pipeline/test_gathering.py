@@ -15,14 +15,14 @@ from tests.actions.builders import OPERATOR
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations import memory
-from webhooks_app.destinations.base import carry_out
-from webhooks_app.destinations.kinds import batches_of
+from webhooks_app.destinations.base import run_steps
+from webhooks_app.destinations.kinds import get_batch_limits
 from webhooks_app.destinations.memory import Memory
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline import in_flight
 from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
-from webhooks_app.pipeline.lease import objects
+from webhooks_app.pipeline.lease import buffering
 from webhooks_app.pipeline.lease.claim import claim_deliveries, claim_due
 from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
 from webhooks_app.pipeline.send import ConfigCache, post
@@ -53,7 +53,7 @@ class Heap(Memory):
 @pytest.fixture(autouse=True)
 def _kind(configure: Callable[..., None]) -> Iterator[None]:
     configure(DEV_RECEIVERS=True, DESTINATIONS=[f"{__name__}.Heap"])
-    batches_of.cache_clear()
+    get_batch_limits.cache_clear()
     memory.forget()
     yield
     memory.forget()
@@ -68,7 +68,7 @@ def test_events_wait_until_the_first_is_old_enough(receiver: Receiver, clock: Cl
     waiting(endpoint, 3)
     run_path()
     assert memory.records_in("heap") == []
-    assert next_look(endpoint, claim(endpoint)) == objects.BUFFER_POLL_SECONDS
+    assert next_look(endpoint, claim(endpoint)) == buffering.BUFFER_POLL_SECONDS
     clock.advance(seconds=SECONDS - 5)
     waiting(endpoint)
     run_path()
@@ -142,7 +142,7 @@ def test_later_events_do_not_overtake_failed_batch(
 
 def test_bytes_per_read_are_limited(receiver: Receiver, monkeypatch: pytest.MonkeyPatch):
     endpoint = heap()
-    monkeypatch.setattr(objects, "MAX_BATCH_BYTES", 600)
+    monkeypatch.setattr(buffering, "MAX_BATCH_BYTES", 600)
     waiting(endpoint, MOST)
     recorded = attempt(endpoint)
     assert 0 < len(recorded.attempts) < MOST
@@ -261,7 +261,7 @@ def test_the_outcomes_of_an_object_are_recorded_together(monkeypatch: pytest.Mon
         ALIAS, claim(endpoint), configs, lambda each: counts.append(len(each.record(ALIAS).attempts))
     )
     for steps in sending.iter_send_steps(configs, lambda: False):
-        carry_out(steps, post)
+        run_steps(steps, post)
     assert counts == [MOST]
 
 
@@ -272,7 +272,7 @@ def test_each_event_is_in_one_object_in_order_despite_failures(
 ):
     chance, endpoint = Random(seed), heap(ordering=ordering)
     if seed % 2:
-        monkeypatch.setattr(objects, "MAX_BATCH_BYTES", 700)
+        monkeypatch.setattr(buffering, "MAX_BATCH_BYTES", 700)
     answers = [chance.random() < 0.5 for _ in range(10)]
     written, rows = written_to(monkeypatch, *answers), list[Delivery]()
     for turn in range(25):
@@ -320,15 +320,15 @@ def test_nothing_overtakes_a_body_that_cannot_be_read(clock: Clock, monkeypatch:
 
 
 def test_buffers_are_leased_without_delay_and_skip_owners_without_slots():
-    endpoints, room = [heap() for _ in range(4 * objects.MAX_BUFFERS_PER_LEASE)], Capacity(40, 40)
+    endpoints, room = [heap() for _ in range(4 * buffering.MAX_BUFFERS_PER_LEASE)], Capacity(40, 40)
     for endpoint in endpoints:
         waiting(endpoint, MOST)
-    for endpoint in endpoints[: 2 * objects.MAX_BUFFERS_PER_LEASE]:
+    for endpoint in endpoints[: 2 * buffering.MAX_BUFFERS_PER_LEASE]:
         room.used_by_owner[endpoint.tenant_id, None] = 200
     leases = [claim_deliveries(ALIAS, room, db_now(ALIAS)) for _ in range(2)]
     assert [(len(each.groups), each.more) for each in leases] == [
-        (objects.MAX_BUFFERS_PER_LEASE, True),
-        (objects.MAX_BUFFERS_PER_LEASE, False),
+        (buffering.MAX_BUFFERS_PER_LEASE, True),
+        (buffering.MAX_BUFFERS_PER_LEASE, False),
     ]
 
 

@@ -15,7 +15,7 @@ from webhooks_app.db import transactions as path_clock
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import Capacity
-from webhooks_app.pipeline.in_flight import OutcomesKeptError
+from webhooks_app.pipeline.in_flight import ResultsNotRecordedError
 from webhooks_app.pipeline.lease.claim import claim_deliveries as leasing
 
 from .driving import ALIAS, claim, committed, in_threads, insist, run_path, send, waiting
@@ -181,7 +181,7 @@ def test_locked_row_defers_only_its_own_results(receiver: Receiver):
 
     def write() -> None:
         locked.wait(PATIENCE)
-        with pytest.raises(OutcomesKeptError):
+        with pytest.raises(ResultsNotRecordedError):
             record()
         done.set()
 

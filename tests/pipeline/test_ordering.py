@@ -16,7 +16,7 @@ from tests.patience import PATIENCE
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, Endpoint
 from webhooks_app.pipeline import requeue
-from webhooks_app.pipeline.in_flight import payloads_of, prepare_sending
+from webhooks_app.pipeline.in_flight import load_payloads, prepare_sending
 from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE
 from webhooks_app.pipeline.send import ConfigCache
 from webhooks_app.worker import inline
@@ -60,7 +60,7 @@ def test_large_bodies_are_not_preloaded_for_whole_send_group(receiver: Receiver)
     inline.fan_out()
     held = claim(endpoint)
     assert len(held.deliveries) == 9
-    assert 300_000 < sum(len(each.body or b"") for each in payloads_of(ALIAS, held).values()) < 400_000
+    assert 300_000 < sum(len(each.body or b"") for each in load_payloads(ALIAS, held).values()) < 400_000
     send(held)()
     assert len(receiver.requests) == 3
     assert not Delivery.objects.exclude(lease_token=None).exists()
@@ -262,7 +262,7 @@ def test_unreadable_body_briefly_delays_its_ordering_group(
     rows = waiting(endpoint, 3)
     held = claim(endpoint)
     with monkeypatch.context() as patched:
-        patched.setattr("webhooks_app.pipeline.in_flight.payloads_of", lambda alias, lease: {})
+        patched.setattr("webhooks_app.pipeline.in_flight.load_payloads", lambda alias, lease: {})
         assert send(held)().released == 3
     assert not claim(endpoint).deliveries
     check_lanes()
@@ -437,7 +437,7 @@ def replay() -> Callable[[Delivery], None]:
 
     def again(row: Delivery) -> None:
         event, endpoint = row.event, row.endpoint
-        place = requeue.Place.of(event, endpoint.ordering, row.pk)
+        place = requeue.QueueItem.of(event, endpoint.ordering, row.pk)
         now = timezone.now()
         run_transaction(
             ALIAS,

@@ -12,7 +12,7 @@ from django.utils import timezone
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from webhooks_app.actions.deliveries.cancel import End, end_open
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.db.transactions import run_transaction
 from webhooks_app.models import Delivery, EndpointState
@@ -112,7 +112,7 @@ class Model:
 
     def cancel(self, which: int) -> None:
         if row := self.some(which, state="pending"):
-            end_open(ALIAS, row.endpoint_id, End(CANCELLED), only=[row.pk])
+            finish_pending_batch(ALIAS, row.endpoint_id, FinalState(CANCELLED), only=[row.pk])
 
     def expire(self, which: int) -> None:
         if row := self.some(which, state="pending"):
@@ -121,12 +121,12 @@ class Model:
     def replay(self, which: int) -> None:
         row = self.some(which)
         if row and row.state != "pending":
-            places = [requeue.Place.of(row.event, row.endpoint.ordering, row.pk)]
+            places = [requeue.QueueItem.of(row.event, row.endpoint.ordering, row.pk)]
             self._move(row, lambda tx: _queue(tx, row.endpoint_id, places, self.now))
 
     def restart(self, which: int) -> None:
         if row := self.some(which, state="pending"):
-            waiting = [requeue.Waiting(row.pk, row.lane)]
+            waiting = [requeue.PendingDelivery(row.pk, row.lane)]
             self._move(row, lambda tx: requeue.restart(tx, row.endpoint_id, waiting, self.now))
 
     def resend(self, which: int, mood: str) -> None:
@@ -169,7 +169,7 @@ class Model:
         assert not Delivery.objects.filter(state="pending").exists()
 
 
-def _queue(tx: Any, endpoint_id: int, places: list[requeue.Place], now: Any) -> int:
+def _queue(tx: Any, endpoint_id: int, places: list[requeue.QueueItem], now: Any) -> int:
     return requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now, delivered_too=True)
 
 

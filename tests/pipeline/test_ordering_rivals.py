@@ -11,7 +11,7 @@ import pytest
 from django.db import connection
 
 from tests.patience import PATIENCE
-from webhooks_app.actions.deliveries.cancel import End, end_open
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.core.states import CANCELLED, AttemptResult
 from webhooks_app.models import Attempt, Delivery, Endpoint, OutboxEntry
 from webhooks_app.net.request import Request
@@ -109,7 +109,7 @@ class Bustle:
     def cancel(self) -> None:
         while self.busy():
             rows = Delivery.objects.filter(state="pending").order_by("?").values_list("pk", flat=True)[:1]
-            end_open(ALIAS, self.endpoint.pk, End(CANCELLED), only=list(rows))
+            finish_pending_batch(ALIAS, self.endpoint.pk, FinalState(CANCELLED), only=list(rows))
             with connection.cursor() as cursor:
                 cursor.execute(_HEADLESS)
                 assert cursor.fetchall() == []

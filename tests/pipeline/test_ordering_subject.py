@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from webhooks_app.actions.deliveries.cancel import End, end_open
+from webhooks_app.actions.deliveries.cancel import FinalState, finish_pending_batch
 from webhooks_app.core.states import CANCELLED
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
@@ -208,7 +208,7 @@ def park_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
 def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
     endpoint = ordered("subject")
     head, *others = park_behind(endpoint)
-    end_open(ALIAS, endpoint.pk, End(CANCELLED), only=[head.pk])
+    finish_pending_batch(ALIAS, endpoint.pk, FinalState(CANCELLED), only=[head.pk])
     check_lanes()
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(others)

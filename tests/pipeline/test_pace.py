@@ -7,7 +7,7 @@ from webhooks_app.worker import throttle as paces
 from webhooks_app.worker.throttle import (
     DELAY_FACTOR,
     LIVE_PERIOD_SECONDS,
-    LONGEST_REST,
+    MAX_DELAY_SECONDS,
     THROTTLED_BULK_LIMIT,
     BulkThrottle,
 )
@@ -27,7 +27,7 @@ def test_bulk_work_is_throttled_only_during_live_traffic(now: list[float]):
     pace.record_live_traffic()
     assert pace.bulk_limit == THROTTLED_BULK_LIMIT
     assert pace.get_delay(0.01) == pytest.approx(DELAY_FACTOR * 0.01)
-    assert pace.get_delay(60.0) == LONGEST_REST, "a rest has an end, however long the step was"
+    assert pace.get_delay(60.0) == MAX_DELAY_SECONDS, "a rest has an end, however long the step was"
 
 
 def test_throttling_ends_after_period_without_new_events(now: list[float]):

@@ -11,7 +11,7 @@ from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Even
 from webhooks_app.ops.doctor.flow import check_outbox
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
-from webhooks_app.pipeline.totals import add_up
+from webhooks_app.pipeline.totals import update_totals
 from webhooks_app.worker import inline, tick
 from webhooks_app.worker.polling import poll_database
 
@@ -146,7 +146,9 @@ def test_recording_uses_indexes(crowd: list[Endpoint], receiver: Receiver, confi
 def test_poll_and_sweep_use_indexes(crowd: list[Endpoint]):
     waiting(crowd[0], 2)
     EndpointState.objects.filter(pk=crowd[1].pk).update(next_at=None, due_at=None)
-    add_up(ALIAS)  # This runs once a minute, and scans the few audit entries in these tests without an index.
+    update_totals(
+        ALIAS
+    )  # This runs once a minute, and scans the few audit entries in these tests without an index.
     with explained() as plans:
         assert poll_database(ALIAS).next_at is not None
         tick.tick(ALIAS)

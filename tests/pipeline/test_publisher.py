@@ -124,7 +124,7 @@ def test_unavailable_broker_is_retried_only_after_delay(broker: Broker, monkeypa
 def test_without_threads_caller_publishes_and_backs_off_from_unavailable_broker(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, until: Callable[..., None]
 ):
-    monkeypatch.setattr(publisher, "threads_work", lambda: False)
+    monkeypatch.setattr(publisher, "can_run_threads", lambda: False)
     monkeypatch.setattr(publisher, "PAUSE_SECONDS", 0.2)
     mine = Publisher(broker)
     mine.wake(FAN_OUT)
@@ -161,7 +161,7 @@ def test_uwsgi_needs_threads_enabled(
     monkeypatch.delitem(sys.modules, "uwsgi", raising=False)
     if options is not None:
         monkeypatch.setitem(sys.modules, "uwsgi", type("uwsgi", (), {"opt": options}))
-    assert publisher.threads_work() is works
+    assert publisher.can_run_threads() is works
 
 
 @committed
@@ -290,16 +290,16 @@ def test_ping_raises_only_if_broker_is_unreachable(other_app: celery.Celery, mon
 
 def test_scheduled_tasks_are_read_from_beat_schedule(other_app: celery.Celery):
     other_app.conf.beat_schedule = beat_schedule()
-    assert publisher.scheduled_tasks() == {
+    assert publisher.get_scheduled_tasks() == {
         "webhooks_app.tick",
         "webhooks_app.run_jobs",
         "webhooks_app.prune",
         "webhooks_app.alert",
     }
     other_app.conf.beat_schedule = {}
-    assert publisher.scheduled_tasks() == frozenset()
+    assert publisher.get_scheduled_tasks() == frozenset()
     other_app.conf.beat_scheduler = "django_celery_beat.schedulers:DatabaseScheduler"
-    assert publisher.scheduled_tasks() is None
+    assert publisher.get_scheduled_tasks() is None
 
 
 @pytest.fixture

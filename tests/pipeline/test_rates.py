@@ -15,7 +15,7 @@ from django.utils import timezone
 from tests.patience import PATIENCE
 from webhooks_app.core.rate import Rate
 from webhooks_app.models import Delivery, Endpoint, EndpointState, RateBucket
-from webhooks_app.pipeline.in_flight import payloads_of
+from webhooks_app.pipeline.in_flight import load_payloads
 from webhooks_app.pipeline.lease.choice import pick_by_priority
 from webhooks_app.pipeline.limits import get_host
 from webhooks_app.worker import inline
@@ -314,7 +314,7 @@ def test_a_large_body_counts_as_many_requests(configure: Configure, frozen: Call
     for size, sent in ((200_000, 10), (10, 10)):
         waiting(endpoint, 10, data={"text": "x" * size})
         held = claim(endpoint)
-        payloads_of(ALIAS, held)
+        load_payloads(ALIAS, held)
         assert len(held.deliveries) == sent
     # Ten requests, thirty tokens for their size, and ten more requests.
     assert RateBucket.objects.get(key__startswith="host:").tokens == 0
@@ -486,7 +486,7 @@ def test_recording_results_preserves_tokens(receiver: Receiver, frozen: Callable
 
 
 def test_bucket_with_future_timestamp_gains_no_tokens():
-    from webhooks_app.core.rate import available
+    from webhooks_app.core.rate import count_tokens
 
     now = datetime(2026, 10, 1, tzinfo=UTC)
-    assert available(Rate(10, 10), 3.0, now + timedelta(seconds=5), now) == 3.0
+    assert count_tokens(Rate(10, 10), 3.0, now + timedelta(seconds=5), now) == 3.0

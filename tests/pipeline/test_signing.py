@@ -15,7 +15,7 @@ from django.utils import timezone
 from webhooks_app import __version__
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.destinations.config import load_configs
-from webhooks_app.destinations.sealing import seal_header, seal_secret
+from webhooks_app.destinations.encryption import encrypt_header, encrypt_secret
 from webhooks_app.models import Delivery, Endpoint, EndpointSecret, EndpointState, OutboxEntry
 from webhooks_app.pipeline import announce
 from webhooks_app.pipeline import send as sending
@@ -209,7 +209,7 @@ def moved_to_another_version(endpoint: Endpoint, configure: Callable[..., None])
 
 
 def moved_from_a_header(endpoint: Endpoint, configure: Callable[..., None]) -> None:
-    sealed = seal_header(endpoint.public_id, "X-Token", SECRET)
+    sealed = encrypt_header(endpoint.public_id, "X-Token", SECRET)
     EndpointSecret.objects.filter(endpoint=endpoint).update(sealed=sealed)
 
 
@@ -223,7 +223,7 @@ def damaged(endpoint: Endpoint, configure: Callable[..., None]) -> None:
 
 
 def empty_key(endpoint: Endpoint, configure: Callable[..., None]) -> None:
-    sealed = seal_secret(endpoint.public_id, 1, "whsec_")
+    sealed = encrypt_secret(endpoint.public_id, 1, "whsec_")
     EndpointSecret.objects.filter(endpoint=endpoint).update(sealed=sealed)
 
 
@@ -326,7 +326,7 @@ def test_decrypted_secrets_are_evicted_after_a_minute(monkeypatch: pytest.Monkey
 
 def test_custom_headers_are_sent_with_secret_values_decrypted(receiver: Receiver):
     endpoint = EndpointFactory()
-    sealed = seal_header(endpoint.public_id, "X-Token", "hush")
+    sealed = encrypt_header(endpoint.public_id, "X-Token", "hush")
     Endpoint.objects.update(
         headers=[{"name": "X-Plain", "value": "1"}, {"name": "X-Token", "sealed": sealed, "secret": True}]
     )

@@ -15,9 +15,9 @@ from webhooks_app.core.overrides import DEFAULT_BOUNDS
 from webhooks_app.core.states import AttemptResult
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.models import Attempt, Delivery, RateBucket, Statistic
-from webhooks_app.net.replies import MAX_HEADER_BYTES
 from webhooks_app.net.request import Request
-from webhooks_app.pipeline.quotas import ROW
+from webhooks_app.net.responses import MAX_HEADER_BYTES
+from webhooks_app.pipeline.quotas import ROW_BYTES
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -98,7 +98,7 @@ def test_cascading_failure_events_are_charged(receiver: Receiver):
 
 def test_ordinary_deliveries_incur_no_extra_charge(receiver: Receiver):
     endpoint = EndpointFactory()
-    receiver.always(endpoint, reply(200, body=b"x" * (ROW - 100), server="x"))
+    receiver.always(endpoint, reply(200, body=b"x" * (ROW_BYTES - 100), server="x"))
     waiting(endpoint, 3)
     attempt(endpoint)
     assert Attempt.objects.count() == 3
@@ -115,7 +115,7 @@ def test_endpoint_owner_is_charged(receiver: Receiver):
     emit_for(tenant.pk)
     run_path()
     assert Attempt.objects.count() == 3
-    first = LARGE + len('[["server", "x"]]') - ROW
+    first = LARGE + len('[["server", "x"]]') - ROW_BYTES
     assert charged() == {f"tenant:{tenant.pk}": first, f"partner:{partner.pk}": first}
 
 

@@ -70,7 +70,7 @@ def work() -> None:
         if not sources:
             return
         for source in sources:
-            batch.fan_out_own(ALIAS) if source is None else batch.fan_out_batch(ALIAS, source)
+            batch.fan_out_operational(ALIAS) if source is None else batch.fan_out_batch(ALIAS, source)
         inline.deliver()
     pytest.fail("The worker does not become idle.")
 

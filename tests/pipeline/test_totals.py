@@ -14,7 +14,15 @@ from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db import transactions
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import AuditEntry, Statistic, Total
-from webhooks_app.pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, add_up, together, totals
+from webhooks_app.pipeline.totals import (
+    ATTEMPTS,
+    DEAD,
+    DISABLES,
+    DURATIONS,
+    get_combined_statistics,
+    read_totals,
+    update_totals,
+)
 from webhooks_app.worker.tick import tick
 
 pytestmark = pytest.mark.django_db
@@ -33,7 +41,7 @@ def pass_time(monkeypatch: pytest.MonkeyPatch, now: datetime) -> None:
 
 def everything_added() -> int:
     rounds = 0
-    while add_up("default"):
+    while update_totals("default"):
         rounds += 1
     return rounds
 
@@ -43,14 +51,14 @@ def test_totals_include_aggregated_and_recent_counts(monkeypatch: pytest.MonkeyP
     count(NOON + MINUTE, 2, outcome="failed", error="timeout", latency=30)
     expected = {(ATTEMPTS, ""): 5, (ATTEMPTS, "timeout"): 2, (DEAD, ""): 2}
     expected |= {(DURATIONS, "10"): 5, (DURATIONS, "30"): 2}
-    assert totals("default") == expected
+    assert read_totals("default") == expected
     # Only the first minute is old enough to be aggregated.
     pass_time(monkeypatch, NOON + 2 * MINUTE + timedelta(seconds=59))
     assert everything_added() == 1
     assert Total.objects.get(name=ATTEMPTS).count == 5
-    assert totals("default") == expected
+    assert read_totals("default") == expected
     count(NOON + MINUTE, 1)
-    assert totals("default")[ATTEMPTS, ""] == 6
+    assert read_totals("default")[ATTEMPTS, ""] == 6
 
 
 def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,7 +68,7 @@ def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.Mon
         count(NOON + 4 * MINUTE, 1, endpoint_id=endpoint_id)
 
     def counted() -> list[tuple[int, int, str]]:
-        return sorted(together("default", NOON).values_list("endpoint_id", "count", "outcome"))
+        return sorted(get_combined_statistics("default", NOON).values_list("endpoint_id", "count", "outcome"))
 
     apart = [(each, *rest) for each in (1, 2) for rest in ((1, "delivered"), (1, "failed"), (5, "delivered"))]
     assert counted() == apart
@@ -68,7 +76,7 @@ def test_each_minute_is_aggregated_once_across_endpoints(monkeypatch: pytest.Mon
     for _ in range(2):
         everything_added()
         assert counted() == [(0, 2, "failed"), (0, 10, "delivered"), (1, 1, "delivered"), (2, 1, "delivered")]
-    assert totals("default")[ATTEMPTS, ""] == 12
+    assert read_totals("default")[ATTEMPTS, ""] == 12
 
 
 def test_totals_survive_deletion_of_rows(settings) -> None:
@@ -78,13 +86,13 @@ def test_totals_survive_deletion_of_rows(settings) -> None:
     endpoint = EndpointFactory()
     disable(OPERATOR, endpoint)
     AuditEntry.objects.update(created_at=NOON)
-    before = totals("default")
+    before = read_totals("default")
     assert before[DISABLES, "manual"] == 1
     # No sweep has run, so pruning aggregates the counts itself.
     prune(now=db_now("default") + timedelta(days=401))
     assert not Statistic.objects.exists()
     assert not AuditEntry.objects.filter(action="webhook.disabled").exists()
-    assert totals("default") == before
+    assert read_totals("default") == before
 
 
 def test_sweep_aggregates_at_most_one_hour() -> None:
@@ -93,7 +101,7 @@ def test_sweep_aggregates_at_most_one_hour() -> None:
     tick("default")
     assert Total.objects.get(name=ATTEMPTS).count == 1
     assert everything_added() == 3
-    assert Total.objects.get(name=ATTEMPTS).count == totals("default")[ATTEMPTS, ""] == 3
+    assert Total.objects.get(name=ATTEMPTS).count == read_totals("default")[ATTEMPTS, ""] == 3
 
 
 def test_each_disabling_counts() -> None:
@@ -101,7 +109,7 @@ def test_each_disabling_counts() -> None:
     for _ in range(2):
         disable(OPERATOR, endpoint)
         enable(OPERATOR, endpoint)
-    assert totals("default")[DISABLES, "manual"] == 2
+    assert read_totals("default")[DISABLES, "manual"] == 2
 
 
 @committed
@@ -110,7 +118,7 @@ def test_concurrent_aggregation_does_not_count_twice() -> None:
     for minute in range(60):
         count(NOON + minute * MINUTE, 7)
     in_threads(*[everything_added] * 4)
-    assert Total.objects.get(name=ATTEMPTS).count == totals("default")[ATTEMPTS, ""] == 420
+    assert Total.objects.get(name=ATTEMPTS).count == read_totals("default")[ATTEMPTS, ""] == 420
 
 
 def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,9 +129,9 @@ def test_minutes_are_not_merged_before_aggregation(monkeypatch: pytest.MonkeyPat
 
     def add_slowly(alias: str) -> bool:
         clock[0] = 60.0
-        return add_up(alias)
+        return update_totals(alias)
 
-    monkeypatch.setattr(statistics, "add_up", add_slowly)
+    monkeypatch.setattr(statistics, "update_totals", add_slowly)
     monkeypatch.setattr(prune_rows.time, "monotonic", lambda: clock[0])
     assert not prune(now=NOON + 10 * HOUR, max_seconds=100).finished
     monkeypatch.undo()

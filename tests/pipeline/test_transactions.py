@@ -43,7 +43,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Remove the delay between retries."""
-    monkeypatch.setattr(transactions, "_PAUSES", (0, 0, 0, 0))
+    monkeypatch.setattr(transactions, "_RETRY_DELAYS_SECONDS", (0, 0, 0, 0))
 
 
 class Refusal(Exception):
@@ -191,7 +191,7 @@ def test_lock_wait_times_out():
         locked.wait(PATIENCE)
         started = time.monotonic()
         with pytest.raises(OperationalError):
-            transactions._once(
+            transactions._run_once(
                 ALIAS,
                 lambda tx: EndpointState.objects.filter(pk=endpoint.pk).update(window=9),
                 durable=True,
@@ -231,7 +231,7 @@ def test_timeouts_are_reset_after_transaction():
 
 def test_allocated_positions_are_unique():
     def draw(tx: Tx) -> int:
-        return locks.next_positions(tx.cursor, 5)
+        return locks.reserve_positions(tx.cursor, 5)
 
     first = run_transaction(ALIAS, draw)
     assert run_transaction(ALIAS, draw) == first + 5

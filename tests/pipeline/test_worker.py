@@ -19,7 +19,7 @@ from webhooks_app.pipeline.admission import MAX_REQUESTS_PER_ENDPOINT
 from webhooks_app.worker import loop, polling, process, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.polling import has_overdue_work, poll_database
-from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, pace
+from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, bulk_throttle
 
 from .conftest import Wakes
 from .driving import ALIAS, check_books, claim, committed, waiting
@@ -288,7 +288,7 @@ def test_new_delivery_is_sent_while_earlier_lease_is_in_flight(
 
 def test_live_work_is_sent_while_bulk_work_is_throttled(worker: GetWorker, receiver: Receiver, until: Until):
     endpoint = EndpointFactory(state__window=100)
-    pace.record_live_traffic()
+    bulk_throttle.record_live_traffic()
     bulk = bulk_work(endpoint, 2 * THROTTLED_BULK_LIMIT + 1)
     live = waiting(endpoint, 60)
     worker().wake()
@@ -306,7 +306,7 @@ def test_live_traffic_limits_bulk_requests_in_flight(
     receiver.always(endpoint, door)
     bulk_work(endpoint, 60)
     if live:
-        pace.record_live_traffic()
+        bulk_throttle.record_live_traffic()
     worker().wake()
     for _ in range(most):
         assert door.arrived.acquire(timeout=PATIENCE)
@@ -323,7 +323,7 @@ def test_worker_detects_live_traffic_from_its_deliveries(
     waiting(endpoint) if live else bulk_work(endpoint, 1)
     worker().wake()
     until(lambda: delivered(endpoint) == 1)
-    assert pace.has_live_traffic is live
+    assert bulk_throttle.has_live_traffic is live
 
 
 @pytest.mark.pg

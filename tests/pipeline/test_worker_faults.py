@@ -14,7 +14,7 @@ from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
 from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.fan_out import batch, faults
+from webhooks_app.pipeline.fan_out import batch, errors
 from webhooks_app.worker import loop, polling, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.senders import SenderPool
@@ -139,10 +139,10 @@ STEPS = [
     (loop, "claim_deliveries"),
     (loop, "claim_due"),
     (in_flight, "load_missing_configs"),
-    (in_flight, "payloads_of"),
+    (in_flight, "load_payloads"),
     (loop, "fan_out_batch"),
-    (loop, "fan_out_own"),
-    (loop.announce, "ended"),
+    (loop, "fan_out_operational"),
+    (loop.announce, "report_failed_deliveries"),
     (loop.announce, "report_lease"),
 ]
 
@@ -175,7 +175,7 @@ def test_worker_recovers_from_error_in_any_step(
     check_books()
 
 
-@pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.payloads_of.__name__])
+@pytest.mark.parametrize("name", [in_flight.load_missing_configs.__name__, in_flight.load_payloads.__name__])
 def test_lease_that_cannot_be_sent_is_released(
     name: str, worker: GetWorker, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, until: Until
 ):
@@ -323,7 +323,7 @@ def test_failing_entry_is_retried_with_delay(
     looks: list[float] = []
     look = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "of", of)
-    monkeypatch.setattr(faults.failing_tenants, "min_delay", 10 * PATIENCE)  # Long enough for a slow machine.
+    monkeypatch.setattr(errors.failing_tenants, "min_delay", 10 * PATIENCE)  # Long enough for a slow machine.
     monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
     worker()
     with transaction.atomic():
@@ -440,7 +440,7 @@ def test_conflicting_attempt_row_does_not_block_other_results():
         duration_ms=1,
         created_at=first.created_at,
     )
-    with pytest.raises(in_flight.OutcomesKeptError):
+    with pytest.raises(in_flight.ResultsNotRecordedError):
         sending.record_individually(ALIAS)
     assert [len(attempts_of(each)) for each in others] == [1, 1]
     assert not sending.is_fully_recorded

@@ -10,7 +10,7 @@ from django.http import HttpRequest
 from django.test import Client
 
 from webhooks_app import Actor
-from webhooks_app.db.locks import TICK
+from webhooks_app.db.locks import SWEEP_LOCK
 from webhooks_app.models import PipelineLock
 
 
@@ -36,7 +36,7 @@ def _resolver(settings: Any) -> None:
 @pytest.fixture(autouse=True)
 def _worker(db: None) -> None:
     """Record a recent scheduler run, so that pages show no delay warning."""
-    PipelineLock.objects.update_or_create(name=TICK, defaults={"value": int(time.time())})
+    PipelineLock.objects.update_or_create(name=SWEEP_LOCK, defaults={"value": int(time.time())})
 
 
 @pytest.fixture

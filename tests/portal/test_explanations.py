@@ -11,7 +11,7 @@ from django.utils import timezone
 from tests.api import rows
 from tests.portal.test_pages import text_of
 from webhooks_app.models import EndpointState, RateBucket
-from webhooks_app.pipeline.limits import shared_limits
+from webhooks_app.pipeline.limits import get_shared_limits
 
 
 @pytest.mark.parametrize("debug", [True, False])
@@ -36,7 +36,9 @@ def test_endpoint_page_says_what_is_waiting_and_why(visitor: Callable[[str], Cli
         rows.delivery(endpoint, due_at=now - timedelta(minutes=1))
     assert "waiting" not in text_of(client.get(url))
     [key] = (
-        key for key in shared_limits("acme", None, endpoint.url, unproven=False) if key.startswith("tenant")
+        key
+        for key in get_shared_limits("acme", None, endpoint.url, unproven=False)
+        if key.startswith("tenant")
     )
     RateBucket.objects.update_or_create(key=key, defaults={"tokens": 0, "updated_at": later})
     assert "3 events are waiting The account has reached the rate limit" in text_of(client.get(url))

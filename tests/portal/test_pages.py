@@ -22,7 +22,7 @@ from webhooks_app.actions.deliveries import attempt as attempt_module
 from webhooks_app.actions.endpoints.lifecycle import pause
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 from webhooks_app.event_types import event_type
 from webhooks_app.models import Delivery, Endpoint, EndpointState, Job, Partner, PipelineLock, Tenant
 from webhooks_app.portal.errors import ERROR_MESSAGES
@@ -43,7 +43,7 @@ def jo(visitor: Enter) -> Client:
 def answers(monkeypatch: pytest.MonkeyPatch) -> list[AttemptResult]:
     """A queue of results for test events and resends."""
     results: list[AttemptResult] = []
-    monkeypatch.setattr(attempt_module.batches, "send", lambda *_: Sent(results.pop(0)))
+    monkeypatch.setattr(attempt_module.batches, "send", lambda *_: SentRequest(results.pop(0)))
     return results
 
 

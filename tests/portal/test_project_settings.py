@@ -15,7 +15,7 @@ from tests.api.client import Api
 from tests.portal.test_embedding import enter, link, service
 from webhooks_app.actions.deliveries import attempt
 from webhooks_app.core.states import AttemptResult
-from webhooks_app.destinations.base import Sent
+from webhooks_app.destinations.base import SentRequest
 
 __all__ = ["service"]
 
@@ -41,9 +41,9 @@ def test_requests_are_sent_outside_a_transaction_with_atomic_requests(
 ) -> None:
     in_transaction = []
 
-    def send(*args: Any) -> Sent:
+    def send(*args: Any) -> SentRequest:
         in_transaction.append(connection.in_atomic_block)
-        return Sent(AttemptResult(http_status=200))
+        return SentRequest(AttemptResult(http_status=200))
 
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
     monkeypatch.setattr(attempt.batches, "send", send)

@@ -74,7 +74,7 @@ class Scenarios:
 
         from webhooks_app.actions.access.actor import PERMISSIONS, operator
         from webhooks_app.actions.access.api_keys import create_api_key
-        from webhooks_app.actions.access.portal_links import create_link, enter
+        from webhooks_app.actions.access.portal_links import create_link, redeem_link
 
         server = HTTPServer(("127.0.0.1", 0), Receiver)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -89,7 +89,7 @@ class Scenarios:
         self.key = create_api_key(actor, scope="platform", permissions=PERMISSIONS).key
         Secrets.api_key = self.key[-43:]
         Secrets.link = create_link(actor, tenant_id="a").token
-        Secrets.session = enter(create_link(actor, tenant_id="a").token)
+        Secrets.session = redeem_link(create_link(actor, tenant_id="a").token)
         self.staff = Client()
         self.staff.force_login(User.objects.create_superuser("staff"))
         self.endpoint = webhooks_app.create_endpoint(self.url, ["order.paid"], "a", **self.options).endpoint

@@ -20,7 +20,7 @@ from webhooks_app.inbound import InboundWebhook, Proof, handlers, processing, we
 from webhooks_app.models import InboundEvent
 from webhooks_app.pipeline import publisher
 from webhooks_app.worker import inbound, jobs, standalone
-from webhooks_app.worker.inbound import PLACES, InboundThreads
+from webhooks_app.worker.inbound import MAX_HANDLER_THREADS, InboundThreads
 
 State = InboundEvent.State
 
@@ -153,14 +153,14 @@ def test_event_is_processed_again_after_a_worker_crash() -> None:
     seen: list[int] = []
     webhook_handler("stripe")(lambda webhook: seen.append(webhook.attempt))
     event = received()
-    (lost,) = processing.claim("default", 5)
+    (lost,) = processing.claim_events("default", 5)
     processing.process_due()
     assert not seen, "its worker may still be at it"
     later(event)
     processing.process_due()
     assert seen == [2]
     # The first worker was only stalled, and its late result must be ignored.
-    processing.process("default", lost)
+    processing.process_event("default", lost)
     event.refresh_from_db()
     assert (event.state, event.attempts) == (State.PROCESSED, 2)
 
@@ -209,12 +209,12 @@ def test_two_workers_share_the_events(begin: Callable[[], InboundThreads]) -> No
         seen.append(webhook.id)
 
     received(event_id="slow")
-    for number in range(8 * PLACES):
+    for number in range(8 * MAX_HANDLER_THREADS):
         received(event_id=str(number))
     begin()
     begin()
-    until(lambda: len(seen) == 8 * PLACES)
-    assert sorted(seen) == sorted(map(str, range(8 * PLACES)))
+    until(lambda: len(seen) == 8 * MAX_HANDLER_THREADS)
+    assert sorted(seen) == sorted(map(str, range(8 * MAX_HANDLER_THREADS)))
     go_on.set()
     until(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
     assert seen[-1] == "slow"
@@ -264,7 +264,7 @@ def test_standalone_worker_runs_handlers() -> None:
 def test_claim_is_extended_for_a_slow_handler(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(processing, "CLAIM", timedelta(seconds=1))
+    monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
     calls, go_on = [], threading.Event()
 
     @webhook_handler("stripe")
@@ -292,18 +292,18 @@ def test_extending_claims_does_not_scan_pending_events() -> None:
     InboundEvent.objects.bulk_create(waiting)
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE webhooks_app_inboundevent")
-    events = processing.claim("default", PLACES)
+    events = processing.claim_events("default", MAX_HANDLER_THREADS)
     with explained(analyze=True) as plans:
-        processing.keep("default", events)
-    assert plans.most_read("webhooks_app_inboundevent") <= 2 * PLACES
+        processing.extend_claims("default", events)
+    assert plans.most_read("webhooks_app_inboundevent") <= 2 * MAX_HANDLER_THREADS
 
 
 @pytest.mark.django_db(transaction=True)
 def test_hung_handlers_release_their_slots(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(processing, "CLAIM", timedelta(seconds=1))
-    monkeypatch.setattr(inbound, "LONGEST", 0.5)
+    monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
+    monkeypatch.setattr(inbound, "HANDLER_TIMEOUT_SECONDS", 0.5)
     seen, go_on = [], threading.Event()
 
     @webhook_handler("stripe")
@@ -312,12 +312,12 @@ def test_hung_handlers_release_their_slots(
             go_on.wait(PATIENCE)
         seen.append((webhook.id, webhook.attempt))
 
-    for number in range(PLACES):
+    for number in range(MAX_HANDLER_THREADS):
         received(event_id=str(number))
     received(event_id="next")
     begin()
-    until(lambda: len(seen) == PLACES + 1)
-    assert sorted(seen) == [*((str(number), 2) for number in range(PLACES)), ("next", 1)]
+    until(lambda: len(seen) == MAX_HANDLER_THREADS + 1)
+    assert sorted(seen) == [*((str(number), 2) for number in range(MAX_HANDLER_THREADS)), ("next", 1)]
     assert "hangs" in caplog.text
     go_on.set()
     until(lambda: all(thread.name != "webhooks-handler" for thread in threading.enumerate()))
@@ -327,19 +327,19 @@ def test_hung_handlers_release_their_slots(
 def test_events_wait_while_the_system_has_no_threads(
     begin: Callable[[], InboundThreads], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(processing, "CLAIM", timedelta(seconds=1))
+    monkeypatch.setattr(processing, "CLAIM_DURATION", timedelta(seconds=1))
     start, refused = threading.Thread.start, []
 
     def refuse(thread: threading.Thread) -> None:
-        if thread.name == "webhooks-handler" and len(refused) < PLACES:
+        if thread.name == "webhooks-handler" and len(refused) < MAX_HANDLER_THREADS:
             refused.append(thread)
             raise RuntimeError("can't start new thread")
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
     webhook_handler("stripe")(lambda webhook: None)
-    for number in range(2 * PLACES):
+    for number in range(2 * MAX_HANDLER_THREADS):
         received(event_id=str(number))
     begin()
     until(lambda: not InboundEvent.objects.filter(state=State.PENDING).exists())
-    assert len(refused) == PLACES
+    assert len(refused) == MAX_HANDLER_THREADS

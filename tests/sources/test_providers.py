@@ -12,7 +12,7 @@ from django.core.cache import cache
 from django.test import override_settings
 
 from tests.sources.requests import CERTIFICATE, NOW, REQUESTS, Genuine
-from webhooks_app.actions.retention.prune import REMEMBERED
+from webhooks_app.actions.retention.prune import MIN_DEDUPLICATION_PERIOD
 from webhooks_app.core.inbound import Account
 from webhooks_app.inbound.accounts import verify_request
 from webhooks_app.inbound.providers import PROVIDERS, CertificateUnavailable, InboundRequest, certificates
@@ -92,7 +92,7 @@ def test_old_request_is_rejected_if_each_attempt_is_signed(request_: Genuine) ->
 
 @ALL
 def test_signature_expires_before_its_event_is_pruned(request_: Genuine) -> None:
-    assert timedelta(seconds=MAX_SIGNATURE_AGE_SECONDS) < REMEMBERED
+    assert timedelta(seconds=MAX_SIGNATURE_AGE_SECONDS) < MIN_DEDUPLICATION_PERIOD
     assert is_taken(request_, late=MAX_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
 
 

@@ -8,7 +8,7 @@ from uuid import UUID
 from django.db.models import Model, QuerySet
 from django.utils.functional import Promise
 
-from ..core.ids import id_text
+from ..core.ids import stringify_id
 from ..exceptions import InvalidRequest
 from .access.actor import operator
 
@@ -24,7 +24,7 @@ def reference_id(argument: str, value: object) -> str | None:
         if value.pk is None or value._state.adding:
             raise InvalidRequest([(argument, "is an unsaved model instance; save it first")])
         return str(value.pk)
-    text = id_text(value)
+    text = stringify_id(value)
     if text is None or isinstance(text, str):
         return text
     raise InvalidRequest([(argument, "must be a string, an integer, a UUID or a saved model instance")])

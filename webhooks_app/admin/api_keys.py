@@ -9,12 +9,12 @@ from django.core.exceptions import PermissionDenied
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponse
 
-from ..actions.access.actor import PERMISSIONS, Actor, missing, opened_by
+from ..actions.access.actor import PERMISSIONS, Actor, find_missing_permissions, get_django_permissions
 from ..actions.access.api_keys import create_api_key, revoke_api_key
 from ..core.ids import parse_id
 from ..exceptions import ActionError
 from ..models import ApiKey, Endpoint
-from ..pages.forms import SplitMomentField, refuse
+from ..pages.forms import SplitTimestampField, add_action_errors
 from .base import ReadOnlyAdmin, WebhooksAdmin, get_selected_rows, run_for_each, staff_actor
 from .forms import ActionForm
 from .pages import change_form, render_secret_page
@@ -29,7 +29,7 @@ class CreateForm(ActionForm):
     scope_id = forms.CharField(required=False, empty_value=None, help_text="The tenant or partner ID.")
     environment = forms.ChoiceField(choices=Endpoint.Environment.choices)
     permissions = forms.MultipleChoiceField(widget=forms.CheckboxSelectMultiple)
-    expires_at = SplitMomentField(required=False, widget=AdminSplitDateTime)
+    expires_at = SplitTimestampField(required=False, widget=AdminSplitDateTime)
 
     class Meta:
         model = ApiKey
@@ -37,7 +37,9 @@ class CreateForm(ActionForm):
 
     def __init__(self, actor: Actor, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        lacking = {name: missing(actor, opened_by(name)) for name in PERMISSIONS}
+        lacking = {
+            name: find_missing_permissions(actor, get_django_permissions(name)) for name in PERMISSIONS
+        }
         field = self.fields["permissions"]
         field.choices = [(name, name) for name in PERMISSIONS if not lacking[name]]  # type: ignore[attr-defined]
         unavailable = [f"{name} needs {', '.join(names)}" for name, names in lacking.items() if names]
@@ -80,7 +82,7 @@ class ApiKeyAdmin(ReadOnlyAdmin):
             try:
                 created = create_api_key(actor, **form.cleaned_data)
             except ActionError as error:
-                refuse(form, error)
+                add_action_errors(form, error)
             else:
                 self.log_addition(request, created.api_key, [{"added": {}}])
                 return render_secret_page(self, request, created.api_key, label="API key", secret=created.key)

@@ -83,7 +83,7 @@ class AttemptAdmin(ReadOnlyAdmin):
         return (
             display.link(self.admin_site, "delivery", delivery.pk, delivery.public_id)
             if delivery
-            else texts.NOTHING
+            else texts.EMPTY_VALUE
         )
 
     @admin.display(description="event")
@@ -94,7 +94,7 @@ class AttemptAdmin(ReadOnlyAdmin):
     @admin.display(description="result")
     def result(self, attempt: Attempt) -> str:
         """Return the HTTP status and the error code."""
-        return f"{attempt.http_status or ''} {attempt.error}".strip() or texts.NOTHING
+        return f"{attempt.http_status or ''} {attempt.error}".strip() or texts.EMPTY_VALUE
 
     @admin.display(description="sent to")
     def host(self, attempt: Attempt) -> str:
@@ -104,14 +104,14 @@ class AttemptAdmin(ReadOnlyAdmin):
     @admin.display(description="SHA-256 of the body")
     def digest(self, attempt: Attempt) -> str:
         """Return the digest of the bytes that were sent."""
-        return bytes(attempt.body_sha256).hex() if attempt.body_sha256 else texts.NOTHING
+        return bytes(attempt.body_sha256).hex() if attempt.body_sha256 else texts.EMPTY_VALUE
 
     @admin.display(description="response headers")
     def reply_headers_display(self, attempt: Attempt) -> str:
         """Return the response's headers as they were received."""
-        return texts.pre("\n".join(f"{name}: {value}" for name, value in attempt.reply_headers))
+        return texts.render_text("\n".join(f"{name}: {value}" for name, value in attempt.reply_headers))
 
     @admin.display(description="response body (first bytes)")
     def reply_body_display(self, attempt: Attempt) -> str:
         """Return the response's first bytes as text."""
-        return texts.pre(attempt.reply_body)
+        return texts.render_text(attempt.reply_body)

@@ -9,7 +9,7 @@ from django.http import HttpRequest
 
 from ..core.ids import parse_id
 from ..core.trimming import trim
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import AuditEntry, Endpoint
 from ..pages import texts
 from .base import ReadOnlyAdmin
@@ -65,9 +65,9 @@ class AuditEntryAdmin(ReadOnlyAdmin):
     @admin.display(description="actor")
     def actor_display(self, entry: AuditEntry) -> str:
         """Return the staff user's name, or the kind and ID of any other actor."""
-        return printable(getattr(entry, "name", None) or f"{entry.actor_kind} {entry.actor_id}")
+        return escape_unprintable(getattr(entry, "name", None) or f"{entry.actor_kind} {entry.actor_id}")
 
     @admin.display(description="details")
     def details_display(self, entry: AuditEntry) -> str:
         """Return the details as JSON."""
-        return texts.pre_json(entry.details)
+        return texts.render_json(entry.details)

@@ -22,10 +22,10 @@ from django.utils.text import capfirst
 from django.views.decorators.debug import sensitive_post_parameters, sensitive_variables
 
 from .. import conf
-from ..actions.access.actor import APP, VIEW_EVENT, Actor
+from ..actions.access.actor import APP_LABEL, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as build_staff_actor
 from ..core.trimming import trim
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..exceptions import ActionError
 from ..models import Attempt
 from ..pages import texts
@@ -56,7 +56,7 @@ def get_visible_endpoint(request: HttpRequest, row: Any) -> Any:
 
 def may_read_events(request: HttpRequest) -> bool:
     """Return whether the user can view event payloads."""
-    return f"{APP}.{VIEW_EVENT}" in staff_actor(request).permissions
+    return f"{APP_LABEL}.{VIEW_EVENT}" in staff_actor(request).permissions
 
 
 def match_prefix(field: str, term: str) -> Q:
@@ -168,7 +168,7 @@ def make_printable(row: Any) -> Any:
     for field in row._meta.concrete_fields:
         value = row.__dict__.get(field.attname)
         if isinstance(value, str) and not field.primary_key:
-            row.__dict__[field.attname] = printable(value)
+            row.__dict__[field.attname] = escape_unprintable(value)
     return row
 
 
@@ -232,7 +232,7 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
 
     def get_model_perms(self, request: HttpRequest) -> dict[str, bool]:
         """Return the user's permissions, or an empty dict to hide the model from menus."""
-        has_overview = request.user.has_perm(f"{APP}.view_endpoint")
+        has_overview = request.user.has_perm(f"{APP_LABEL}.view_endpoint")
         return {} if self.hide_from_menu and has_overview else super().get_model_perms(request)
 
     @property
@@ -350,7 +350,7 @@ class ReadOnlyAdmin(WebhooksAdmin):
 
     def has_manage_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change endpoints."""
-        return request.user.has_perm(f"{APP}.change_endpoint")
+        return request.user.has_perm(f"{APP_LABEL}.change_endpoint")
 
     @admin.display(description="webhook")
     def endpoint_link(self, row: Any) -> str:
@@ -359,5 +359,5 @@ class ReadOnlyAdmin(WebhooksAdmin):
         return (
             display.link(self.admin_site, "endpoint", endpoint.pk, endpoint.public_id)
             if endpoint
-            else texts.NOTHING
+            else texts.EMPTY_VALUE
         )

@@ -12,12 +12,12 @@ from django.urls import path
 from django.urls.resolvers import URLPattern
 
 from .. import conf
-from ..actions.access.actor import VIEW_EVENT, Actor, missing
+from ..actions.access.actor import VIEW_EVENT, Actor, find_missing_permissions
 from ..actions.access.visible import get_endpoint
 from ..actions.deliveries.attempt import resend
 from ..actions.deliveries.cancel import cancel
 from ..actions.deliveries.replay import replay
-from ..actions.jobs.bulk_retry import STATUSES, bulk_retry, retryable
+from ..actions.jobs.bulk_retry import STATUSES, bulk_retry, count_retryable
 from ..actions.jobs.job import MAX_TOTAL
 from ..core.ids import parse_delivery_id, parse_id
 from ..core.states import ERRORS
@@ -26,8 +26,8 @@ from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Delivery, Endpoint, Event
 from ..pages import texts
-from ..pages.deliveries import ANSWERS
-from ..pages.forms import MomentField, TrimMixin
+from ..pages.deliveries import ERROR_LABELS
+from ..pages.forms import TimestampField, TrimMixin
 from ..tenancy import name_owners
 from . import display
 from .base import ReadOnlyAdmin, get_selected_rows, may_read_events, run_for_each, staff_actor
@@ -70,13 +70,13 @@ class RetryForm(TrimMixin, forms.Form):
     error = forms.ChoiceField(
         required=False,
         label="Last response",
-        choices=[("", "Any"), *((code, ANSWERS[code]) for code in ANSWERS)],
+        choices=[("", "Any"), *((code, ERROR_LABELS[code]) for code in ERROR_LABELS)],
     )
     event_type = forms.CharField(
         required=False, help_text="For example, order.paid. Leave blank for all types."
     )
-    since = MomentField(required=False, help_text="Events that occurred at or after this time.")
-    until = MomentField(required=False, help_text="Events that occurred before this time.")
+    since = TimestampField(required=False, help_text="Events that occurred at or after this time.")
+    until = TimestampField(required=False, help_text="Events that occurred before this time.")
 
 
 def _build_retry_arguments(actor: Actor, values: dict[str, Any]) -> dict[str, Any]:
@@ -95,7 +95,7 @@ RETRY = Action(
     ),
     button="Retry",
     form=RetryForm,
-    count=lambda actor, _, values: retryable(actor, **_build_retry_arguments(actor, values)),
+    count=lambda actor, _, values: count_retryable(actor, **_build_retry_arguments(actor, values)),
     run=lambda actor, _, values: bulk_retry(actor, **_build_retry_arguments(actor, values)),
 )
 
@@ -210,14 +210,16 @@ class DeliveryAdmin(ReadOnlyAdmin):
             try:
                 result = replay(staff_actor(request), endpoint, event_ids=event_ids)
             except ActionError as error:
-                messages.error(request, f"{texts.called(endpoint)}: {error.told}")
+                messages.error(request, f"{texts.get_display_name(endpoint)}: {error.told}")
             else:
                 skipped = "".join(f" {each.event_id} was skipped: {each.reason}." for each in result.skipped)
-                messages.success(request, f"{texts.called(endpoint)}: {result.queued} queued.{skipped}")
+                messages.success(
+                    request, f"{texts.get_display_name(endpoint)}: {result.queued} queued.{skipped}"
+                )
 
     def has_resend_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change endpoints and view requests and responses."""
-        return not missing(staff_actor(request), RESEND_PERMISSIONS)
+        return not find_missing_permissions(staff_actor(request), RESEND_PERMISSIONS)
 
     @admin.action(description="Resend (one attempt now)", permissions=["resend"])
     def send_once(self, request: HttpRequest, queryset: QuerySet[Delivery]) -> None:

@@ -9,10 +9,18 @@ from django.db.models import Q, QuerySet, prefetch_related_objects
 from django.http import HttpRequest
 
 from .. import conf
-from ..core.states import DEAD
+from ..core.states import UNDELIVERED_STATES
 from ..db import transactions
 from ..models import Delivery, Endpoint, Event
-from ..pages.deliveries import ANSWERS, LOOKS, answer_of, condition_of, last_attempts, state_of, why_held
+from ..pages.deliveries import (
+    ERROR_LABELS,
+    STATUS_STYLES,
+    build_status_filter,
+    fetch_last_attempts,
+    get_display_status,
+    get_hold_reason,
+    summarize_response,
+)
 from ..tenancy import name_owners
 from .base import RecentFilter, get_visible_endpoint, may_read_events
 
@@ -36,11 +44,15 @@ class StateFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the states."""
-        return [(name, "canceled" if name == "cancelled" else name) for name in LOOKS]
+        return [(name, "canceled" if name == "cancelled" else name) for name in STATUS_STYLES]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """Apply the partial index's condition. `condition()` then filters the newest matches."""
-        return queryset.filter(state__in=sorted(DEAD)) if self.value() in _DEAD_STATES else queryset
+        return (
+            queryset.filter(state__in=sorted(UNDELIVERED_STATES))
+            if self.value() in _DEAD_STATES
+            else queryset
+        )
 
     def scan_limit(self) -> int:
         """Return the maximum number of rows to scan."""
@@ -52,7 +64,7 @@ class StateFilter(RecentFilter):
 
     def condition(self) -> Q:
         """Return the condition for the selected state."""
-        return condition_of(self.value() or "")
+        return build_status_filter(self.value() or "")
 
 
 class PeriodFilter(RecentFilter):
@@ -96,7 +108,7 @@ class LastErrorFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the error codes and their names."""
-        return [(code, str(name)) for code, name in ANSWERS.items()]
+        return [(code, str(name)) for code, name in ERROR_LABELS.items()]
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +135,7 @@ class DeliveryRow:
     @property
     def look(self) -> str:
         """The CSS class suffix of the state badge."""
-        return LOOKS[self.state]
+        return STATUS_STYLES[self.state]
 
 
 def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
@@ -131,14 +143,18 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
     prefetch_related_objects(deliveries, "endpoint__state")
     name_owners({row.endpoint for row in deliveries if hasattr(row, "endpoint")})
     may_see_attempts = request.user.has_perm("webhooks_app.view_attempt")
-    last = last_attempts(deliveries) if may_see_attempts else {}
+    last = fetch_last_attempts(deliveries) if may_see_attempts else {}
     may_read, column = may_read_events(request), get_time_column(request)
     rows = []
     for row in deliveries:
         endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
         about = event and ((may_read and event.subject) or event.public_id)
-        state = state_of(row)
-        response = why_held(row.endpoint.state) if state == "held" else answer_of(row, last.get(row.pk))
+        state = get_display_status(row)
+        response = (
+            get_hold_reason(row.endpoint.state)
+            if state == "held"
+            else summarize_response(row, last.get(row.pk))
+        )
         at = getattr(row, column) or row.created_at
         rows.append(DeliveryRow(row, endpoint, event, about or "", state, response, at))
     return rows

@@ -8,15 +8,15 @@ from django.template.context import RequestContext
 from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
-from ..actions.access.actor import missing
-from ..actions.access.visible import withheld_replies
-from ..core.causes import cause_of
+from ..actions.access.actor import find_missing_permissions
+from ..actions.access.visible import find_hidden_responses
+from ..core.causes import explain_failure
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..db import transactions
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages import texts
-from ..pages.tries import request_of, try_of
+from ..pages.attempts import describe_attempt, preview_request
 from ..tenancy import name_owners
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS
@@ -32,16 +32,16 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     request, alias = context["request"], conf.current().DATABASE
     rows = Attempt.objects.using(alias).filter(delivery=delivery).order_by("-number")[:MAX_LISTED_ATTEMPTS]
     actor, may_read = staff_actor(request), may_read_events(request)
-    attempts = [] if missing(actor, ["view_attempt"]) else list(rows)
+    attempts = [] if find_missing_permissions(actor, ["view_attempt"]) else list(rows)
     for attempt in attempts:
         attempt.endpoint = delivery.endpoint
-    hidden = withheld_replies(actor, attempts)
+    hidden = find_hidden_responses(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
     name_owners([endpoint] if endpoint else [])
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
-    attempt_views = [try_of(row, possessive, may_read=row.pk not in hidden) for row in attempts]
+    attempt_views = [describe_attempt(row, possessive, may_read=row.pk not in hidden) for row in attempts]
     row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
-    sent = request_of(alias, delivery, ()) if may_read else None
+    sent = preview_request(alias, delivery, ()) if may_read else None
     last_result = AttemptResult(error=delivery.last_error)
     event = row.event
     return {
@@ -50,7 +50,8 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         # Use the event's subject if it is available, and its type otherwise.
         "title": event.type if event and row.about == event.public_id else row.about or delivery.public_id,
         "response_excerpt": next(
-            (texts.said(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""
+            (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden),
+            "",
         ),
         "ids": _collect_ids(delivery, event, attempts[:1]),
         "zone": get_current_timezone_name(),
@@ -58,15 +59,16 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         "endpoint": endpoint,
         "tries": attempt_views,
         "cause": next(
-            (each.cause for each in attempt_views if each.cause), cause_of(last_result, whose=possessive)
+            (each.cause for each in attempt_views if each.cause),
+            explain_failure(last_result, whose=possessive),
         ),
         # The signature is shown even if the body has been removed.
-        "sent": sent.body if sent else may_read and texts.pretty(None),
+        "sent": sent.body if sent else may_read and texts.render_body(None),
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
         "here": request.get_full_path(),
         "is_open": delivery.state == PENDING,
-        "may_resend": not missing(actor, RESEND_PERMISSIONS),
+        "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
         "may_replay": request.user.has_perm("webhooks_app.change_endpoint"),
         "now": transactions.db_now(alias),
         "csrf_token": context.get("csrf_token"),

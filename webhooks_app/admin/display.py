@@ -31,7 +31,7 @@ def admin_url(site: AdminSite, name: str, *args: Any) -> str:
 
 def recover_url(site: AdminSite, endpoint: Endpoint, now: datetime) -> str:
     """Return the recovery page's URL, prefilled with the last 24 hours of the endpoint's lifetime."""
-    since = texts.moment(max(now - timedelta(days=1), endpoint.created_at), seconds=True)
+    since = texts.format_timestamp(max(now - timedelta(days=1), endpoint.created_at), seconds=True)
     url = admin_url(site, "endpoint_verb", endpoint.pk, "recover")
     return f"{url}?{urlencode({'since': since})}"
 

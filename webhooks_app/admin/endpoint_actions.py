@@ -10,20 +10,20 @@ from django.utils.http import urlencode
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
-from ..actions.deliveries.cancel import cancel_open
-from ..actions.deliveries.missed import MissedPage, missed
+from ..actions.deliveries.cancel import cancel_pending
+from ..actions.deliveries.missed import MissedPage, list_missed_events
 from ..actions.deliveries.replay import replay
 from ..actions.deliveries.replay_selection import STATUSES
 from ..actions.endpoints.lifecycle import disable, enable, ignore, pause, resume
 from ..actions.endpoints.secrets import rotate_secret
-from ..actions.jobs.recover import recover, recoverable
-from ..core.untrusted import printable
+from ..actions.jobs.recover import count_recoverable, recover
+from ..core.untrusted import escape_unprintable
 from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import texts
-from ..pages.deliveries import ANSWERS
-from ..pages.forms import MomentField, TrimMixin, refuse
+from ..pages.deliveries import ERROR_LABELS
+from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
 from .forms import SigningField
@@ -48,8 +48,8 @@ class RotateForm(TrimMixin, forms.Form):
 class RecoverForm(TrimMixin, forms.Form):
     """Selects events by time range. Times are in the current time zone."""
 
-    since = MomentField(help_text="Events that occurred at or after this time.")
-    until = MomentField(required=False, help_text="Events that occurred before this time.")
+    since = TimestampField(help_text="Events that occurred at or after this time.")
+    until = TimestampField(required=False, help_text="Events that occurred before this time.")
 
 
 class ReplayForm(RecoverForm):
@@ -90,15 +90,15 @@ def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
     presets = []
     for since, name in spans.items():
         try:
-            total = recoverable(actor, endpoint, since=since)
+            total = count_recoverable(actor, endpoint, since=since)
         except ActionError:  # Submitting the form shows the error.
             return []
-        presets.append(Preset(name, {"since": texts.moment(since, seconds=True)}, total))
+        presets.append(Preset(name, {"since": texts.format_timestamp(since, seconds=True)}, total))
     return presets
 
 
 def _cancel_pending(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
-    result = cancel_open(actor, endpoint)
+    result = cancel_pending(actor, endpoint)
     hint = "" if result.finished else " More are pending. Run this action again to cancel them."
     return f"Canceled deliveries: {result.count}.{hint}"
 
@@ -125,12 +125,12 @@ def _resume(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
 
 def _stop_ignoring(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     ignore(actor, endpoint, on=False)
-    return f"{texts.called(endpoint)} will appear on the overview while it is failing."
+    return f"{texts.get_display_name(endpoint)} will appear on the overview while it is failing."
 
 
 def _ignore(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
     ignore(actor, endpoint)
-    return f"{texts.called(endpoint)} is ignored until it succeeds and then fails again."
+    return f"{texts.get_display_name(endpoint)} is ignored until it succeeds and then fails again."
 
 
 ACTIONS = {
@@ -209,7 +209,7 @@ ACTIONS = {
         ),
         button="Recover",
         form=RecoverForm,
-        count=lambda actor, endpoint, values: recoverable(actor, endpoint, **values),
+        count=lambda actor, endpoint, values: count_recoverable(actor, endpoint, **values),
         presets=_build_recovery_presets,
         run=lambda actor, endpoint, values: recover(actor, endpoint, **values),
     ),
@@ -229,7 +229,7 @@ PAGE_SIZE = 50
 class MissedForm(RecoverForm):
     """Selects the time range of the missed events to list."""
 
-    since = MomentField(required=False, help_text="Leave blank to include all stored events.")
+    since = TimestampField(required=False, help_text="Leave blank to include all stored events.")
 
 
 def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endpoint) -> HttpResponse:
@@ -238,21 +238,23 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
     if form.is_valid():
         cursor = request.GET.get("cursor") or None
         try:
-            missed_events = missed(
+            missed_events = list_missed_events(
                 staff_actor(request), endpoint, **form.cleaned_data, cursor=cursor, limit=PAGE_SIZE
             )
         except ActionError as error:
-            refuse(form, error)
+            add_action_errors(form, error)
     window = {name: request.GET[name] for name in form.fields if request.GET.get(name)}
     rows = [
         {
             "event": display.link(page.admin_site, "event", each.event.pk, each.event.type),
-            "about": printable((may_read_events(request) and each.event.subject) or each.event.public_id),
-            "tenant": printable(each.event.tenant_id or texts.NOTHING),
-            "occurred": texts.moment(each.event.occurred_at, seconds=True),
+            "about": escape_unprintable(
+                (may_read_events(request) and each.event.subject) or each.event.public_id
+            ),
+            "tenant": escape_unprintable(each.event.tenant_id or texts.EMPTY_VALUE),
+            "occurred": texts.format_timestamp(each.event.occurred_at, seconds=True),
             "delivery": each.delivery
             and display.link(page.admin_site, "delivery", each.delivery.pk, "Failed"),
-            "answer": ANSWERS.get(each.delivery.last_error, "") if each.delivery else "",
+            "answer": ERROR_LABELS.get(each.delivery.last_error, "") if each.delivery else "",
         }
         for each in missed_events.rows
     ]

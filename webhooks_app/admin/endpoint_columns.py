@@ -10,7 +10,7 @@ from django.contrib import admin
 from django.utils.html import format_html, format_html_join
 
 from .. import conf
-from ..actions.endpoints.fields import readable
+from ..actions.endpoints.fields import redact_headers
 from ..db import transactions
 from ..models import Endpoint, EndpointState
 from ..ops.health import Health
@@ -58,21 +58,22 @@ class EndpointColumns:
     def situation(self, endpoint: Any) -> str:
         """Return the endpoint's status, with the reason and time if it is not receiving events."""
         if endpoint.deleted_at:
-            return f"deleted {texts.moment(endpoint.deleted_at)}"
+            return f"deleted {texts.format_timestamp(endpoint.deleted_at)}"
         state, parts = endpoint.state, []
         if not state.enabled:
-            since = f" {texts.moment(state.disabled_at)}" if state.disabled_at else ""
+            since = f" {texts.format_timestamp(state.disabled_at)}" if state.disabled_at else ""
             parts.append(f"disabled ({state.disabled_reason}){since}")
         if state.paused_at:
-            parts.append(f"paused {texts.moment(state.paused_at)}")
+            parts.append(f"paused {texts.format_timestamp(state.paused_at)}")
         if endpoint.health.hold_until:
             parts.append(
-                f"on hold at the receiver's request until {texts.moment(endpoint.health.hold_until)}"
+                "on hold at the receiver's request until "
+                f"{texts.format_timestamp(endpoint.health.hold_until)}"
             )
         if parts:
             return ", ".join(parts)
         if state.is_failing:
-            return f"failing since {texts.moment(state.first_failure_at)}"
+            return f"failing since {texts.format_timestamp(state.first_failure_at)}"
         return "working" if state.last_success_at or state.tested_at else "new"
 
     @admin.display(description="related")
@@ -91,21 +92,22 @@ class EndpointColumns:
     @admin.display(description="headers")
     def headers_display(self, endpoint: Endpoint) -> str:
         """Return the custom headers without secret values."""
-        return texts.pre_json(readable(endpoint.headers))
+        return texts.render_json(redact_headers(endpoint.headers))
 
     @admin.display(description="fields")
     def fields_display(self, endpoint: Endpoint) -> str:
         """Return the snapshot's field paths. The name `fields` is reserved by ModelAdmin."""
-        return ", ".join(endpoint.fields) or texts.NOTHING
+        return ", ".join(endpoint.fields) or texts.EMPTY_VALUE
 
     @admin.display(description="versions")
     def secrets_display(self, endpoint: Endpoint) -> str:
         """Return the versions and dates of the secrets."""
-        return texts.pre(
+        return texts.render_text(
             "\n".join(
-                f"{row.version} ({row.scheme.replace(' ', ', ')}): since {texts.moment(row.created_at)}"
-                + (f", expires {texts.moment(row.expires_at)}" if row.expires_at else "")
-                + (f", last used {texts.moment(row.last_used_at)}" if row.last_used_at else "")
+                f"{row.version} ({row.scheme.replace(' ', ', ')}): "
+                f"since {texts.format_timestamp(row.created_at)}"
+                + (f", expires {texts.format_timestamp(row.expires_at)}" if row.expires_at else "")
+                + (f", last used {texts.format_timestamp(row.last_used_at)}" if row.last_used_at else "")
                 + (f"\n   public key {row.public_key}" if row.public_key else "")
                 for row in endpoint.secrets.defer("sealed").order_by("-version")
             )
@@ -131,10 +133,10 @@ class EndpointColumns:
             return state.breaker
         parts = [
             f"{state.breaker.replace('_', '-')}: {state.breaker_error or 'no error'}",
-            f"since {texts.moment(state.breaker_at)}",
+            f"since {texts.format_timestamp(state.breaker_at)}",
         ]
         if state.probe_at:
-            parts.append(f"next probe {texts.moment(state.probe_at, seconds=True)}")
+            parts.append(f"next probe {texts.format_timestamp(state.probe_at, seconds=True)}")
         parts.append(f"consecutive successes: {state.breaker_successes}")
         return format_html_join("", '<div class="wh-line">{}</div>', ((part,) for part in parts))
 
@@ -143,14 +145,14 @@ class EndpointColumns:
         """Return the number of warnings for the current outage, and the health warning's error code."""
         state = endpoint.state
         times = f"{state.warnings}× failing" if state.warnings else ""
-        return ", ".join(part for part in (times, state.health_warning) if part) or texts.NOTHING
+        return ", ".join(part for part in (times, state.health_warning) if part) or texts.EMPTY_VALUE
 
     @admin.display(description="last success / last failure / failing since")
     def attempt_times(self, endpoint: Endpoint) -> str:
         """Return the times of the last success, the last failure and the start of the current outage."""
         state = endpoint.state
         times = (state.last_success_at, state.last_failure_at, state.first_failure_at)
-        return " / ".join(texts.moment(at) for at in times)
+        return " / ".join(texts.format_timestamp(at) for at in times)
 
     @admin.display(description="progress toward automatic disabling")
     def disable_progress(self, endpoint: Any) -> str:
@@ -163,8 +165,8 @@ class EndpointColumns:
         """Return the percentage of successful attempts and the sample size."""
         found = endpoint.health.sample
         if found.success_rate is None or found.since is None:
-            return texts.NOTHING
-        return f"{found.success_rate:.1%} of {found.attempts:,} since {texts.moment(found.since)}"
+            return texts.EMPTY_VALUE
+        return f"{found.success_rate:.1%} of {found.attempts:,} since {texts.format_timestamp(found.since)}"
 
     @admin.display(description="response time")
     def latency(self, endpoint: Any) -> str:
@@ -177,14 +179,16 @@ class EndpointColumns:
             "p99": found.p99_ms,
         }
         parts = [f"{name} {value:,} ms" for name, value in times.items() if value is not None]
-        return ", ".join(parts) or texts.NOTHING
+        return ", ".join(parts) or texts.EMPTY_VALUE
 
     @admin.display(description="recent errors")
     def recent_errors(self, endpoint: Any) -> str:
         """Return each recent error code with its count and latest occurrence."""
         errors = endpoint.health.sample.errors
-        return texts.pre(
-            "\n".join(f"{each.count:,}× {each.code}, {texts.moment(each.last_at)}" for each in errors)
+        return texts.render_text(
+            "\n".join(
+                f"{each.count:,}× {each.code}, {texts.format_timestamp(each.last_at)}" for each in errors
+            )
         )
 
     @admin.display(description="concurrency limit")
@@ -195,14 +199,14 @@ class EndpointColumns:
     @admin.display(description="rate limited by")
     def limited_by(self, endpoint: Any) -> str:
         """Return the rate limit that is delaying deliveries."""
-        return RATE_LIMIT_LABELS.get(endpoint.health.limited_by, texts.NOTHING)
+        return RATE_LIMIT_LABELS.get(endpoint.health.limited_by, texts.EMPTY_VALUE)
 
     # --- deliveries
 
     @admin.display(description="sent by")
     def node(self, endpoint: Any) -> str:
         """Return the node that is currently sending to the endpoint."""
-        fallback = "several or unknown" if endpoint.health.delivering else texts.NOTHING
+        fallback = "several or unknown" if endpoint.health.delivering else texts.EMPTY_VALUE
         return endpoint.health.owner or fallback
 
     @admin.display(description="pending deliveries")
@@ -222,5 +226,5 @@ class EndpointColumns:
     def last_error(self, endpoint: Endpoint) -> str:
         """Return the last failed attempt's error code and time."""
         state = endpoint.state
-        at = f", {texts.moment(state.last_failure_at)}" if state.last_failure_at else ""
-        return f"{state.last_error}{at}" if state.last_error else texts.NOTHING
+        at = f", {texts.format_timestamp(state.last_failure_at)}" if state.last_failure_at else ""
+        return f"{state.last_error}{at}" if state.last_error else texts.EMPTY_VALUE

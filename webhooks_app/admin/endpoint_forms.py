@@ -6,9 +6,9 @@ from django import forms
 
 from .. import conf
 from ..actions.endpoints import authentication
-from ..actions.endpoints.fields import readable
+from ..actions.endpoints.fields import redact_headers
 from ..models import Endpoint
-from ..pages.forms import MomentField
+from ..pages.forms import TimestampField
 from .forms import ActionForm, JsonField, LinesField, SigningField, TenantInput
 
 OWNER_FIELDS = ("tenant_id", "partner_id", "environment")
@@ -96,7 +96,7 @@ class EndpointForm(ActionForm):
             "must support receipts."
         ),
     )
-    expires_at = MomentField(
+    expires_at = TimestampField(
         required=False,
         allow_age=False,
         label="Expires",
@@ -189,8 +189,8 @@ class UpdateForm(EndpointForm):
         self.initial["enabled"] = self.instance.state.enabled
         for name in ("format", "source", "payload_mode", "fields", "acknowledged_fields"):
             self.initial[name] = getattr(self.instance, name)
-        self.initial["headers"] = readable(self.instance.headers)
-        self.initial["authentication"] = authentication.readable(self.instance.authentication)
+        self.initial["headers"] = redact_headers(self.instance.headers)
+        self.initial["authentication"] = authentication.redact_authentication(self.instance.authentication)
         # Keep a policy that was removed from the settings, so that saving does not silently replace it.
         names = {self.instance.policy, *conf.policies()}
         self.fields["policy"].choices = [(name, name) for name in sorted(names)]  # type: ignore[attr-defined]

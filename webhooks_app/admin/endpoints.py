@@ -14,7 +14,7 @@ from django.urls.resolvers import URLPattern
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
-from ..actions.endpoints.advice import about_events
+from ..actions.endpoints.advice import get_event_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import update_endpoint
@@ -25,8 +25,8 @@ from ..models import Endpoint
 from ..models.endpoint import FAILING
 from ..ops.overview import needs_attention
 from ..pages import texts
-from ..pages.forms import refuse
-from ..pages.webhook import rows_of
+from ..pages.forms import add_action_errors
+from ..pages.webhook import build_endpoint_rows
 from ..tenancy import find_tenants, name_owners
 from .base import (
     MAX_COUNTED_ROWS,
@@ -167,7 +167,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Add the status of each listed endpoint to the changelist."""
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
-        changelist.rows = rows_of(changelist.result_list, changelist.now)
+        changelist.rows = build_endpoint_rows(changelist.result_list, changelist.now)
         return changelist
 
     def has_change_permission(self, request: HttpRequest, obj: Endpoint | None = None) -> bool:
@@ -191,7 +191,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             try:
                 registered = register_endpoint(staff_actor(request), **form.values())
             except ActionError as error:
-                refuse(form, error)
+                add_action_errors(form, error)
             else:
                 endpoint = registered.endpoint
                 self.log_addition(request, endpoint, [{"added": {}}])
@@ -224,11 +224,11 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             try:
                 if changes:
                     update_endpoint(staff_actor(request), endpoint, changes)
-                    for warning in about_events(changes["events"]) if "events" in changes else ():
+                    for warning in get_event_warnings(changes["events"]) if "events" in changes else ():
                         messages.warning(request, warning)
                     self.log_change(request, endpoint, [{"changed": {"fields": sorted(changes)}}])
             except ActionError as error:
-                refuse(form, error)
+                add_action_errors(form, error)
             else:
                 messages.success(request, "The webhook was changed." if changes else "Nothing was changed.")
                 return self.response_post_save_change(request, endpoint)
@@ -268,7 +268,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """List only the endpoints, because their deliveries and attempts are kept."""
         rows = list(objs)
         name_owners(rows)
-        names = [f"{texts.called(each)} ({each})" for each in rows]
+        names = [f"{texts.get_display_name(each)} ({each})" for each in rows]
         return names, {str(self.opts.verbose_name_plural): len(names)}, set(), []
 
     def delete_model(self, request: HttpRequest, obj: Endpoint) -> None:

@@ -10,13 +10,13 @@ from django.http import HttpRequest
 from .. import conf
 from ..actions.retention.erase_outbox import release_entries
 from ..core.trimming import trim
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..db import transactions
-from ..db.keyset import newest_of_each
+from ..db.keyset import fetch_newest_per_owner
 from ..models import Event, OutboxEntry
 from ..pages import texts
 from ..pipeline.send import read_payloads
-from ..tenancy import find_tenants, names_of
+from ..tenancy import find_tenants, load_tenant_names
 from . import display
 from .base import MAX_SCANNED_ROWS, ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
 
@@ -57,7 +57,7 @@ def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
         ("occurred_at", "tenant_id", ([term], find_tenants(rows.db, term, MAX_MATCHED_TENANTS))),
     ):
         for values in choices:
-            newest, _ = newest_of_each(
+            newest, _ = fetch_newest_per_owner(
                 rows.db, Event, {column: values}, key=key, last=None, count=MAX_MATCHES_PER_FIELD
             )
             matches |= {pk for _, pk in newest[:MAX_MATCHES_PER_FIELD]}
@@ -103,10 +103,10 @@ class EventAdmin(ReadOnlyAdmin):
         ):  # The search results may be truncated.
             changelist.scanned_rows = changelist.result_count
         events = changelist.result_list
-        names = names_of({each.tenant_id for each in events if each.tenant_id is not None})
+        names = load_tenant_names({each.tenant_id for each in events if each.tenant_id is not None})
         customers = [names.get(each.tenant_id) or each.tenant_id or each.partner_id or "" for each in events]
         changelist.rows = [
-            {"event": event, "customer": printable(str(customer))}
+            {"event": event, "customer": escape_unprintable(str(customer))}
             for event, customer in zip(events, customers, strict=True)
         ]
         return changelist
@@ -114,7 +114,7 @@ class EventAdmin(ReadOnlyAdmin):
     @admin.display(description="owner")
     def owner(self, event: Event) -> str:
         """Return the kind and ID of the sequence owner."""
-        return f"{event.owner_kind}/{event.owner_id}" if event.owner_id is not None else texts.NOTHING
+        return f"{event.owner_kind}/{event.owner_id}" if event.owner_id is not None else texts.EMPTY_VALUE
 
     @admin.display(description="replay of")
     def original_link(self, event: Event) -> str:
@@ -124,7 +124,7 @@ class EventAdmin(ReadOnlyAdmin):
         return (
             display.link(self.admin_site, "event", original.pk, original.public_id)
             if original
-            else texts.NOTHING
+            else texts.EMPTY_VALUE
         )
 
     @admin.display(description="deliveries")
@@ -136,7 +136,7 @@ class EventAdmin(ReadOnlyAdmin):
     def body_display(self, event: Event) -> str:
         """Return the body if it is still stored."""
         payload = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
-        return texts.pre(payload.body if payload else None)
+        return texts.render_text(payload.body if payload else None)
 
 
 class DatabaseFilter(admin.SimpleListFilter):
@@ -213,7 +213,7 @@ class OutboxEntryAdmin(ReadOnlyAdmin):
     @admin.display(description="body")
     def body_display(self, entry: OutboxEntry) -> str:
         """Return the body that every attempt sends."""
-        return texts.pre(entry.body)
+        return texts.render_text(entry.body)
 
     @admin.action(description="Retry fan-out of quarantined entries", permissions=["manage"])
     def release_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

@@ -13,7 +13,7 @@ from .. import conf
 from ..core.strict_json import PayloadError, encode, loads
 from ..core.trimming import trim
 from ..pages.forms import TrimMixin
-from ..tenancy import find_tenants, names_of
+from ..tenancy import find_tenants, load_tenant_names
 
 # Maximum number of tenants offered for autocompletion. Users can enter any other tenant by ID.
 MAX_SUGGESTED_TENANTS = 500
@@ -35,7 +35,7 @@ class TenantInput(forms.TextInput):
         """Add the suggested tenants to the context."""
         context: dict[str, Any] = super().get_context(name, value, {**(attrs or {}), "list": f"{name}-list"})
         tenant_ids = find_tenants(conf.current().DATABASE, "", MAX_SUGGESTED_TENANTS)
-        names = names_of(tenant_ids)
+        names = load_tenant_names(tenant_ids)
         return {**context, "tenants": [(each, names.get(each, "")) for each in tenant_ids]}
 
 

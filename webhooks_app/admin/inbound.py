@@ -7,9 +7,9 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from .. import conf
-from ..actions.access.actor import APP, CHANGE_INBOUND
+from ..actions.access.actor import APP_LABEL, CHANGE_INBOUND
 from ..inbound.actions import erase_body, process_again
-from ..inbound.handlers import handled_providers
+from ..inbound.handlers import get_handled_providers
 from ..models import InboundEvent
 from ..pages import texts
 from .base import (
@@ -34,7 +34,7 @@ class ProviderFilter(RecentFilter):
         """Return the providers."""
         settings = conf.current().INBOUND_SECRETS
         expected = () if isinstance(settings, str) else (name.partition("/")[0] for name in settings)
-        return [(name, name) for name in sorted({*expected, *handled_providers()})]
+        return [(name, name) for name in sorted({*expected, *get_handled_providers()})]
 
 
 class InboundEventAdmin(ReadOnlyAdmin):
@@ -72,7 +72,7 @@ class InboundEventAdmin(ReadOnlyAdmin):
 
     def has_manage_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change inbound events."""
-        return request.user.has_perm(f"{APP}.{CHANGE_INBOUND}")
+        return request.user.has_perm(f"{APP_LABEL}.{CHANGE_INBOUND}")
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[InboundEvent]:
         """Defer the body and headers, which only the detail page needs."""
@@ -87,12 +87,12 @@ class InboundEventAdmin(ReadOnlyAdmin):
     @admin.display(description="headers")
     def headers_display(self, event: InboundEvent) -> str:
         """Return the stored headers."""
-        return texts.pre_json(event.headers)
+        return texts.render_json(event.headers)
 
     @admin.display(description="body")
     def body_display(self, event: InboundEvent) -> str:
         """Return the body, unless it is erased."""
-        return texts.pretty(event.body)
+        return texts.render_body(event.body)
 
     @admin.action(description="Process again", permissions=["manage"])
     def process_selected(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:

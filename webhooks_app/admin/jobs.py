@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 
 from ..actions.jobs.job import cancel_job
 from ..models import Job
-from ..ops.recovered import recovered
+from ..ops.recovered import count_recovery_outcomes
 from ..pages import texts
 from ..tenancy import name_owners
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
@@ -64,8 +64,8 @@ class JobAdmin(ReadOnlyAdmin):
         context |= {"title": job.get_kind_display(), "subtitle": None}
         if endpoint := get_visible_endpoint(request, job):
             name_owners([endpoint])
-            context["subtitle"] = texts.called(endpoint)
-        context["recovered"] = recovered(self.alias(request), job)
+            context["subtitle"] = texts.get_display_name(endpoint)
+        context["recovered"] = count_recovery_outcomes(self.alias(request), job)
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:

@@ -13,7 +13,7 @@ from django.utils.timezone import get_current_timezone_name
 
 from .. import conf
 from ..ops.overview import Overview, build_overview
-from ..pages.webhook import OUTCOMES, chart_of_day, delivered_percentage
+from ..pages.webhook import OUTCOMES, build_day_chart, delivered_percentage
 from . import display
 
 
@@ -62,7 +62,7 @@ def _build_metrics_context(context: RequestContext, summary: Overview) -> dict[s
         "recovered": summary.recovered,
         "share": delivered_percentage(delivered, failed),
         "latency": summary.day.latency,
-        "chart": chart_of_day(summary, summary.now),
+        "chart": build_day_chart(summary, summary.now),
         "may_change": context["request"].user.has_perm("webhooks_app.change_endpoint"),
         "csrf_token": context.get("csrf_token"),
         "zone": get_current_timezone_name(),

@@ -21,7 +21,7 @@ from ..actions.endpoints.keys import NewKeys
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
 from ..pages import texts
-from ..pages.forms import refuse
+from ..pages.forms import add_action_errors
 from . import display
 from .base import WebhooksAdmin, report_attempt, staff_actor
 from .forms import ActionForm
@@ -101,7 +101,7 @@ def handle_action_page(
                 result = _add_recovery_link(page, obj, result) if action.suggests_recovery else result
                 return redirect(_report_result(page, request, result) or return_url)
         except ActionError as error:
-            refuse(form, error)
+            add_action_errors(form, error)
     presets = action.presets(staff_actor(request), obj) if action.presets and request.method == "GET" else []
     context = {
         "title": action.title,
@@ -167,7 +167,7 @@ def render(
         **page.admin_site.each_context(request),
         "opts": page.opts,
         "original": obj,
-        "subtitle": obj and texts.called(obj),
+        "subtitle": obj and texts.get_display_name(obj),
         "media": page.media,
     }
     request.current_app = page.admin_site.name
@@ -185,7 +185,7 @@ def change_form(
     context = {
         **page.admin_site.each_context(request),
         "title": f"{verb} {page.opts.verbose_name}",
-        "subtitle": obj and texts.called(obj),
+        "subtitle": obj and texts.get_display_name(obj),
         "adminform": admin_form,
         "original": obj,
         "is_popup": False,

@@ -14,11 +14,11 @@ from django.template.defaultfilters import filesizeformat
 
 from .. import conf
 from ..actions.access import audit
-from ..actions.access.quotas import quotas
-from ..actions.endpoints.lifecycle import disable_left
+from ..actions.access.quotas import load_quotas
+from ..actions.endpoints.lifecycle import disable_former_partner_endpoints
 from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
-from ..pages.forms import SplitMomentField, TrimMixin
+from ..pages.forms import SplitTimestampField, TrimMixin
 from . import display
 from .base import WebhooksAdmin, match_prefix, may_read_events, staff_actor
 
@@ -30,7 +30,7 @@ class OwnerForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
     """Form with a user-entered primary key. Django's uniqueness check uses only the default database."""
 
     class Meta:
-        field_classes = {"suspended_at": SplitMomentField}
+        field_classes = {"suspended_at": SplitTimestampField}
 
     def clean_id(self) -> str:
         """Reject an ID that already exists in the delivery database."""
@@ -108,7 +108,7 @@ class OwnerAdmin(WebhooksAdmin):
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add each listed row's storage quota to the changelist."""
         changelist = super().get_changelist_instance(request)
-        found = quotas(str(self.opts.model_name), [row.pk for row in changelist.result_list])
+        found = load_quotas(str(self.opts.model_name), [row.pk for row in changelist.result_list])
         for row in changelist.result_list:
             row.quota = found.get(row.pk)
         return changelist
@@ -116,7 +116,9 @@ class OwnerAdmin(WebhooksAdmin):
     @admin.display(description="storage used")
     def storage_used(self, row: Any) -> str:
         """Return the percentage of the storage quota in use."""
-        return f"{row.quota.used:.0%} of {filesizeformat(row.quota.limit)}" if row.quota else texts.NOTHING
+        return (
+            f"{row.quota.used:.0%} of {filesizeformat(row.quota.limit)}" if row.quota else texts.EMPTY_VALUE
+        )
 
 
 class PartnerAdmin(OwnerAdmin):
@@ -158,7 +160,7 @@ class TenantAdmin(OwnerAdmin):
     def _record_change(self, request: HttpRequest, rows: Collection[Any], action: str) -> None:
         """Also disable endpoints whose URL was set by a tenant's former partner."""
         super()._record_change(request, rows, action)
-        if count := disable_left(staff_actor(request), [row.pk for row in rows]):
+        if count := disable_former_partner_endpoints(staff_actor(request), [row.pk for row in rows]):
             messages.warning(
                 request,
                 f"Webhooks disabled because a former partner set their URL: {count}. Check the URL, "

@@ -8,7 +8,7 @@ from django.http import HttpRequest
 from django.utils.html import format_html
 
 from .. import conf
-from ..actions.access.actor import APP
+from ..actions.access.actor import APP_LABEL
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
 from ..topics.subscriptions import delete_subscription, pause, resume
@@ -27,7 +27,7 @@ class TopicsAdmin(ReadOnlyAdmin):
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Return whether the user can view or change endpoints."""
-        return any(request.user.has_perm(f"{APP}.{verb}_endpoint") for verb in ("view", "change"))
+        return any(request.user.has_perm(f"{APP_LABEL}.{verb}_endpoint") for verb in ("view", "change"))
 
 
 class TopicSubscriptionAdmin(TopicsAdmin):
@@ -89,4 +89,4 @@ class RefusedRecordAdmin(TopicsAdmin):
     @admin.display(description="body")
     def body_display(self, record: RefusedRecord) -> str:
         """Return the stored body, which may be truncated."""
-        return texts.pretty(record.body)
+        return texts.render_body(record.body)

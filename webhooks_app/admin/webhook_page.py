@@ -11,14 +11,20 @@ from django.utils.http import urlencode
 from django.utils.timezone import get_current_timezone_name, localtime
 
 from .. import conf
-from ..actions.access.actor import Actor, missing
+from ..actions.access.actor import Actor, find_missing_permissions
 from ..core.causes import FixedBy
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import Endpoint
-from ..ops.health import situation_of
-from ..ops.report import PERIODS, Report, report
+from ..ops.health import get_endpoint_status
+from ..ops.report import PERIODS, Report, build_report
 from ..pages import texts
-from ..pages.webhook import WHY_OFF, about, answers, figures, why_waiting
+from ..pages.webhook import (
+    DISABLED_REASONS,
+    build_metrics_context,
+    count_responses,
+    get_waiting_reason,
+    summarize_configuration,
+)
 from ..tenancy import name_owners
 from . import display
 from .base import staff_actor
@@ -29,12 +35,12 @@ from .delivery_list import build_delivery_rows
 def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the context for the heading on every tab: the owner, the status and the tab links."""
     name_owners([endpoint])
-    owner, name = texts.names(endpoint)
+    owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,
         "owner": owner,
         "name": name,
-        "situation": situation_of(endpoint).value,
+        "situation": get_endpoint_status(endpoint).value,
         "tabs": _build_tabs(
             display.current_site(context["request"]), staff_actor(context["request"]), endpoint
         ),
@@ -57,7 +63,11 @@ def _build_tabs(site: AdminSite, actor: Actor, endpoint: Endpoint) -> dict[str, 
 def _get_changelist_url(site: AdminSite, actor: Actor, model: str, endpoint: Endpoint) -> str:
     """Return a changelist's URL filtered by endpoint, or an empty string if the user cannot view it."""
     url = display.admin_url(site, f"{model}_changelist")
-    return "" if missing(actor, [f"view_{model}"]) else f"{url}?{urlencode({'q': endpoint.public_id})}"
+    return (
+        ""
+        if find_missing_permissions(actor, [f"view_{model}"])
+        else f"{url}?{urlencode({'q': endpoint.public_id})}"
+    )
 
 
 def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[str, Any]:
@@ -67,27 +77,27 @@ def build_webhook_context(context: RequestContext, endpoint: Endpoint) -> dict[s
     # Build the heading first. It loads the owner's name, which failure messages include.
     heading = build_heading_context(context, endpoint, "Overview")
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    summary = report(conf.current().DATABASE, endpoint, period)
+    summary = build_report(conf.current().DATABASE, endpoint, period)
     deliveries = _get_changelist_url(site, actor, "delivery", endpoint)
     return {
         **heading,
-        **figures(summary, period),
+        **build_metrics_context(summary, period),
         "report": summary,
         "now": summary.now,
         "state": endpoint.state,
-        "why_off": WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
-        "why_waiting": why_waiting(endpoint, summary),
+        "why_off": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
+        "why_waiting": get_waiting_reason(endpoint, summary),
         "periods": PERIODS,
         "period": period,
-        "answers": answers(summary.answers),
+        "answers": count_responses(summary.answers),
         "note": _draft_owner_message(endpoint, summary, zone),
-        "about": about(endpoint, summary.now),
+        "about": summarize_configuration(endpoint, summary.now),
         "secret": endpoint.secrets.defer("sealed").order_by("-version").first(),
         "deliveries": deliveries,
         "undelivered": build_delivery_rows(request, summary.undelivered) if deliveries else [],
         "recover": display.recover_url(site, endpoint, summary.now),
         "may_change": request.user.has_perm("webhooks_app.change_endpoint"),
-        "may_resend": not missing(actor, RESEND_PERMISSIONS),
+        "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
         "here": request.get_full_path(),
         "csrf_token": context.get("csrf_token"),
         "zone": zone,
@@ -102,12 +112,13 @@ def _draft_owner_message(endpoint: Endpoint, summary: Report, zone: str) -> str:
     since, cause = endpoint.state.first_failure_at, summary.told
     if since is None or cause is None or cause.fixed_by is not FixedBy.RECEIVER:
         return ""
-    local, host = localtime(since), printable(texts.host(endpoint.url))
+    local, host = localtime(since), escape_unprintable(texts.host(endpoint.url))
     status = (
         f"Failed deliveries so far: {summary.missing:,}." if summary.missing else "We are still retrying."
     )
     return (
         f"Our webhooks to {host} have been failing since {local.day} {local:%b %H:%M} ({zone}). "
-        f"{printable(cause.message)} {cause.fix} {status} Failed events can be resent once this is fixed. "
+        f"{escape_unprintable(cause.message)} {cause.fix} {status} "
+        "Failed events can be resent once this is fixed. "
         f"Webhook: {endpoint.public_id}"
     )

@@ -13,7 +13,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.endpoints.fields import MAX_ID, Faults, text
+from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import EXPIRED, update_endpoint
 from ..core.matching import FIFO
@@ -173,8 +173,10 @@ def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict
 
 
 def _validate_ids(params: Json, *names: str) -> list[str]:
-    faults = Faults()
-    result = [faults.check(partial(text, name, at_most=MAX_ID), params.get(name)) for name in names]
+    faults = ErrorCollector()
+    result = [
+        faults.check(partial(clean_text, name, at_most=MAX_ID_LENGTH), params.get(name)) for name in names
+    ]
     faults.finish()
     return [value for value in result if value]
 

@@ -18,27 +18,27 @@ from django.db.models import Q
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.callers import caller_mark
-from ..actions.access.quotas import waiting
-from ..actions.access.visible import get_endpoint, require_reading, visible_deliveries
+from ..actions.access.callers import hash_caller
+from ..actions.access.quotas import limit_waiting
+from ..actions.access.visible import get_endpoint, require_event_access, visible_deliveries
 from ..actions.endpoints import proof
-from ..actions.endpoints.fields import Faults, identity_ids
+from ..actions.endpoints.fields import ErrorCollector, clean_identity_ids
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
-from ..actions.endpoints.update import EXPIRED, confirm, update_endpoint
+from ..actions.endpoints.update import EXPIRED, confirm_url, update_endpoint
 from ..actions.jobs.recover import catch_up, count_catch_up
-from ..core.envelope import timestamp
+from ..core.envelope import format_timestamp
 from ..core.formats import MCP, Content
-from ..core.formats.mcp import CURSOR
+from ..core.formats.mcp import CURSOR_PREFIX
 from ..core.ids import format_id
-from ..core.matching import GIVEN_UP, NONE
-from ..core.states import DEAD, AttemptResult
+from ..core.matching import ATTEMPT_EXHAUSTED, NONE
+from ..core.states import UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
 from ..destinations import https
 from ..destinations.base import Message
 from ..destinations.config import EndpointConfig, load_configs
-from ..event_types import event_types, known_type
-from ..event_types.schemas import promised
+from ..event_types import event_types, get_event_type
+from ..event_types.schemas import build_published_schema
 from ..exceptions import (
     ActionError,
     InvalidRequest,
@@ -109,7 +109,9 @@ def list_types(actor: Actor, params: Json) -> dict[str, Any]:
             "description": each.description,
             "delivery": ["webhook"],
             "inputSchema": ARGUMENTS,
-            "payloadSchema": promised(each.schema, each.personal) if each.schema else {"type": "object"},
+            "payloadSchema": build_published_schema(each.schema, each.personal)
+            if each.schema
+            else {"type": "object"},
         }
         for each in event_types()
     ]
@@ -124,10 +126,10 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
     Raises Refusal or one of the ActionError classes in CODES.
     """
     key, expires_at, start = Key.of(params), _compute_expiry(params.get("ttlMs")), Start.of(params)
-    if known_type(key.name) is None:
+    if get_event_type(key.name) is None:
         raise Refusal("unknown event type", NOT_FOUND, kind="event")
     secret = _parse_secret(params["delivery"])
-    require_reading(actor, [key.name])
+    require_event_access(actor, [key.name])
     has_gap = start.cursor is not None and _has_missed_a_gap(actor, key)
     endpoint = _get_or_create_subscription(
         actor, key, secret=secret, expires_at=expires_at, cursor=start.cursor
@@ -138,7 +140,7 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
     return {
         **COMPLETE,
         "id": key.id(actor),
-        "refreshBefore": timestamp(expires_at),
+        "refreshBefore": format_timestamp(expires_at),
         "cursor": endpoint.source or None,
         "truncated": has_gap or has_skipped or start.cursor not in (None, endpoint.source),
     }
@@ -151,8 +153,10 @@ def _has_missed_a_gap(actor: Actor, key: "Key") -> bool:
         return False
     # Manual edits also change `updated_at`, but the last refresh was at least SHORTEST before the expiry.
     refreshed = min(found.updated_at, found.expires_at - SHORTEST)
-    dead = visible_deliveries(actor).filter(endpoint=found, state__in=sorted(each.value for each in DEAD))
-    return dead.filter(finished_at__gt=refreshed, event__type=GIVEN_UP).exists()
+    dead = visible_deliveries(actor).filter(
+        endpoint=found, state__in=sorted(each.value for each in UNDELIVERED_STATES)
+    )
+    return dead.filter(finished_at__gt=refreshed, event__type=ATTEMPT_EXHAUSTED).exists()
 
 
 def _get_or_create_subscription(
@@ -177,7 +181,7 @@ def _get_or_create_subscription(
     if not endpoint.events or endpoint.state.disabled_reason == EXPIRED:
         if not client_endpoints.filter(url=key.url, state__enabled=True).exclude(events=[]).exists():
             _verify_url(actor, endpoint)
-        confirm(actor, endpoint, key.url, attempt=key.id(actor))
+        confirm_url(actor, endpoint, key.url, attempt=key.id(actor))
     return get_endpoint(actor, endpoint.public_id)
 
 
@@ -271,7 +275,7 @@ class Key(NamedTuple):
         """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
-        arguments, faults = {} if arguments is None else arguments, Faults()
+        arguments, faults = {} if arguments is None else arguments, ErrorCollector()
         if not isinstance(name, str):
             faults.add("name", "must be a string")
         if not isinstance(url, str):
@@ -279,13 +283,13 @@ class Key(NamedTuple):
         if not isinstance(arguments, Mapping) or arguments.keys() - ARGUMENTS["properties"].keys():
             faults.add("arguments", "must match the inputSchema of the event")
         else:
-            found = faults.check(identity_ids, arguments.get("identityIds"))
+            found = faults.check(clean_identity_ids, arguments.get("identityIds"))
         faults.finish()
         return cls(url, name, found)  # type: ignore[arg-type]
 
     def id(self, actor: Actor) -> str:
         """Return the ID of this client's subscription."""
-        text = json.dumps([caller_mark(actor), *self])
+        text = json.dumps([hash_caller(actor), *self])
         return "sub_" + sha256(text.encode()).hexdigest()[:32]
 
 
@@ -335,7 +339,7 @@ def _now() -> datetime:
 
 
 def _get_client_prefix(actor: Actor) -> str:
-    return f"mcp/{caller_mark(actor)[:16]}/"
+    return f"mcp/{hash_caller(actor)[:16]}/"
 
 
 def _register_subscription(actor: Actor, key: Key, secret: str, expires_at: datetime) -> Endpoint:
@@ -351,7 +355,7 @@ def _register_subscription(actor: Actor, key: Key, secret: str, expires_at: date
         signing=["v1"],
         headers=[{"name": "X-MCP-Subscription-Id", "value": subscription_id}],
         format=MCP,
-        source=CURSOR + secrets.token_hex(16),
+        source=CURSOR_PREFIX + secrets.token_hex(16),
         ordering=NONE,
         policy_overrides=POLICY,
         expires_at=expires_at,
@@ -381,7 +385,7 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
     Otherwise, delete the endpoint if it is new and raise Refusal.
     """
     nonce = proof.new_challenge()
-    with waiting(actor, LONGEST_WAIT):
+    with limit_waiting(actor, LONGEST_WAIT):
         result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})
     if result.ok and _echoes_challenge(result.body, nonce):
         return
@@ -409,7 +413,7 @@ def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResul
         number=1,
         timestamp=int(_now().timestamp()),
     )
-    return https.send(proof.listening(config.within(LONGEST_WAIT)), message).result
+    return https.send(proof.build_challenge_config(config.within(LONGEST_WAIT)), message).result
 
 
 def _load_config(endpoint: Endpoint) -> EndpointConfig:

@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 from ..actions.access.actor import Actor
 from ..actions.access.visible import visible_endpoints
 from ..actions.endpoints.lifecycle import delete_endpoint
-from ..actions.endpoints.owner import owner_for
+from ..actions.endpoints.owner import resolve_owner
 from ..exceptions import NotFound
 from ..models import Endpoint
 
@@ -18,7 +18,7 @@ def webhooks_of(actor: Actor, named: str) -> QuerySet[Endpoint]:
 
     The description serves as the lookup key and also shows users what the endpoint is for.
     """
-    endpoints = visible_endpoints(actor).filter(**owner_for(actor, None, None))
+    endpoints = visible_endpoints(actor).filter(**resolve_owner(actor, None, None))
     return endpoints.filter(description__startswith=named).select_related("state").order_by("pk")
 
 

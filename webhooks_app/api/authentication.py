@@ -12,7 +12,7 @@ from rest_framework.request import Request
 
 from ..actions.access.actor import Actor, staff_actor
 from ..actions.access.api_keys import authenticate
-from ..actions.access.callers import resolved_actor
+from ..actions.access.callers import resolve_actor
 from .admin_sites import has_admin_access
 from .exceptions import ApiError
 
@@ -58,7 +58,7 @@ class ResolverAuthentication(_Authentication):
 
     def identify(self, request: HttpRequest) -> UserAndActor | None:
         """Call the resolver, and enforce CSRF protection if it may have relied on a cookie."""
-        actor = resolved_actor(request)
+        actor = resolve_actor(request)
         if actor is None:
             return None
         scheme = request.META.get("HTTP_AUTHORIZATION", "").partition(" ")[0].lower()

@@ -19,7 +19,7 @@ from rest_framework.settings import api_settings
 from rest_framework.views import set_rollback
 
 from .. import conf, exceptions
-from ..core.untrusted import printable, shown
+from ..core.untrusted import escape_unprintable, format_field_name
 from ..db.transactions import close_if_broken, is_transient_error
 from ..routing import reverse_url
 from .errors import ERROR_CATALOG
@@ -58,7 +58,9 @@ def exception_handler(error: Exception, context: Mapping[str, Any]) -> Response:
     problem = convert_to_problem(error)
     kind = ERROR_CATALOG[problem.code]
     if kind.status >= 500:
-        reason = f": {printable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
+        reason = (
+            f": {escape_unprintable(str(error))}" if isinstance(error, exceptions.ConfigurationError) else ""
+        )
         logger.error(
             "Request %s failed%s", request_id, reason, exc_info=error, extra={"request_id": request_id}
         )
@@ -179,7 +181,7 @@ def flatten_errors(detail: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[st
     """Yield a path and message for each error in a serializer's nested errors."""
     if isinstance(detail, Mapping):
         for name, nested in detail.items():
-            step = () if name == api_settings.NON_FIELD_ERRORS_KEY else (shown(name),)
+            step = () if name == api_settings.NON_FIELD_ERRORS_KEY else (format_field_name(name),)
             yield from flatten_errors(nested, path + step)
     elif isinstance(detail, list):
         for index, nested in enumerate(detail):

@@ -25,15 +25,15 @@ from rest_framework.status import HTTP_503_SERVICE_UNAVAILABLE
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.callers import caller_mark
+from ..actions.access.callers import hash_caller
 from ..actions.access.quotas import charge
 from ..core.json_numbers import HashingEncoder
 from ..db import transactions
-from ..destinations.sealing import fingerprints
+from ..destinations.encryption import get_fingerprints
 from ..exceptions import Conflict, InvalidRequest, QuotaExceeded
 from ..models import IdempotencyRecord, RateBucket
 from ..pipeline.manual import LONGEST_WAIT
-from ..pipeline.quotas import ROW
+from ..pipeline.quotas import ROW_BYTES
 from .exceptions import ApiError
 from .schema import IDEMPOTENCY_KEY, KEY_PATTERN, MAX_KEY, Operation
 from .stored_responses import replay_response, serialize_response
@@ -109,7 +109,7 @@ class Claim:
                 # request is rejected instead.
                 if claimed.update(state=State.COMPLETED, **columns):
                     with suppress(QuotaExceeded):
-                        charge(self.actor, max(0, len(columns["body"]) - ROW), overdraw=True)
+                        charge(self.actor, max(0, len(columns["body"]) - ROW_BYTES), overdraw=True)
         # After a write and a 503, the commit may have succeeded. The key then stays in progress until the
         # claim times out.
         elif not (self.attempted and response.status_code == HTTP_503_SERVICE_UNAVAILABLE):
@@ -151,13 +151,13 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     now, path = transactions.db_now(conf.current().DATABASE), escape_uri_path(request.path)
     # The fingerprint covers the whole request, including secrets. It also covers the caller, so that another
     # caller cannot reproduce it by guessing the content.
-    caller = caller_mark(actor)
+    caller = hash_caller(actor)
     content = [request.method, path, request.META.get("QUERY_STRING", ""), payload]
     serialized = _serialize([caller, key, *content], HashingEncoder)
     values = {
         "method": request.method,
         "path": path[:_MAX_PATH_LENGTH],
-        "fingerprint": fingerprints(_PURPOSE).of(serialized),
+        "fingerprint": get_fingerprints(_PURPOSE).of(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.KEPT,
@@ -193,7 +193,7 @@ def _matches(record: IdempotencyRecord, serialized: bytes, content: list[Any]) -
     if record.fingerprint and "." not in record.fingerprint:
         # Version 0.1.0 stored an unkeyed digest.
         return record.fingerprint == hashlib.sha256(_serialize(content)).hexdigest()
-    keyed = fingerprints(_PURPOSE)
+    keyed = get_fingerprints(_PURPOSE)
     if keyed.matches(record.fingerprint, serialized):
         return True
     # Version 0.2.0 rounded numbers to doubles first.
@@ -205,7 +205,7 @@ def _insert_record(actor: Actor, row: IdempotencyRecord) -> IdempotencyRecord:
     try:
         with transaction.atomic(using=alias):
             row.save(using=alias, force_insert=True)
-            charge(actor, ROW, overdraw=True)
+            charge(actor, ROW_BYTES, overdraw=True)
     except IntegrityError:
         raise _build_in_progress_error() from None
     return row

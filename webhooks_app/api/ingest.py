@@ -15,14 +15,14 @@ from ..actions.access import audit
 from ..actions.access.actor import Actor
 from ..actions.access.quotas import Quota, charge
 from ..core.ids import IdError, tenant_event_id
-from ..core.matching import EventFacts
+from ..core.matching import EventAttributes
 from ..db.transactions import reading
 from ..events import EventRef, emit_many
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import OutboxEntry
 from ..pipeline.fan_out.match import read_subscribers
-from ..pipeline.quotas import ROW
-from ..tenancy import partner_of, partners_of
+from ..pipeline.quotas import ROW_BYTES
+from ..tenancy import load_partner_id, load_partner_ids
 from .legacy_event_ids import find_legacy_ids
 
 # The number of rows and indexes that store an event's labels, in addition to its body.
@@ -91,7 +91,7 @@ def resolve_tenant(actor: Actor, requested: str | None, partner: PartnerLookup |
     if actor.scope == "partner":
         if requested is None:
             raise InvalidRequest([("tenant_id", "is required: specify one of the partner's tenants")])
-        look_up = partner or partial(partner_of, conf.current().DATABASE)
+        look_up = partner or partial(load_partner_id, conf.current().DATABASE)
         own = look_up(requested) == actor.scope_id
     else:
         own = requested in (None, actor.scope_id)
@@ -159,12 +159,16 @@ def _calculate_storage_bytes(
     """
     created = [index for index, ref in enumerate(refs) if ref.created]
     if not created:
-        return ROW * len(refs)
+        return ROW_BYTES * len(refs)
     entries = OutboxEntry.objects.using(conf.current().DATABASE)
     new_entries = entries.filter(event_id__in=[refs[index].id for index in created])
     size = new_entries.aggregate(size=Sum(Length("body")))["size"] or 0
     rows = len(refs) + sum((refs[index].sequence == 1) + deliveries[index] for index in created)
-    return ROW * rows + size + LABEL_COPIES * sum(_count_extra_label_bytes(items[index]) for index in created)
+    return (
+        ROW_BYTES * rows
+        + size
+        + LABEL_COPIES * sum(_count_extra_label_bytes(items[index]) for index in created)
+    )
 
 
 def _count_extra_label_bytes(item: Mapping[str, Any]) -> int:
@@ -177,7 +181,7 @@ def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[
     """Count the matching endpoints for each event, excluding endpoints above the caller's scope."""
     alias, own = conf.current().DATABASE, str(actor.scope_id)
     is_partner = actor.scope == "partner"
-    partner_id = own if is_partner else partner_of(alias, own)
+    partner_id = own if is_partner else load_partner_id(alias, own)
     tenants = {item["tenant"] for item in items}
     identities = {item["identity"] for item in items if item["identity"] is not None}
     with reading(alias) as tx:
@@ -186,8 +190,8 @@ def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[
     return [len(subscribers.of(_build_event_facts(item, partner_id))) for item in items]
 
 
-def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> EventFacts:
-    return EventFacts(
+def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> EventAttributes:
+    return EventAttributes(
         type=item["type"],
         tenant_id=item["tenant"],
         partner_id=partner_id,
@@ -202,7 +206,7 @@ def _load_partners(actor: Actor, events: Sequence[Mapping[str, Any]]) -> Mapping
         return {}
     tenant_ids = {values["tenant_id"] for values in events if values.get("tenant_id") is not None}
     with reading(conf.current().DATABASE) as tx:
-        return partners_of(tx, tenant_ids)
+        return load_partner_ids(tx, tenant_ids)
 
 
 def _build_emit_arguments(

@@ -21,9 +21,9 @@ from rest_framework.pagination import BasePagination
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from ..actions.access.callers import caller_mark
+from ..actions.access.callers import hash_caller
 from ..core.times import is_age
-from ..db.keyset import Key, Part, between
+from ..db.keyset import Key, ScanLimiter, build_range_filter
 from .exceptions import ApiError
 
 DEFAULT_LIMIT: Final = 25
@@ -41,7 +41,7 @@ class KeysetPagination(BasePagination):
         weight: Estimates a row's size in bytes. A page ends early when it reaches `MAX_PAGE_BYTES`.
     """
 
-    part: Part | None = None
+    part: ScanLimiter | None = None
     weight: Callable[[Any], int] = staticmethod(lambda row: 0)
     next_cursor: str | None = None
 
@@ -51,7 +51,7 @@ class KeysetPagination(BasePagination):
 
         def read(last: Key | None, limit: int) -> tuple[list[Any], Key | None]:
             scan_range, lowest = (Q(), None) if self.part is None else self.part(last, limit)
-            rows = queryset.filter(scan_range, between(keys, last, lowest))
+            rows = queryset.filter(scan_range, build_range_filter(keys, last, lowest))
             results = list(rows.order_by(*(f"-{key}" for key in keys))[: limit + 1])
             limit = self._count_fitting_rows(results, limit)
             if len(results) > limit:
@@ -76,7 +76,7 @@ class KeysetPagination(BasePagination):
         Raise ValidationError if the cursor was not issued for this list, or ApiError if it has expired.
         """
         filters = sorted((name, _filter_text(name, value, request)) for name, value in view.filters.items())
-        listing_hash = hashlib.sha256(json.dumps([caller_mark(request.auth), request.path, filters]).encode())
+        listing_hash = hashlib.sha256(json.dumps([hash_caller(request.auth), request.path, filters]).encode())
         signer = TimestampSigner(salt=f"webhooks_app.api.cursor.3 {listing_hash.hexdigest()}", sep=".")
         cursor = view.query.get("cursor")
         try:
@@ -140,7 +140,7 @@ def _read_legacy_cursor(cursor: str, request: Request, view: Any) -> Key:
         for name, value in request.query_params.items()
         if name not in ("limit", "cursor")
     )
-    listing = json.dumps([caller_mark(request.auth), request.path, filters])
+    listing = json.dumps([hash_caller(request.auth), request.path, filters])
     if fingerprint != hashlib.sha256(listing.encode()).hexdigest()[:32]:
         raise BadSignature("The cursor belongs to a different caller, list or set of filters.")
     if time.time() - issued_at > CURSOR_LIFETIME.total_seconds():

@@ -7,7 +7,7 @@ from rest_framework.request import Request
 from rest_framework.throttling import BaseThrottle
 
 from ..actions.access.actor import Actor
-from ..actions.access.callers import Limit, count_requests
+from ..actions.access.callers import RateLimitStatus, count_requests
 from .exceptions import ApiError
 from .parsers import get_content_length
 
@@ -42,7 +42,7 @@ class CallerThrottle(BaseThrottle):
         view.headers.update(limit.headers)
 
 
-def _limit_error(limit: Limit, actor: Actor, operation_id: str) -> ApiError:
+def _limit_error(limit: RateLimitStatus, actor: Actor, operation_id: str) -> ApiError:
     """Return an error that names the limit and explains how this caller can avoid it."""
     detail = f"Too many requests. The limit for this {limit.bucket} is {limit.most} per minute."
     fix = "Retry the request after the number of seconds in Retry-After."

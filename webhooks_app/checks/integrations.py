@@ -82,10 +82,10 @@ def check_tracing(settings: conf.Settings) -> Iterator[CheckMessage]:
 def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
     if not settings.INBOUND_SECRETS or isinstance(settings.INBOUND_SECRETS, str):
         return
-    from ..inbound.accounts import account_fault
-    from ..inbound.handlers import handled_providers
+    from ..inbound.accounts import get_account_error
+    from ..inbound.handlers import get_handled_providers
 
-    errors = {name: account_fault(account) for name, account in settings.INBOUND_SECRETS.items()}
+    errors = {name: get_account_error(account) for name, account in settings.INBOUND_SECRETS.items()}
     for name, error in errors.items():
         if error:
             yield build_message(
@@ -94,7 +94,7 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
                 "Copy the secret from the provider's settings for this webhook.",
             )
     configured = {name.partition("/")[0] for name, error in errors.items() if not error}
-    for name in sorted(configured - handled_providers()):
+    for name in sorted(configured - get_handled_providers()):
         yield build_message(
             "W009",
             f"Webhooks from {name} are accepted, but no handler is registered.",

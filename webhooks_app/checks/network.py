@@ -12,7 +12,7 @@ from ..conf.development import is_development
 from ..core.extras import install_command
 from ..core.host_patterns import is_ip_address, parse_deny_pattern, split_entries
 from ..core.ssrf_ranges import METADATA
-from ..net.transport import CURL, NO_EPOLL, NOT_INSTALLED, REQUESTS, curl_lacks
+from ..net.transport import CURL, NO_EPOLL, NOT_INSTALLED, REQUESTS, get_curl_problem
 from .messages import build_message
 
 LOOPBACK = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
@@ -108,7 +108,7 @@ def check_ca_bundle(settings: conf.Settings) -> Iterator[CheckMessage]:
 
 
 def check_transport(settings: conf.Settings) -> Iterator[CheckMessage]:
-    reason = "" if settings.TRANSPORT == REQUESTS else curl_lacks()
+    reason = "" if settings.TRANSPORT == REQUESTS else get_curl_problem()
     if reason and (settings.TRANSPORT == CURL or reason not in (NOT_INSTALLED, NO_EPOLL)):
         yield build_message(
             "W007",

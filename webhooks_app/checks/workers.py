@@ -10,8 +10,8 @@ from ..pipeline.publisher import (
     MIN_TASKS_PER_CHILD,
     TICK,
     get_max_tasks_per_child,
+    get_scheduled_tasks,
     is_eager,
-    scheduled_tasks,
 )
 from .messages import build_message
 
@@ -41,7 +41,7 @@ def check_beat_schedule(settings: conf.Settings) -> Iterator[CheckMessage]:
     required = {TICK: "a worker with a solo or threads pool stays idle until the next event"}
     if settings.ALERT_EMAILS or settings.ALERT_SECRET_URL:
         required[ALERT] = "no alerts are sent"
-    scheduled = scheduled_tasks()
+    scheduled = get_scheduled_tasks()
     for task in [] if scheduled is None else sorted(required.keys() - scheduled):
         yield build_message(
             "W004",

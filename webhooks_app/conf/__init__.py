@@ -16,10 +16,10 @@ from typing import Any
 from django.conf import settings as django_settings
 from django.core.signals import setting_changed
 
-from ..core.faults import Fault
 from ..core.host_patterns import parse_deny_pattern, split_entries
-from ..core.overrides import Bounds, custom_policy
+from ..core.overrides import Bounds, build_custom_policy
 from ..core.policies import PRESETS, QUICK, Policy
+from ..core.validation import InvalidValue
 from ..exceptions import ConfigurationError
 from ..scrubbing import protect_error_reports
 from .definition import (
@@ -145,8 +145,8 @@ def _build_policies(
     problems = []
     for name, definition in definitions.items():
         try:
-            built[name] = custom_policy(name, definition, PRESETS, bounds)
-        except Fault as error:
+            built[name] = build_custom_policy(name, definition, PRESETS, bounds)
+        except InvalidValue as error:
             problems.append(Problem("POLICIES", f'has an error in "{name}": {error}', POLICIES_HINT))
     return built, problems
 

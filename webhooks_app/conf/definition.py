@@ -6,8 +6,8 @@ from typing import Any
 
 from django.conf import settings as django_settings
 
-from ..core.inbound import Account, accounts_of
-from ..core.overrides import BOUND_LIMITS, Bounds, bounds_of
+from ..core.inbound import Account, parse_accounts
+from ..core.overrides import BOUND_LIMITS, Bounds, parse_bounds
 from ..core.policies import Policy
 from ..core.rate import Rate, parse_rate
 from . import parsers as parse
@@ -65,7 +65,7 @@ class Settings:
     )
     POLICY_BOUNDS: Bounds = field(
         default_factory=Bounds,
-        metadata=_read(bounds_of, f'Write {{"max_attempts": 30}}; there are {", ".join(BOUND_LIMITS)}.'),
+        metadata=_read(parse_bounds, f'Write {{"max_attempts": 30}}; there are {", ".join(BOUND_LIMITS)}.'),
     )
     TENANT_RATE_LIMIT: Rate | None = field(default=TENANT_RATE_LIMIT, metadata=_read(parse_rate, _RATE_HINT))
     HOST_RATE_LIMIT: Rate | None = field(default=HOST_RATE_LIMIT, metadata=_read(parse_rate, _RATE_HINT))
@@ -169,7 +169,7 @@ class Settings:
     INBOUND_SECRETS: Mapping[str, Account] | str = field(
         default_factory=dict,
         repr=False,
-        metadata=_read(accounts_of, 'Write {"stripe": "whsec_…"}, or the path of a function.'),
+        metadata=_read(parse_accounts, 'Write {"stripe": "whsec_…"}, or the path of a function.'),
     )
     MCP_EVENTS: bool = field(default=False, metadata=_read(parse.boolean))
     KEY_SERVICE: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))

@@ -15,13 +15,13 @@ from urllib.parse import urlsplit
 from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
 
-from ..core.faults import Fault
 from ..core.formats.cloudevents import SOURCE
 from ..core.headers import check_header
 from ..core.matching import check_patterns
 from ..core.payload import DROP, HASH
 from ..core.ssrf import Refused, Rules, parse_url
 from ..core.trimming import trim
+from ..core.validation import InvalidValue
 
 KEY_BYTES = 32
 MAX_NODE_NAME = 64
@@ -95,7 +95,7 @@ def host_name(value: Any) -> str:
 def header_name(value: Any) -> str:
     try:
         check_header(string(value), "-", path="")
-    except Fault as error:
+    except InvalidValue as error:
         raise ValueError(error.message) from None
     return string(value)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from django.db.models import Model
 
-from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, OWN
+from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..events import emit
 from ..exceptions import ConfigurationError
 from . import receivers, relations
@@ -74,8 +74,10 @@ def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str
     for name in events.values():
         if not EVENT_TYPE.fullmatch(name):
             raise ConfigurationError(f"The event type {name!r} {EVENT_TYPE_RULE}.")
-        if name.startswith(OWN):
-            raise ConfigurationError(f"The event type {name!r} uses the reserved prefix {OWN!r}.")
+        if name.startswith(RESERVED_TYPE_PREFIX):
+            raise ConfigurationError(
+                f"The event type {name!r} uses the reserved prefix {RESERVED_TYPE_PREFIX!r}."
+            )
     if unknown := values.keys() - _ARGUMENTS:
         raise ConfigurationError(
             f"connect_model() has no argument {min(unknown)!r}. "

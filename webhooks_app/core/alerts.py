@@ -10,18 +10,18 @@ from typing import Final, Protocol
 
 from .causes import Cause, FixedBy
 from .states import EXPIRED, WINDOW_EXCEEDED
-from .untrusted import printable
+from .untrusted import escape_unprintable
 
 # The alert delay. By then, a delivery under the `standard` policy has failed four times, so a brief outage
 # that retries resolve causes no alert.
-AFTER: Final = timedelta(minutes=15)
+ALERT_DELAY: Final = timedelta(minutes=15)
 # How often an alert is repeated while events keep failing permanently for the same cause.
-AGAIN: Final = timedelta(days=1)
+ALERT_REPEAT_INTERVAL: Final = timedelta(days=1)
 # The maximum number of causes per message. The remaining ones are reported in the next message.
-MOST_TOLD: Final = 10
-MAX_SUBJECT: Final = 150
+MAX_CAUSES_PER_MESSAGE: Final = 10
+MAX_SUBJECT_LENGTH: Final = 150
 # The causes in a message share this many lines that name an endpoint. Each cause gets at least one.
-MAX_NAMED: Final = 10
+MAX_LISTED_ENDPOINTS: Final = 10
 # Discord rejects messages of more than 2,000 characters.
 MAX_CHAT_LENGTH: Final = 2_000
 
@@ -29,7 +29,7 @@ MAX_CHAT_LENGTH: Final = 2_000
 _OUTAGE_ERRORS: Final = frozenset({"status_5xx", "timeout", "connect", "reset", "invalid_response", "dns"})
 
 
-def kind_of(error: str, state: str = "") -> str:
+def get_failure_kind(error: str, state: str = "") -> str:
     """Return the key by which failures are grouped.
 
     A delivery that finished without a request is grouped by its state.
@@ -39,12 +39,12 @@ def kind_of(error: str, state: str = "") -> str:
     return "down" if error in _OUTAGE_ERRORS else error or state
 
 
-def errors_of(kind: str) -> frozenset[str]:
+def get_error_codes(kind: str) -> frozenset[str]:
     """Return the error codes that are grouped under `kind`."""
     return _OUTAGE_ERRORS if kind == "down" else frozenset({kind})
 
 
-class News(Enum):
+class AlertAction(Enum):
     """The action to take for a cause: none, report the failure, report the recovery, or delete the record."""
 
     NONE = auto()
@@ -53,7 +53,7 @@ class News(Enum):
     FORGET = auto()
 
 
-class Facts(Protocol):
+class AlertState(Protocol):
     """The recorded state of a cause.
 
     Attributes:
@@ -69,19 +69,19 @@ class Facts(Protocol):
     lost: int
 
 
-def news(facts: Facts, now: datetime) -> News:
+def decide_alert(facts: AlertState, now: datetime) -> AlertAction:
     """Return the action to take for a cause at `now`."""
     seen_at, alerted_at = facts.failing_at, facts.told_at
-    is_resolved = seen_at is not None and seen_at <= now - AFTER
+    is_resolved = seen_at is not None and seen_at <= now - ALERT_DELAY
     if is_resolved and alerted_at is not None:
-        return News.OVER
+        return AlertAction.OVER
     is_new_failure = (
         seen_at is not None and seen_at >= now and (alerted_at is None or alerted_at < facts.since)
     )
-    is_due = alerted_at is None or alerted_at <= now - AGAIN
+    is_due = alerted_at is None or alerted_at <= now - ALERT_REPEAT_INTERVAL
     if is_new_failure or (facts.lost and is_due):
-        return News.TROUBLE if facts.since <= now - AFTER else News.NONE
-    return News.FORGET if is_due and (seen_at is None or is_resolved) else News.NONE
+        return AlertAction.TROUBLE if facts.since <= now - ALERT_DELAY else AlertAction.NONE
+    return AlertAction.FORGET if is_due and (seen_at is None or is_resolved) else AlertAction.NONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ class Affected:
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class AlertSection:
     """The paragraph of an alert message that describes one cause."""
 
     headline: str
@@ -101,36 +101,38 @@ class Story:
     affected: Sequence[Affected] = ()
 
 
-def fails(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> Story:
+def describe_failures(name: str, cause: Cause, since: str, *, webhooks: int, counts: str) -> AlertSection:
     """Describe failing endpoints. `name` is their owner, and `counts` summarizes the affected events."""
     headline = cause.message if name in cause.message else f"{name}: {cause.message}"
     number = "1 webhook has" if webhooks == 1 else f"{webhooks:,} webhooks have"
-    return Story(headline, f"{number} failed since {since}: {counts}. {_describe_fix(cause)}")
+    return AlertSection(headline, f"{number} failed since {since}: {counts}. {_describe_fix(cause)}")
 
 
-def gives_up(name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False) -> Story:
+def describe_lost_events(
+    name: str, cause: Cause, since: str, lost: str, *, is_fixed: bool = False
+) -> AlertSection:
     """Describe permanently failed events. `is_fixed` means that the cause no longer applies."""
     headline = f"{name}: {lost} failed permanently since {since}."
     can_recover = cause.fixed_by is not FixedBy.NOBODY
     if is_fixed and can_recover:
         advice = "Deliveries are succeeding again. Recover the missing events."
-        return Story(headline, f"{advice} The cause at the time: {cause.message}")
+        return AlertSection(headline, f"{advice} The cause at the time: {cause.message}")
     recover = " Then recover the missing events." if can_recover else ""
-    return Story(headline, f"{cause.message} {_describe_fix(cause)}{recover}")
+    return AlertSection(headline, f"{cause.message} {_describe_fix(cause)}{recover}")
 
 
-def disabled(name: str, count: int) -> Story:
+def describe_disabled(name: str, count: int) -> AlertSection:
     """Describe endpoints that were disabled automatically."""
     number = "1 webhook was" if count == 1 else f"{count:,} webhooks were"
-    return Story(
+    return AlertSection(
         f"{name}: {number} disabled automatically.", "Fix the receiver, then recover the missing events."
     )
 
 
-def works_again(name: str, since: str, lost: str) -> Story:
+def describe_recovery(name: str, since: str, lost: str) -> AlertSection:
     """Describe endpoints that have recovered. `lost` is empty if no events are missing."""
     more = f"{lost} missing. Recover them." if lost else "No events are missing."
-    return Story(f"{name}: webhooks have been working again since {since}.", more)
+    return AlertSection(f"{name}: webhooks have been working again since {since}.", more)
 
 
 def _describe_fix(cause: Cause) -> str:
@@ -138,25 +140,25 @@ def _describe_fix(cause: Cause) -> str:
     return f"{prefixes.get(cause.fixed_by, '')}{cause.fix}"
 
 
-def subject_of(stories: Sequence[Story]) -> str:
+def format_subject(stories: Sequence[AlertSection]) -> str:
     """Return the subject line of an alert message."""
     first = stories[0].headline
-    subject = printable(first if len(stories) == 1 else f"{first} And {len(stories) - 1:,} more")
-    return subject if len(subject) <= MAX_SUBJECT else f"{subject[: MAX_SUBJECT - 1]}…"
+    subject = escape_unprintable(first if len(stories) == 1 else f"{first} And {len(stories) - 1:,} more")
+    return subject if len(subject) <= MAX_SUBJECT_LENGTH else f"{subject[: MAX_SUBJECT_LENGTH - 1]}…"
 
 
-def text_of(stories: Sequence[Story]) -> str:
+def format_body(stories: Sequence[AlertSection]) -> str:
     """Return the message body, with one paragraph per cause."""
     paragraphs = []
     for story in stories:
-        named = story.affected[: max(1, MAX_NAMED // len(stories))]
+        named = story.affected[: max(1, MAX_LISTED_ENDPOINTS // len(stories))]
         lines = [story.headline, story.more]
         for each in named:
             lines += [f"- {each.text}", each.url]
         if omitted := len(story.affected) - len(named):
             lines.append(f"- and {omitted:,} more")
         paragraphs.append("\n".join(filter(None, lines)))
-    return printable("\n\n".join(paragraphs), keep="\n")
+    return escape_unprintable("\n\n".join(paragraphs), keep="\n")
 
 
 # Chat services turn these characters into mentions and links, even in bare host names, unless a zero-width
@@ -164,7 +166,7 @@ def text_of(stories: Sequence[Story]) -> str:
 _CHAT_MARKUP: Final = re.compile(r"[.:@#\]](?=\S)")
 
 
-def for_chat(text: str, links: Collection[str] = ()) -> str:
+def escape_for_chat(text: str, links: Collection[str] = ()) -> str:
     """Neutralize mentions, links and other chat markup, except in lines that are one of `links`."""
     return "\n".join(
         line if line in links else escape(_CHAT_MARKUP.sub("\\g<0>\u200b", line), quote=False)

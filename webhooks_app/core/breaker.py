@@ -25,7 +25,7 @@ _CONFIGURATION_ERRORS = frozenset({"unauthorized", "target_missing"})
 
 
 @dataclass(frozen=True, slots=True)
-class BreakerFacts:
+class BreakerSnapshot:
     """The stored state of a circuit breaker.
 
     Attributes:
@@ -43,7 +43,9 @@ class BreakerFacts:
     probe_at: datetime | None = None
 
 
-def admits(breaker: Breaker | None, facts: BreakerFacts, now: datetime, *, probing: bool) -> Admission:
+def check_admission(
+    breaker: Breaker | None, facts: BreakerSnapshot, now: datetime, *, probing: bool
+) -> Admission:
     """Return whether the endpoint can be sent all requests, one round of probes, or nothing.
 
     ``probing`` is true while a round of probes is in flight and its lease has not expired.
@@ -56,7 +58,7 @@ def admits(breaker: Breaker | None, facts: BreakerFacts, now: datetime, *, probi
     return "none" if probing or early else "probe"
 
 
-def begin_probe(breaker: Breaker, facts: BreakerFacts, now: datetime) -> BreakerFacts:
+def begin_probe(breaker: Breaker, facts: BreakerSnapshot, now: datetime) -> BreakerSnapshot:
     """Return the state after a round of probes starts. The caller stores it together with the lease.
 
     The next round waits for ``probe_seconds``, even if this one never finishes or has an internal error.
@@ -66,11 +68,11 @@ def begin_probe(breaker: Breaker, facts: BreakerFacts, now: datetime) -> Breaker
         return facts
     next_at = _add_seconds(now, breaker.probe_seconds)
     if facts.state == OPEN and is_timed:
-        return BreakerFacts(HALF_OPEN, facts.at, facts.error, probe_at=next_at)
+        return BreakerSnapshot(HALF_OPEN, facts.at, facts.error, probe_at=next_at)
     return replace(facts, probe_at=next_at)
 
 
-def due_again(breaker: Breaker, at: datetime) -> datetime:
+def get_probe_retry_time(breaker: Breaker, at: datetime) -> datetime:
     """Return the next due time of a delivery that failed as a probe at ``at``.
 
     The delay lets other deliveries or pings close the breaker. Probes do not advance the retry schedule, so
@@ -80,16 +82,16 @@ def due_again(breaker: Breaker, at: datetime) -> datetime:
     return _add_seconds(at, rounds * max(breaker.open_seconds, breaker.probe_seconds))
 
 
-def after(
+def apply_attempt(
     breaker: Breaker | None,
-    facts: BreakerFacts,
+    facts: BreakerSnapshot,
     *,
     health: Health,
     probe: bool,
     consecutive: int,
     error: str,
     at: datetime,
-) -> BreakerFacts:
+) -> BreakerSnapshot:
     """Return the breaker's state after an attempt.
 
     Args:
@@ -103,7 +105,7 @@ def after(
         return facts
     if breaker is None:
         # The breaker may have been removed from the policy while it was open.
-        return facts if facts.state == CLOSED else BreakerFacts(CLOSED, at)
+        return facts if facts.state == CLOSED else BreakerSnapshot(CLOSED, at)
     if facts.state == CLOSED:
         tripped = health == "failure" and (consecutive >= breaker.failures or error in _CONFIGURATION_ERRORS)
         return _open_breaker(breaker, error, at) if tripped else facts
@@ -118,26 +120,26 @@ def after(
     return _apply_success(breaker, facts, at)
 
 
-def _open_breaker(breaker: Breaker, error: str, at: datetime) -> BreakerFacts:
-    return BreakerFacts(OPEN, at, error, probe_at=_add_seconds(at, breaker.open_seconds))
+def _open_breaker(breaker: Breaker, error: str, at: datetime) -> BreakerSnapshot:
+    return BreakerSnapshot(OPEN, at, error, probe_at=_add_seconds(at, breaker.open_seconds))
 
 
-def _apply_probe(breaker: Breaker, facts: BreakerFacts, health: Health, at: datetime) -> BreakerFacts:
+def _apply_probe(breaker: Breaker, facts: BreakerSnapshot, health: Health, at: datetime) -> BreakerSnapshot:
     """Return the state of an open breaker after a probe that can make it half-open."""
     if health == "failure":
         return replace(facts, successes=0, probe_at=_add_seconds(at, breaker.probe_seconds))
     successes = facts.successes + 1
     if successes >= breaker.probes_to_half_open:
-        return BreakerFacts(HALF_OPEN, at, facts.error)
+        return BreakerSnapshot(HALF_OPEN, at, facts.error)
     return replace(facts, successes=successes, probe_at=_add_seconds(at, breaker.probe_seconds))
 
 
-def _apply_success(breaker: Breaker, facts: BreakerFacts, at: datetime) -> BreakerFacts:
+def _apply_success(breaker: Breaker, facts: BreakerSnapshot, at: datetime) -> BreakerSnapshot:
     successes = facts.successes + 1
     if successes >= breaker.successes_to_close:
-        return BreakerFacts(CLOSED, at)
+        return BreakerSnapshot(CLOSED, at)
     probe_at = at if breaker.probes_to_half_open == 0 else None
-    return BreakerFacts(HALF_OPEN, facts.at, facts.error, successes, probe_at)
+    return BreakerSnapshot(HALF_OPEN, facts.at, facts.error, successes, probe_at)
 
 
 def _add_seconds(at: datetime, seconds: float) -> datetime:

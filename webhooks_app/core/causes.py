@@ -113,7 +113,7 @@ _CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 }
 
 
-def cause_of(result: AttemptResult, *, whose: str = "The receiver's", host: str = "") -> Cause | None:
+def explain_failure(result: AttemptResult, *, whose: str = "The receiver's", host: str = "") -> Cause | None:
     """Return the cause of a failed attempt, or None if the attempt succeeded.
 
     Args:
@@ -154,7 +154,7 @@ def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
     if status is None:  # Only the error code is known.
         message = say("{whose} server returned an error.", whose=whose)
         return Cause(result.error, message, say("See the latest attempt for details."))
-    name = status_name(status)
+    name = format_status(status)
     firewall = _detect_firewall(result) if status in _FIREWALL_STATUSES else None
     if firewall:
         return Cause(
@@ -187,7 +187,7 @@ def _detect_firewall(result: AttemptResult) -> str | None:
     )
 
 
-def status_name(status: int) -> str:
+def format_status(status: int) -> str:
     """Return an HTTP status code with its reason phrase."""
     try:
         return f"{status} {HTTPStatus(status).phrase}"
@@ -196,7 +196,7 @@ def status_name(status: int) -> str:
 
 
 def _explain_redirect(result: AttemptResult, whose: str, host: str) -> Cause:
-    status = status_name(result.http_status) if result.http_status else "3xx"
+    status = format_status(result.http_status) if result.http_status else "3xx"
     message = say(
         "{whose} server returned a redirect ({status}). Redirects are not followed.",
         whose=whose,

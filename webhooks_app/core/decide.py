@@ -10,7 +10,7 @@
   immediately and keeps the error. At the ``window`` it becomes ``exhausted``, or ``window_exceeded`` if only
   Retry-After prevents another attempt. At the other deadlines it becomes ``expired``.
 - A delivery that cannot be attempted is ``dead_lettered``, or ``expired`` if its body was removed at the end
-  of the replay window. ``end_before_attempt`` finishes deliveries that were held past their deadline.
+  of the replay window. ``check_deadlines`` finishes deliveries that were held past their deadline.
 - A ``manual`` attempt or a ``probe`` does not advance the retry schedule, but completes the delivery if it
   succeeds. A non-retryable response to a probe fails the delivery permanently. After a manual attempt, only
   the receiver's ``abort-message`` does so.
@@ -27,19 +27,19 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Literal
 
-from .health import TOO_MANY, Health
+from .health import TOO_MANY_REQUESTS, Health
 from .policies import Policy
 from .retry import (
     ABORT,
     DISABLE,
-    MIN_WAIT,
-    OURS,
+    INTERNAL_ERRORS,
+    MIN_WAIT_SECONDS,
     Verdict,
     backoff,
-    control_of,
-    next_wait,
+    classify_result,
+    get_retry_delay,
+    parse_control_header,
     parse_retry_after,
-    verdict,
 )
 from .states import (
     DEAD_LETTERED,
@@ -57,13 +57,13 @@ Trigger = Literal["schedule", "manual", "probe", "test"]
 AttemptStatus = Literal["succeeded", "awaiting_receipt", "failed", "dead"]
 
 # These statuses apply to the whole receiver (429: RFC 6585 §4, 503: RFC 9110 §15.6.4).
-HOLDING = frozenset({TOO_MANY, 503})
+HOLD_STATUSES = frozenset({TOO_MANY_REQUESTS, 503})
 # These statuses reject the syntax, size, media type or content of a single message.
-ABOUT_ONE = frozenset({400, 413, 415, 422})
+MESSAGE_ERROR_STATUSES = frozenset({400, 413, 415, 422})
 # The shortest hold in seconds; also used after a 429 without Retry-After.
-BREATH = 1.0
+MIN_HOLD_SECONDS = 1.0
 # The last attempt is due this many seconds before the deadline, or a tenth of the retry period if shorter.
-LAST_TRY = 60.0
+DEADLINE_MARGIN_SECONDS = 60.0
 MAX_KEY_SERVICE_WAIT = 3_600.0
 NEVER = datetime.max.replace(tzinfo=UTC)
 
@@ -76,7 +76,7 @@ _FINAL_STATE_BY_ERROR: dict[str, State] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class DeliveryContext:
     """The state of a delivery before an attempt's result is applied. Datetimes are timezone-aware.
 
     Attributes:
@@ -128,13 +128,15 @@ class Outcome:
     health: Health = "none"
 
 
-def decide(policy: Policy, facts: Facts, result: AttemptResult, *, now: datetime, jitter: float) -> Outcome:
+def decide(
+    policy: Policy, facts: DeliveryContext, result: AttemptResult, *, now: datetime, jitter: float
+) -> Outcome:
     """Return the outcome of ``result``, which was received at ``now`` (timezone-aware).
 
     ``jitter``, in [0, 1), varies the next retry delay. This function is pure and handles every result.
     """
     retry_after = _get_retry_after(policy, result, now)
-    control = control_of(result, policy)
+    control = parse_control_header(result, policy)
     outcome = _decide_delivery(
         policy, facts, result, now=now, jitter=jitter, retry_after=retry_after, control=control
     )
@@ -151,14 +153,14 @@ def decide(policy: Policy, facts: Facts, result: AttemptResult, *, now: datetime
 
 
 @lru_cache(maxsize=256)
-def taken(step: int, deferrals: int) -> Outcome:
+def get_success_outcome(step: int, deferrals: int) -> Outcome:
     """Return the outcome of a success without a control header or receipt, which is the common case."""
     return Outcome(
         state=DELIVERED, attempt_status="succeeded", step=step, deferrals=deferrals, health="success"
     )
 
 
-def end_before_attempt(
+def check_deadlines(
     policy: Policy,
     *,
     started: float,
@@ -184,7 +186,7 @@ def end_before_attempt(
 
 def _decide_delivery(
     policy: Policy,
-    facts: Facts,
+    facts: DeliveryContext,
     result: AttemptResult,
     *,
     now: datetime,
@@ -193,7 +195,7 @@ def _decide_delivery(
     control: str | None,
 ) -> Outcome:
     """Return the part of the outcome that concerns the delivery."""
-    classification = verdict(result, policy)
+    classification = classify_result(result, policy)
     if classification is Verdict.SUCCESS and facts.receipt_within is not None and facts.trigger != "test":
         return _await_receipt(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_within)
     if classification is Verdict.SUCCESS:
@@ -208,14 +210,16 @@ def _decide_delivery(
     if (result.error, result.detail) == ("secret_unavailable", "no_answer"):
         # No request was sent, so the receiver keeps all of its attempts.
         age = (now - facts.recorded_at).total_seconds() - facts.held
-        wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT), maximum=MAX_KEY_SERVICE_WAIT)
+        wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT_SECONDS), maximum=MAX_KEY_SERVICE_WAIT)
         return replace(_schedule_retry(policy, facts, now=now, wait=wait, retry_after=None), step=facts.step)
     return _schedule_retry(
-        policy, facts, now=now, wait=next_wait(policy, facts.step, jitter), retry_after=retry_after
+        policy, facts, now=now, wait=get_retry_delay(policy, facts.step, jitter), retry_after=retry_after
     )
 
 
-def _await_receipt(policy: Policy, facts: Facts, *, now: datetime, jitter: float, seconds: float) -> Outcome:
+def _await_receipt(
+    policy: Policy, facts: DeliveryContext, *, now: datetime, jitter: float, seconds: float
+) -> Outcome:
     """Return an outcome that waits for a receipt. The delivery is retried if no receipt arrives.
 
     The last attempt also leaves the delivery pending, because its receipt can still arrive. ``step`` is then
@@ -224,7 +228,7 @@ def _await_receipt(policy: Policy, facts: Facts, *, now: datetime, jitter: float
     if facts.trigger != "schedule":
         due_at = now + timedelta(seconds=seconds) if facts.trigger == "probe" else None
         return replace(_keep_schedule(facts, facts.state, "awaiting_receipt"), due_at=due_at)
-    wait = next_wait(policy, facts.step, jitter) or 0.0
+    wait = get_retry_delay(policy, facts.step, jitter) or 0.0
     due_at = now + timedelta(seconds=wait)
     deadline = min(_get_expiry(policy, facts), _add_to_start(facts, policy.window, held=facts.held))
     if due_at >= deadline and now < (last_attempt_at := _get_last_attempt_time(policy, deadline)):
@@ -239,7 +243,7 @@ def _await_receipt(policy: Policy, facts: Facts, *, now: datetime, jitter: float
     )
 
 
-def _get_final_state(facts: Facts, result: AttemptResult, now: datetime) -> State:
+def _get_final_state(facts: DeliveryContext, result: AttemptResult, now: datetime) -> State:
     is_expired = facts.replay_until is not None and now >= facts.replay_until
     if result.error == "event_unavailable" and is_expired:
         return EXPIRED
@@ -247,7 +251,7 @@ def _get_final_state(facts: Facts, result: AttemptResult, now: datetime) -> Stat
 
 
 def _schedule_retry(
-    policy: Policy, facts: Facts, *, now: datetime, wait: float | None, retry_after: float | None
+    policy: Policy, facts: DeliveryContext, *, now: datetime, wait: float | None, retry_after: float | None
 ) -> Outcome:
     step, deferrals = facts.step + 1, facts.deferrals
     if retry_after is not None and deferrals < policy.free_deferrals:
@@ -270,19 +274,19 @@ def _schedule_retry(
 
 def _get_last_attempt_time(policy: Policy, deadline: datetime) -> datetime:
     tenths = [period / 10 for period in (policy.window, policy.time_to_live) if period is not None]
-    return deadline - timedelta(seconds=min([LAST_TRY, *tenths]))
+    return deadline - timedelta(seconds=min([DEADLINE_MARGIN_SECONDS, *tenths]))
 
 
-def _get_expiry(policy: Policy, facts: Facts) -> datetime:
+def _get_expiry(policy: Policy, facts: DeliveryContext) -> datetime:
     policy_expiry = _add_to_start(facts, policy.time_to_live)
     return min(facts.expires_at or NEVER, facts.replay_until or NEVER, policy_expiry)
 
 
-def _add_to_start(facts: Facts, seconds: float | None, *, held: float = 0.0) -> datetime:
+def _add_to_start(facts: DeliveryContext, seconds: float | None, *, held: float = 0.0) -> datetime:
     return NEVER if seconds is None else facts.recorded_at + timedelta(seconds=seconds + held)
 
 
-def _keep_schedule(facts: Facts, state: str, status: AttemptStatus) -> Outcome:
+def _keep_schedule(facts: DeliveryContext, state: str, status: AttemptStatus) -> Outcome:
     """Return an outcome that does not advance the retry schedule."""
     return Outcome(state=state, attempt_status=status, step=facts.step, deferrals=facts.deferrals)
 
@@ -292,7 +296,7 @@ def _get_retry_after(policy: Policy, result: AttemptResult, now: datetime) -> fl
     if result.ok or result.http_status not in policy.retry_after_on:
         return None
     seconds = parse_retry_after(result.header("retry-after"), now)
-    return None if seconds is None else min(max(seconds, MIN_WAIT), policy.max_wait)
+    return None if seconds is None else min(max(seconds, MIN_WAIT_SECONDS), policy.max_wait)
 
 
 def _get_hold_end(
@@ -307,13 +311,15 @@ def _get_hold_end(
 
     The cap keeps one response from blocking it for long.
     """
-    if result.http_status not in HOLDING or (retry_after is None and result.http_status != TOO_MANY):
+    if result.http_status not in HOLD_STATUSES or (
+        retry_after is None and result.http_status != TOO_MANY_REQUESTS
+    ):
         return None
     seconds = min(retry_after or 0.0, policy.longest_wait)
     if due_at is not None:
         # The hold must not delay this delivery's own last attempt.
         seconds = min(seconds, (due_at - now).total_seconds())
-    return now + timedelta(seconds=max(BREATH, seconds))
+    return now + timedelta(seconds=max(MIN_HOLD_SECONDS, seconds))
 
 
 def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | None) -> str | None:
@@ -322,9 +328,9 @@ def _get_disable_reason(policy: Policy, result: AttemptResult, control: str | No
     return "consumer" if control == DISABLE else None
 
 
-def _classify_health(facts: Facts, result: AttemptResult, control: str | None) -> Health:
+def _classify_health(facts: DeliveryContext, result: AttemptResult, control: str | None) -> Health:
     if result.ok:
         return "success"
     # If these counted as failures, one tenant's rejected messages could block a shared receiver for all.
-    is_message_error = facts.takes_others and result.http_status in ABOUT_ONE
-    return "none" if result.error in OURS or control == ABORT or is_message_error else "failure"
+    is_message_error = facts.takes_others and result.http_status in MESSAGE_ERROR_STATUSES
+    return "none" if result.error in INTERNAL_ERRORS or control == ABORT or is_message_error else "failure"

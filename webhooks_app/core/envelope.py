@@ -10,11 +10,11 @@ __all__ = [
     "SEQUENCE_DIGITS",
     "PayloadError",
     "build_parts",
+    "build_replay_envelope",
     "encode",
+    "format_timestamp",
     "max_input_bytes",
-    "replayed",
-    "timestamp",
-    "with_id",
+    "replace_id",
 ]
 
 # The size check reserves this many bytes for the sequence number, which fits any bigint with its sign.
@@ -22,7 +22,7 @@ SEQUENCE_DIGITS: Final = 20
 _SEQUENCE_PLACEHOLDER: Final = b'"sequence":null'
 
 
-def timestamp(value: datetime) -> str:
+def format_timestamp(value: datetime) -> str:
     """Format a datetime as RFC 3339 in UTC, truncated to milliseconds and ending in `Z`.
 
     Raises ValueError if the datetime is naive or falls outside the years 1 to 9999 in UTC.
@@ -87,12 +87,12 @@ def max_input_bytes(max_body_bytes: int) -> int:
     return 6 * max_body_bytes + 64 * 1024
 
 
-def with_id(body: bytes, old_id: str, new_id: str) -> bytes:
+def replace_id(body: bytes, old_id: str, new_id: str) -> bytes:
     """Return the envelope with its ID replaced and all other bytes unchanged."""
     return body.replace(b'{"id":"%b"' % old_id.encode(), b'{"id":"%b"' % new_id.encode(), 1)
 
 
-def replayed(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes | None:
+def build_replay_envelope(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes | None:
     """Return the envelope with a new ID and a final `replay` field. All other bytes are unchanged.
 
     `replay` is encoded JSON. Return None if `body` is not the original event's envelope.
@@ -105,6 +105,6 @@ def replayed(body: bytes, *, original_id: str, id: str, replay: bytes) -> bytes 
 
 def _format_occurred_at(value: datetime) -> str:
     try:
-        return timestamp(value)
+        return format_timestamp(value)
     except ValueError as error:
         raise PayloadError("/occurred_at", str(error)) from None

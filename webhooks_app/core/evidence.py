@@ -13,25 +13,25 @@ from typing import Any, Final
 SCHEME: Final = "whe.v1"
 SALT_BYTES: Final = 16
 # The previous hash for the first entry of a delivery.
-START: Final = bytes(32)
+INITIAL_HASH: Final = bytes(32)
 
 
-def commitment(salt: bytes, body_sha256: bytes) -> str:
+def compute_commitment(salt: bytes, body_sha256: bytes) -> str:
     """Return the keyed digest of a body, in hex."""
     return hmac.digest(salt, body_sha256, "sha256").hex()
 
 
-def canonical(entry: Mapping[str, Any]) -> str:
+def serialize_entry(entry: Mapping[str, Any]) -> str:
     """Return the canonical JSON of an entry, which is the input to its hash."""
     return json.dumps(entry, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
 
 
-def link(previous: bytes, entry: str) -> bytes:
+def hash_entry(previous: bytes, entry: str) -> bytes:
     """Return the hash of an entry, chained to the hash of the previous entry."""
     return hashlib.sha256(previous + entry.encode()).digest()
 
 
-def faults_in(document: Mapping[str, Any]) -> Iterator[str]:
+def find_evidence_errors(document: Mapping[str, Any]) -> Iterator[str]:
     """Yield a message for each problem in exported evidence. An unmodified export yields nothing."""
     if document.get("scheme") != SCHEME:
         yield f"the scheme is not {SCHEME}"
@@ -44,7 +44,7 @@ def faults_in(document: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: str) -> Iterator[str]:
-    previous = START
+    previous = INITIAL_HASH
     for number, hop in enumerate(hops, 1):
         entry, label = hop["entry"], f"entry {number} of {delivery_id}"
         if entry["number"] != number:
@@ -52,10 +52,14 @@ def _check_chain(delivery_id: str, hops: Sequence[Mapping[str, Any]], event_id: 
             return
         if entry["event_id"] != event_id:
             yield f"{label} refers to a different event"
-        previous = link(previous, canonical(entry))
+        previous = hash_entry(previous, serialize_entry(entry))
         if previous.hex() != hop["hash"]:
             yield f"{label} was changed, or an earlier entry was"
             return
         salt, digest = hop.get("salt"), hop.get("body_sha256")
-        if salt and digest and commitment(bytes.fromhex(salt), bytes.fromhex(digest)) != entry["payload"]:
+        if (
+            salt
+            and digest
+            and compute_commitment(bytes.fromhex(salt), bytes.fromhex(digest)) != entry["payload"]
+        ):
             yield f"{label} refers to a different body"

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from .faults import Fault
+from .validation import InvalidValue
 
 ID: Final = "webhook-id"
 TIMESTAMP: Final = "webhook-timestamp"
@@ -18,11 +18,11 @@ EVENT_TYPE: Final = "webhook-event-type"
 ORIGIN: Final = "WebHook-Request-Origin"
 
 MAX_HEADERS: Final = 20
-MAX_NAME: Final = 64
-MAX_VALUE: Final = 4096
+MAX_NAME_LENGTH: Final = 64
+MAX_VALUE_LENGTH: Final = 4096
 
 # These headers control the framing, the connection or the identity of the request.
-OF_TRANSPORT: Final = frozenset(
+TRANSPORT_HEADERS: Final = frozenset(
     {
         "accept-encoding",
         "connection",
@@ -41,7 +41,7 @@ OF_TRANSPORT: Final = frozenset(
 )
 TRACEPARENT: Final = "traceparent"
 # A custom header must not contradict the transport, the body's format, the signature or the trace.
-_NEVER_ALLOWED: Final = OF_TRANSPORT | {"user-agent"}
+_NEVER_ALLOWED: Final = TRANSPORT_HEADERS | {"user-agent"}
 _RESERVED: Final = _NEVER_ALLOWED | {TRACEPARENT, "tracestate", "baggage"}
 _RESERVED_PREFIXES: Final = ("ce-", "content-", "proxy-", "webhook-")
 _FRAMING: Final = frozenset({"content-length", "transfer-encoding"})
@@ -60,8 +60,8 @@ _CREDENTIAL_WORDS: Final = (
     "session",
     "token",
 )
-NAME: Final = re.compile(rf"[!#$%&'*+.^_`|~0-9A-Za-z-]{{1,{MAX_NAME}}}")
-VALUE: Final = re.compile(rf"[!-~](?:[ -~]{{0,{MAX_VALUE - 2}}}[!-~])?")
+NAME: Final = re.compile(rf"[!#$%&'*+.^_`|~0-9A-Za-z-]{{1,{MAX_NAME_LENGTH}}}")
+VALUE: Final = re.compile(rf"[!-~](?:[ -~]{{0,{MAX_VALUE_LENGTH - 2}}}[!-~])?")
 _FIELDS: Final = frozenset({"name", "value", "secret"})
 
 
@@ -90,26 +90,28 @@ def check_custom_headers(headers: object, stored: Collection[str] = ()) -> tuple
 
     There can be at most 20 headers. A name is an RFC 9110 token of up to 64 characters. It must not be
     reserved or duplicated, even if `_` is read as `-`. A value has 1 to 4096 visible ASCII characters and can
-    contain inner spaces. An invalid header raises `Fault` with a path such as `headers/2/name`.
+    contain inner spaces. An invalid header raises `InvalidValue` with a path such as `headers/2/name`.
 
     `stored` holds the names that the endpoint already has. They stay valid if version 0.1.0 accepted them.
     """
     if not isinstance(headers, Sequence) or isinstance(headers, str | bytes):
-        raise Fault("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
+        raise InvalidValue("headers", 'must be a list such as [{"name": "X-Team", "value": "blue"}]')
     if len(headers) > MAX_HEADERS:
-        raise Fault("headers", f"must not have more than {MAX_HEADERS} headers")
+        raise InvalidValue("headers", f"must not have more than {MAX_HEADERS} headers")
     checked = tuple(_parse_header(item, f"headers/{index}", stored) for index, item in enumerate(headers))
     _check_unique([header.name for header in checked], stored)
     return checked
 
 
-def sendable(headers: Sequence[tuple[str, str]], taken: Collection[str]) -> tuple[tuple[str, str], ...]:
+def select_sendable_headers(
+    headers: Sequence[tuple[str, str]], taken: Collection[str]
+) -> tuple[tuple[str, str], ...]:
     """Return the stored custom headers to send with a request that already has the lowercase names `taken`.
 
     Names that were reserved after version 0.1.0 are still sent, except for spellings such as
     `Transfer_Encoding`, which could make a proxy and a server disagree about where the request ends.
 
-    Raises `Fault` for a header that no release accepted, which means that the row was edited manually.
+    Raises `InvalidValue` for a header that no release accepted, which means that the row was edited manually.
     """
     for index, (name, value) in enumerate(headers):
         check_header(name, value, path=f"headers/{index}", is_stored=True)
@@ -121,25 +123,25 @@ def sendable(headers: Sequence[tuple[str, str]], taken: Collection[str]) -> tupl
 
 
 def check_header(name: object, value: object, *, path: str, is_stored: bool = False) -> None:
-    """Raise `Fault` unless a custom header of this name and value may be sent."""
+    """Raise `InvalidValue` unless a custom header of this name and value may be sent."""
     error = _find_name_error(name, is_stored)
     if error:
-        raise Fault(f"{path}/name", error)
+        raise InvalidValue(f"{path}/name", error)
     if not isinstance(value, str):
-        raise Fault(f"{path}/value", "must be a string")
+        raise InvalidValue(f"{path}/value", "must be a string")
     if not VALUE.fullmatch(value):
-        raise Fault(f"{path}/value", f"must be 1 to {MAX_VALUE} visible ASCII characters")
+        raise InvalidValue(f"{path}/value", f"must be 1 to {MAX_VALUE_LENGTH} visible ASCII characters")
 
 
 def _parse_header(item: object, path: str, stored: Collection[str]) -> CustomHeader:
     if not isinstance(item, Mapping) or not {"name"} <= item.keys() <= _FIELDS:
-        raise Fault(path, 'must be an object {"name", "value", "secret"}')
+        raise InvalidValue(path, 'must be an object {"name", "value", "secret"}')
     if "value" not in item:
-        raise Fault(f"{path}/value", "is required: no secret value is stored for this name")
+        raise InvalidValue(f"{path}/value", "is required: no secret value is stored for this name")
     is_stored = isinstance(item["name"], str) and item["name"] in stored
     check_header(item["name"], item["value"], path=path, is_stored=is_stored)
     if not isinstance(item.get("secret", False), bool):
-        raise Fault(f"{path}/secret", "must be true or false")
+        raise InvalidValue(f"{path}/secret", "must be true or false")
     return CustomHeader(item["name"], item["value"], is_secret(item["name"], item.get("secret")))
 
 
@@ -147,7 +149,7 @@ def _find_name_error(name: object, is_stored: bool) -> str | None:
     if not isinstance(name, str):
         return "must be a string"
     if not NAME.fullmatch(name):
-        return f"must be 1 to {MAX_NAME} characters of letters, digits and !#$%&'*+-.^_`|~"
+        return f"must be 1 to {MAX_NAME_LENGTH} characters of letters, digits and !#$%&'*+-.^_`|~"
     compared, names = (name.lower(), _NEVER_ALLOWED) if is_stored else (_normalize_name(name), _RESERVED)
     reserved = compared in names or compared.startswith(_RESERVED_PREFIXES)
     return f"{name} is set by the sender" if reserved else None
@@ -162,8 +164,8 @@ def _check_unique(names: Sequence[str], stored: Collection[str]) -> None:
     for index, name in enumerate(names):
         for other in names[:index]:
             if other.lower() == name.lower():
-                raise Fault(f"headers/{index}/name", "is a duplicate")
+                raise InvalidValue(f"headers/{index}/name", "is a duplicate")
             if _normalize_name(other) == _normalize_name(name) and not (name in stored and other in stored):
-                raise Fault(
+                raise InvalidValue(
                     f"headers/{index}/name", f"is treated as a duplicate of {other} by many receivers"
                 )

@@ -9,25 +9,25 @@ from .policies import AutoDisable, Policy
 from .states import AttemptResult
 
 Health = Literal["success", "failure", "none"]
-Pace = Literal["quick", "slow", "busy", "silent"]
+Responsiveness = Literal["quick", "slow", "busy", "silent"]
 
 # RFC 6585 §4
-TOO_MANY = 429
-FIRST_WINDOW = 4
+TOO_MANY_REQUESTS = 429
+INITIAL_CONCURRENCY = 4
 SLOW_MS = 1000
 # Slow endpoints settle just below the concurrency at which an endpoint can use all of a process's slots.
-SLOW_WINDOW = 7
+SLOW_CONCURRENCY = 7
 
 # A redirect triggers a new warning after this long without one.
-REDIRECT_QUIET = timedelta(hours=24)
+REDIRECT_RESET_INTERVAL = timedelta(hours=24)
 
-_PACES: tuple[Pace, ...] = ("quick", "slow", "busy", "silent")
+_BEST_TO_WORST: tuple[Responsiveness, ...] = ("quick", "slow", "busy", "silent")
 
 _CONNECTION_ERRORS = frozenset({"dns", "tls", "connect"})
 
 
 @dataclass(frozen=True, slots=True)
-class HealthFacts:
+class FailureStreak:
     """The count and times of consecutive failures since the endpoint was last enabled.
 
     ``failing_from`` is the start of the period that counts toward automatic disabling. It is the time of the
@@ -39,13 +39,13 @@ class HealthFacts:
     last_failure_at: datetime | None = None
     failing_from: datetime | None = None
 
-    def after(self, health: Health, at: datetime, rule: AutoDisable | None) -> "HealthFacts":
+    def after(self, health: Health, at: datetime, rule: AutoDisable | None) -> "FailureStreak":
         """Return the state after an attempt that finished at ``at``. ``"none"`` leaves it unchanged."""
         if health == "none":
             return self
         if health == "success":
-            return HealthFacts()
-        return HealthFacts(
+            return FailureStreak()
+        return FailureStreak(
             consecutive=self.consecutive + 1,
             first_failure_at=self.first_failure_at or at,
             last_failure_at=at if self.last_failure_at is None else max(at, self.last_failure_at),
@@ -62,7 +62,7 @@ class HealthFacts:
         return at if at - last > timedelta(seconds=rule.start_within) else start
 
 
-def progress(rule: AutoDisable, facts: HealthFacts, now: datetime) -> float:
+def get_disable_progress(rule: AutoDisable, facts: FailureStreak, now: datetime) -> float:
     """Return the progress toward automatic disabling. The endpoint is disabled at 1 or more.
 
     The result is the smaller of two fractions: of the required failures and of the required duration.
@@ -75,7 +75,7 @@ def progress(rule: AutoDisable, facts: HealthFacts, now: datetime) -> float:
     return min(facts.consecutive / rule.failures, failing_seconds / rule.span if rule.span else 1.0)
 
 
-def _get_failure_period_start(rule: AutoDisable, facts: HealthFacts) -> datetime | None:
+def _get_failure_period_start(rule: AutoDisable, facts: FailureStreak) -> datetime | None:
     """Return the start of the failure period that counts toward disabling, or None if it has not begun."""
     start, last = facts.failing_from or facts.first_failure_at, facts.last_failure_at
     if start is None or not rule.start_span:
@@ -83,22 +83,22 @@ def _get_failure_period_start(rule: AutoDisable, facts: HealthFacts) -> datetime
     return start if last is not None and last - start >= timedelta(seconds=rule.start_span) else None
 
 
-def should_disable(policy: Policy, facts: HealthFacts, now: datetime) -> bool:
+def should_disable(policy: Policy, facts: FailureStreak, now: datetime) -> bool:
     """Return whether the endpoint has reached the policy's thresholds for automatic disabling."""
     rule = policy.auto_disable
-    return rule is not None and progress(rule, facts, now) >= 1.0
+    return rule is not None and get_disable_progress(rule, facts, now) >= 1.0
 
 
-def warnings_due(policy: Policy, facts: HealthFacts, now: datetime) -> int:
+def count_due_warnings(policy: Policy, facts: FailureStreak, now: datetime) -> int:
     """Return how many of the policy's warning thresholds have been reached."""
     rule = policy.auto_disable
     if rule is None or not rule.warnings:
         return 0
-    reached = progress(rule, facts, now)
+    reached = get_disable_progress(rule, facts, now)
     return sum(reached >= fraction for fraction in rule.warnings)
 
 
-def next_warning(policy: Policy, facts: HealthFacts, sent_count: int) -> datetime | None:
+def get_next_warning_time(policy: Policy, facts: FailureStreak, sent_count: int) -> datetime | None:
     """Return when the next warning is due, or None if none is left or it requires more failures."""
     rule = policy.auto_disable
     if rule is None or sent_count >= len(rule.warnings):
@@ -109,31 +109,31 @@ def next_warning(policy: Policy, facts: HealthFacts, sent_count: int) -> datetim
     return start + timedelta(seconds=fraction * rule.span)
 
 
-def begins_redirecting(
-    warning: str, *, last_error: str, last_failure_at: datetime | None, at: datetime
-) -> bool:
+def is_new_redirect(warning: str, *, last_error: str, last_failure_at: datetime | None, at: datetime) -> bool:
     """Return whether a redirect at ``at`` should trigger a new warning.
 
     It does not if the endpoint already has the warning, or if the previous failure was a redirect within
-    `REDIRECT_QUIET`. A receiver that alternates between redirects and successes is warned once.
+    `REDIRECT_RESET_INTERVAL`. A receiver that alternates between redirects and successes is warned once.
     """
     if warning == "redirect":
         return False
-    return last_error != "redirect" or last_failure_at is None or at - last_failure_at >= REDIRECT_QUIET
+    return (
+        last_error != "redirect" or last_failure_at is None or at - last_failure_at >= REDIRECT_RESET_INTERVAL
+    )
 
 
-def next_latency(old_ms: int | None, sample_ms: int) -> int:
+def smooth_latency(old_ms: int | None, sample_ms: int) -> int:
     """Return the moving average of response times in milliseconds. The new sample has a weight of 20%."""
     return sample_ms if old_ms is None else round(old_ms + (sample_ms - old_ms) / 5)
 
 
-def pace_of(result: AttemptResult) -> Pace:
+def classify_responsiveness(result: AttemptResult) -> Responsiveness:
     """Classify an attempt for adaptive concurrency.
 
     The result is `busy` for any 429 response, `silent` for a timeout in any phase, `slow` for an attempt that
     took more than a second, and `quick` otherwise.
     """
-    if result.http_status == TOO_MANY:
+    if result.http_status == TOO_MANY_REQUESTS:
         return "busy"
     if result.error == "timeout" or (
         result.error in _CONNECTION_ERRORS and result.detail.endswith("timeout")
@@ -142,19 +142,23 @@ def pace_of(result: AttemptResult) -> Pace:
     return "slow" if result.duration_ms > SLOW_MS else "quick"
 
 
-def worst(paces: Iterable[Pace]) -> Pace:
+def get_worst_responsiveness(paces: Iterable[Responsiveness]) -> Responsiveness:
     """Return the worst classification in a batch of attempts, or `quick` for an empty batch."""
-    return max(paces, key=_PACES.index, default="quick")
+    return max(paces, key=_BEST_TO_WORST.index, default="quick")
 
 
-def next_window(window: int, pace: Pace, cap: int) -> int:
+def adjust_concurrency(window: int, pace: Responsiveness, cap: int) -> int:
     """Return the endpoint's concurrency limit after a batch of attempts.
 
     The limit doubles after fast responses and halves after a timeout or a 429. After slow responses, it
-    converges on `SLOW_WINDOW` from either direction. It is always between 1 and ``cap``, the endpoint's
+    converges on `SLOW_CONCURRENCY` from either direction. It is always between 1 and ``cap``, the endpoint's
     current ``max_in_flight``.
     """
     limit = window // 2 if pace in ("busy", "silent") else window * 2
     if pace == "slow":
-        limit = max(SLOW_WINDOW, window // 2) if window > SLOW_WINDOW else min(SLOW_WINDOW, window * 2)
+        limit = (
+            max(SLOW_CONCURRENCY, window // 2)
+            if window > SLOW_CONCURRENCY
+            else min(SLOW_CONCURRENCY, window * 2)
+        )
     return max(1, min(limit, cap))

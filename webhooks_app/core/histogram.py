@@ -6,17 +6,17 @@ There are two buckets per doubling, so a percentile is accurate to about a sixth
 from collections.abc import Mapping
 from math import log2
 
-STEPS_PER_DOUBLING = 2
+BUCKETS_PER_DOUBLING = 2
 
 
-def step_of(milliseconds: int) -> int:
+def get_bucket(milliseconds: int) -> int:
     """Return the bucket index for a duration."""
-    return round(STEPS_PER_DOUBLING * log2(max(1, milliseconds)))
+    return round(BUCKETS_PER_DOUBLING * log2(max(1, milliseconds)))
 
 
-def longest(bucket: int) -> int:
+def get_upper_bound_ms(bucket: int) -> int:
     """Return the upper bound of a bucket in whole milliseconds."""
-    return int(2 ** ((bucket + 0.5) / STEPS_PER_DOUBLING))
+    return int(2 ** ((bucket + 0.5) / BUCKETS_PER_DOUBLING))
 
 
 def percentile(counts: Mapping[int, int], fraction: float) -> int | None:
@@ -25,5 +25,5 @@ def percentile(counts: Mapping[int, int], fraction: float) -> int | None:
     for bucket in sorted(counts):
         cumulative += counts[bucket]
         if cumulative and cumulative >= rank:
-            return round(2 ** (bucket / STEPS_PER_DOUBLING))
+            return round(2 ** (bucket / BUCKETS_PER_DOUBLING))
     return None

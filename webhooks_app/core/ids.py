@@ -9,7 +9,7 @@ import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from .matching import GIVEN_UP
+from .matching import ATTEMPT_EXHAUSTED
 
 CROCKFORD: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 # Events, endpoints, deliveries, attempts, API keys, audit entries, portal links, jobs, requests and topic
@@ -145,7 +145,7 @@ def attempt_id(token: uuid.UUID, pk: int) -> int:
 
 def message_id(endpoint: str, pk: int, event_type: str) -> str:
     """Return a message ID for a delivery that does not reveal the event ID, as MCP requires."""
-    prefix = "msg_gap_" if event_type == GIVEN_UP else "msg_"
+    prefix = "msg_gap_" if event_type == ATTEMPT_EXHAUSTED else "msg_"
     return prefix + hashlib.sha256(f"{endpoint} {pk}".encode()).hexdigest()[:32]
 
 
@@ -163,7 +163,7 @@ def _to_milliseconds(at: datetime) -> int:
     return millis
 
 
-def id_text(value: object) -> object:
+def stringify_id(value: object) -> object:
     """Convert an integer or a UUID to a string. Return other values unchanged."""
     is_key = isinstance(value, int | uuid.UUID) and not isinstance(value, bool)
     return str(value) if is_key else value

@@ -22,7 +22,7 @@ class Account:
     secrets: tuple[str, ...] = field(repr=False)
 
 
-def account_of(name: str, value: Any) -> Account:
+def parse_account(name: str, value: Any) -> Account:
     """Parse one entry: a secret, a list of secrets, or a dict with `scheme` and `secrets`.
 
     Raises TypeError or ValueError if the entry is invalid.
@@ -39,7 +39,7 @@ def account_of(name: str, value: Any) -> Account:
     return Account(scheme, tuple(trim(secret) for secret in secrets if secret and trim(secret)))
 
 
-def accounts_of(value: Any) -> Mapping[str, Account] | str:
+def parse_accounts(value: Any) -> Mapping[str, Account] | str:
     """Parse the setting, returning a dotted path unchanged. Raises TypeError or ValueError."""
     if isinstance(value, str) and value:
         return value
@@ -50,4 +50,4 @@ def accounts_of(value: Any) -> Mapping[str, Account] | str:
             raise ValueError(
                 "must use the provider names from the URL as keys: stripe, or stripe/acme for a tenant"
             )
-    return {name: account_of(name, secrets) for name, secrets in value.items()}
+    return {name: parse_account(name, secrets) for name, secrets in value.items()}

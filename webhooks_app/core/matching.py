@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from .faults import Fault
 from .texts import say
+from .validation import InvalidValue
 
 # Standard Webhooks recommends letters, digits and "_" between dots. CloudEvents producers and
 # providers also use "-", "/" and ":", as in com.my-shop.order.paid and orders/create.
@@ -32,17 +32,17 @@ def check_patterns(events: Sequence[str]) -> None:
     The list is empty, ``["*"]``, or up to 100 distinct event types and prefix patterns such as
     ``order.*``. ``*`` cannot be combined with other entries, because it would hide them.
 
-    Raises ``Fault`` with the path of the first invalid entry.
+    Raises ``InvalidValue`` with the path of the first invalid entry.
     """
     if not isinstance(events, list | tuple):
-        raise Fault("events", 'must be a list such as ["order.*"]')
+        raise InvalidValue("events", 'must be a list such as ["order.*"]')
     if len(events) > MAX_PATTERNS:
-        raise Fault("events", say("must have at most {most} entries", most=MAX_PATTERNS))
+        raise InvalidValue("events", say("must have at most {most} entries", most=MAX_PATTERNS))
     seen: set[str] = set()
     for index, name in enumerate(events):
         problem = _find_pattern_error(name, is_only_entry=len(events) == 1, seen=seen)
         if problem:
-            raise Fault(f"events/{index}", problem)
+            raise InvalidValue(f"events/{index}", problem)
         seen.add(name)
 
 
@@ -62,10 +62,10 @@ def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) ->
 
 def matches(pattern: str, event_type: str) -> bool:
     """Return whether a pattern matches an event type."""
-    return not wider([pattern], [event_type])
+    return not find_broader_patterns([pattern], [event_type])
 
 
-def wider(before: Sequence[str], after: Sequence[str]) -> list[str]:
+def find_broader_patterns(before: Sequence[str], after: Sequence[str]) -> list[str]:
     """Return the patterns in `after` that match event types not covered by `before`."""
     prefixes = (
         ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))
@@ -76,15 +76,15 @@ def wider(before: Sequence[str], after: Sequence[str]) -> list[str]:
 # These types are sent to a single endpoint on request and never to other subscribers.
 NEVER_FANNED_OUT = frozenset({"webhook.test", "webhook.ping", "webhook.verify"})
 # This prefix is reserved for the app's own events about endpoints. Projects cannot emit such types.
-OWN = "webhook."
-GIVEN_UP: Final = "webhook.attempt_exhausted"
+RESERVED_TYPE_PREFIX = "webhook."
+ATTEMPT_EXHAUSTED: Final = "webhook.attempt_exhausted"
 # These go to platform and partner endpoints, and to tenant endpoints only if the policy sets `notify_tenant`.
-OPERATIONAL = frozenset({GIVEN_UP, "webhook.disabled", "webhook.recovered", "webhook.warning"})
+OPERATIONAL_TYPES = frozenset({ATTEMPT_EXHAUSTED, "webhook.disabled", "webhook.recovered", "webhook.warning"})
 Scope = Literal["tenant", "partner", "platform"]
 
 
 @dataclass(frozen=True, slots=True)
-class EventFacts:
+class EventAttributes:
     """The attributes of an event that are used for matching.
 
     Attributes:
@@ -136,7 +136,7 @@ class Subscription:
         object.__setattr__(self, "_identities", identities)
 
 
-def wants(sub: Subscription, event: EventFacts) -> bool:
+def is_subscribed(sub: Subscription, event: EventAttributes) -> bool:
     """Return whether the endpoint subscribes to ``event``.
 
     The caller is responsible for excluding disabled and deleted endpoints.
@@ -147,17 +147,17 @@ def wants(sub: Subscription, event: EventFacts) -> bool:
         and _matches_identity(sub, event)
         and _is_in_scope(sub, event)
         and event.type not in NEVER_FANNED_OUT
-        and (event.type not in OPERATIONAL or _receives_operational_event(sub, event))
+        and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(sub, event))
     )
 
 
-def _matches_identity(sub: Subscription, event: EventFacts) -> bool:
+def _matches_identity(sub: Subscription, event: EventAttributes) -> bool:
     if sub._identities is None:
         return True
     return bool(event.identity_id) and event.identity_id in sub._identities
 
 
-def _is_in_scope(sub: Subscription, event: EventFacts) -> bool:
+def _is_in_scope(sub: Subscription, event: EventAttributes) -> bool:
     """Return whether the event is within the endpoint's tenant, partner or platform scope."""
     match sub.scope:
         case "tenant":
@@ -171,7 +171,7 @@ def _is_in_scope(sub: Subscription, event: EventFacts) -> bool:
             return False
 
 
-def _receives_operational_event(sub: Subscription, event: EventFacts) -> bool:
+def _receives_operational_event(sub: Subscription, event: EventAttributes) -> bool:
     if event.about and event.about == sub.endpoint_id:
         return False
     return sub.scope != "tenant" or event.notify_tenant
@@ -181,10 +181,10 @@ NONE: Final = "none"
 FIFO: Final = "fifo"
 SUBJECT: Final = "subject"
 ORDERINGS: Final = (NONE, FIFO, SUBJECT)
-MAX_LANE = 200
+MAX_ORDERING_KEY_LENGTH = 200
 
 
-def lane_of(
+def get_ordering_group(
     ordering: str, *, tenant_id: str | None, owner_kind: str | None, owner_id: str | None
 ) -> str | None:
     """Return the key of an event's ordering group, or None if the event is unordered.
@@ -200,6 +200,6 @@ def lane_of(
     key = "".join(
         "-" if part is None else f"{len(part)}:{part}" for part in (tenant_id, owner_kind, owner_id)
     )
-    if len(key) <= MAX_LANE:
+    if len(key) <= MAX_ORDERING_KEY_LENGTH:
         return key
     return "#" + hashlib.sha256(key.encode("utf-8", "surrogatepass")).hexdigest()

@@ -6,32 +6,32 @@ from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
 from typing import Any
 
-from .faults import Fault, choice, number
 from .matching import ORDERINGS
 from .policies import DAY, AutoDisable, Breaker, Policy
+from .validation import InvalidValue, check_choice, check_number
 
 
-def whole(path: str, value: object, low: float, high: float) -> int:
+def check_integer(path: str, value: object, low: float, high: float) -> int:
     """Validate a JSON integer. Floats such as ``10.0`` are rejected."""
     if isinstance(value, float):
-        raise Fault(path, "must be a whole number")
-    number(path, value, low, high)
+        raise InvalidValue(path, "must be a whole number")
+    check_number(path, value, low, high)
     return int(value)  # type: ignore[call-overload, no-any-return]
 
 
-def several(path: str, value: object, max_length: int) -> list[object]:
+def check_list(path: str, value: object, max_length: int) -> list[object]:
     """Validate a JSON array with a maximum length."""
     if not isinstance(value, list | tuple):
-        raise Fault(path, "must be a list such as [30, 300]")
+        raise InvalidValue(path, "must be a list such as [30, 300]")
     if len(value) > max_length:
-        raise Fault(path, f"must have at most {max_length} entries", nearest=list(value[:max_length]))
+        raise InvalidValue(path, f"must have at most {max_length} entries", nearest=list(value[:max_length]))
     return list(value)
 
 
-def mapping(path: str, value: object) -> Mapping[str, object]:
+def check_mapping(path: str, value: object) -> Mapping[str, object]:
     """Check a JSON object."""
     if not isinstance(value, Mapping):
-        raise Fault(path, "must be an object")
+        raise InvalidValue(path, "must be an object")
     return value
 
 
@@ -74,16 +74,16 @@ BOUND_LIMITS: Mapping[str, tuple[float, float]] = {
 _INTEGER_BOUNDS = frozenset({"max_attempts", "max_reply_bytes", "max_deferrals"})
 
 
-def bounds_of(values: Mapping[str, object]) -> Bounds:
+def parse_bounds(values: Mapping[str, object]) -> Bounds:
     """Return the default bounds, updated with the operator's ``values``.
 
-    Raises ``Fault`` with the name and allowed range of an invalid bound.
+    Raises ``InvalidValue`` with the name and allowed range of an invalid bound.
     """
     validated: dict[str, float] = {}
-    for name, value in mapping("", values).items():
+    for name, value in check_mapping("", values).items():
         if name not in BOUND_LIMITS:
-            raise Fault(str(name), f"unknown bound, expected one of {', '.join(sorted(BOUND_LIMITS))}")
-        check = whole if name in _INTEGER_BOUNDS else number
+            raise InvalidValue(str(name), f"unknown bound, expected one of {', '.join(sorted(BOUND_LIMITS))}")
+        check = check_integer if name in _INTEGER_BOUNDS else check_number
         validated[name] = check(name, value, *BOUND_LIMITS[name])
     return Bounds(**validated, configured=frozenset(validated))  # type: ignore[arg-type]
 
@@ -92,9 +92,9 @@ STATUSES = (300, 599)
 SIGNING = ("v1", "v1a", "sha256")
 FORMATS = ("envelope", "cloudevents", "cloudevents-binary", "raw")
 MAX_IN_FLIGHT = 1000
-MIN_PERIOD = 0.1
+MIN_PERIOD_SECONDS = 0.1
 MAX_WARNINGS = 5
-MAX_SPAN = 90 * DAY
+MAX_SPAN_SECONDS = 90 * DAY
 
 Check = Callable[[str, object, Bounds], object]
 
@@ -102,7 +102,7 @@ Check = Callable[[str, object, Bounds], object]
 def _between(
     low: float | str,
     high: float | str,
-    check: Callable[[str, object, float, float], object] = number,
+    check: Callable[[str, object, float, float], object] = check_number,
     *,
     null: bool = False,
 ) -> Check:
@@ -118,43 +118,47 @@ def _between(
 
 
 def _one_of(*choices: str) -> Check:
-    return lambda path, value, bounds: choice(path, value, choices)
+    return lambda path, value, bounds: check_choice(path, value, choices)
 
 
 def _check_boolean(path: str, value: object, bounds: Bounds) -> bool:
     if not isinstance(value, bool):
-        raise Fault(path, "must be true or false")
+        raise InvalidValue(path, "must be true or false")
     return value
 
 
 def _check_waits(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
-    items = several(path, value, bounds.max_attempts - 1)
+    items = check_list(path, value, bounds.max_attempts - 1)
     low, high = bounds.min_wait, bounds.max_window
-    waits = tuple(number(f"{path}/{index}", wait, low, high) for index, wait in enumerate(items))
+    waits = tuple(check_number(f"{path}/{index}", wait, low, high) for index, wait in enumerate(items))
     if math.fsum(waits) > bounds.max_window:
         message = f"must add up to at most {bounds.max_window:.12g} seconds"
-        raise Fault(path, message, nearest=list(waits[:-1]))
+        raise InvalidValue(path, message, nearest=list(waits[:-1]))
     return waits
 
 
 def _check_statuses(path: str, value: object, bounds: Bounds) -> frozenset[int]:
-    items = several(path, value, 1 + STATUSES[1] - STATUSES[0])
-    return frozenset(whole(f"{path}/{index}", status, *STATUSES) for index, status in enumerate(items))
+    items = check_list(path, value, 1 + STATUSES[1] - STATUSES[0])
+    return frozenset(
+        check_integer(f"{path}/{index}", status, *STATUSES) for index, status in enumerate(items)
+    )
 
 
 def _check_signing(path: str, value: object, bounds: Bounds) -> tuple[str, ...]:
-    items = several(path, value, len(SIGNING))
-    schemes = tuple(choice(f"{path}/{index}", scheme, SIGNING) for index, scheme in enumerate(items))
+    items = check_list(path, value, len(SIGNING))
+    schemes = tuple(check_choice(f"{path}/{index}", scheme, SIGNING) for index, scheme in enumerate(items))
     if not schemes or len(set(schemes)) != len(schemes):
-        raise Fault(path, "must name at least one scheme, without duplicates")
+        raise InvalidValue(path, "must name at least one scheme, without duplicates")
     return schemes
 
 
 def _check_warnings(path: str, value: object, bounds: Bounds) -> tuple[float, ...]:
-    items = several(path, value, MAX_WARNINGS)
-    fractions = tuple(number(f"{path}/{index}", fraction, 0.01, 0.99) for index, fraction in enumerate(items))
+    items = check_list(path, value, MAX_WARNINGS)
+    fractions = tuple(
+        check_number(f"{path}/{index}", fraction, 0.01, 0.99) for index, fraction in enumerate(items)
+    )
     if list(fractions) != sorted(set(fractions)):
-        raise Fault(path, "must be in strictly ascending order")
+        raise InvalidValue(path, "must be in strictly ascending order")
     return fractions
 
 
@@ -163,15 +167,15 @@ OVERRIDES: dict[str, Check] = {
     "jitter": _between(0, "max_jitter"),
     "jitter_kind": _one_of("random", "delivery", "none"),
     "max_wait": _between("min_wait", "max_window"),
-    "window": _between(MIN_PERIOD, "max_window", null=True),
-    "time_to_live": _between(MIN_PERIOD, "max_window", null=True),
+    "window": _between(MIN_PERIOD_SECONDS, "max_window", null=True),
+    "time_to_live": _between(MIN_PERIOD_SECONDS, "max_window", null=True),
     "connect_timeout": _between("min_timeout", "max_total_timeout"),
     "total_timeout": _between("min_timeout", "max_total_timeout"),
-    "reply_bytes": _between(0, "max_reply_bytes", whole),
+    "reply_bytes": _between(0, "max_reply_bytes", check_integer),
     "retried": _check_statuses,
     "retry_after_on": _check_statuses,
     "retry_refused": _check_boolean,
-    "free_deferrals": _between(0, "max_deferrals", whole),
+    "free_deferrals": _between(0, "max_deferrals", check_integer),
     "honours_control": _check_boolean,
     "gone_disables": _check_boolean,
     "warns_redirect": _check_boolean,
@@ -183,35 +187,35 @@ DEFAULTS: dict[str, Check] = {
     "default_signing": _check_signing,
     "default_format": _one_of(*FORMATS),
     "default_ordering": _one_of(*ORDERINGS),
-    "default_max_in_flight": _between(1, MAX_IN_FLIGHT, whole),
+    "default_max_in_flight": _between(1, MAX_IN_FLIGHT, check_integer),
 }
 # The class and the field validators of each nested object.
 _NESTED_FIELDS: Mapping[str, tuple[type[AutoDisable] | type[Breaker], Mapping[str, Check]]] = {
     "auto_disable": (
         AutoDisable,
         {
-            "failures": _between(1, 10_000, whole),
-            "span": _between(0, MAX_SPAN),
-            "start_within": _between(1, MAX_SPAN, null=True),
-            "start_span": _between(0, MAX_SPAN),
+            "failures": _between(1, 10_000, check_integer),
+            "span": _between(0, MAX_SPAN_SECONDS),
+            "start_within": _between(1, MAX_SPAN_SECONDS, null=True),
+            "start_span": _between(0, MAX_SPAN_SECONDS),
             "warnings": _check_warnings,
         },
     ),
     "breaker": (
         Breaker,
         {
-            "failures": _between(1, 10_000, whole),
+            "failures": _between(1, 10_000, check_integer),
             "open_seconds": _between("min_probe_wait", DAY),
             "probe_seconds": _between("min_probe_wait", DAY),
-            "probes": _between(1, 100, whole),
-            "probes_to_half_open": _between(0, 100, whole),
-            "successes_to_close": _between(1, 100, whole),
+            "probes": _between(1, 100, check_integer),
+            "probes_to_half_open": _between(0, 100, check_integer),
+            "successes_to_close": _between(1, 100, check_integer),
         },
     ),
 }
 
 
-def with_overrides(
+def apply_overrides(
     policy: Policy, overrides: Mapping[str, object], bounds: Bounds = DEFAULT_BOUNDS
 ) -> Policy:
     """Validate an endpoint's overrides and return the resulting policy.
@@ -221,9 +225,9 @@ def with_overrides(
     Some values are clamped, which ``clamping_warnings`` reports. This function is too slow to call for each
     delivery, so cache its result.
 
-    Raises ``Fault`` naming the field and the bound.
+    Raises ``InvalidValue`` naming the field and the bound.
     """
-    return _validate_and_apply(policy, mapping("", overrides), bounds, OVERRIDES)
+    return _validate_and_apply(policy, check_mapping("", overrides), bounds, OVERRIDES)
 
 
 def clamping_warnings(requested: Mapping[str, Any], policy: Policy) -> list[str]:
@@ -254,10 +258,10 @@ def _validate_and_apply(
     wider = {name: value for name, value in _TOLERATED.items() if bounds.is_default(name)}
     try:
         return _apply_strictly(policy, overrides, _adjust_bounds(bounds, policy), checks)
-    except Fault as strict_error:
+    except InvalidValue as strict_error:
         try:
             _apply_strictly(policy, overrides, replace(bounds, **wider), checks)
-        except Fault as error:
+        except InvalidValue as error:
             # The first message names the range in which the value would not be clamped.
             raise (strict_error if strict_error.path == error.path else error) from None
     return _apply_clamped(policy, overrides, bounds, checks)
@@ -273,14 +277,14 @@ def _apply_strictly(
         elif key in checks:
             values[key] = checks[key](key, value, bounds)
         else:
-            raise Fault(
+            raise InvalidValue(
                 str(key), f"unknown field, expected one of {', '.join(sorted({*checks, *_NESTED_FIELDS}))}"
             )
     if "total_timeout" in values:
         values.setdefault("connect_timeout", min(policy.connect_timeout, values["total_timeout"]))
     changed = replace(policy, **values)
     if changed.connect_timeout > changed.total_timeout:
-        raise Fault(
+        raise InvalidValue(
             "connect_timeout",
             f"connect_timeout ({changed.connect_timeout:g}) must not exceed "
             f"total_timeout ({changed.total_timeout:g})",
@@ -292,21 +296,23 @@ def _merge_nested(policy: Policy, key: str, value: object, bounds: Bounds) -> Au
     if value is False:
         return None
     if not isinstance(value, Mapping):
-        raise Fault(key, "must be false or an object")
+        raise InvalidValue(key, "must be false or an object")
     cls, checks = _NESTED_FIELDS[key]
     validated: dict[str, Any] = {}
     for name, item in value.items():
         if name not in checks:
-            raise Fault(f"{key}/{name}", f"unknown field, expected one of {', '.join(checks)}")
+            raise InvalidValue(f"{key}/{name}", f"unknown field, expected one of {', '.join(checks)}")
         validated[name] = checks[name](f"{key}/{name}", item, bounds)
     inherited: AutoDisable | Breaker | None = getattr(policy, key)
     missing = [each.name for each in fields(cls) if each.default is MISSING and each.name not in validated]
     if inherited is None and missing:
-        raise Fault(f"{key}/{missing[0]}", f"is required: the policy {policy.name} does not define {key}")
+        raise InvalidValue(
+            f"{key}/{missing[0]}", f"is required: the policy {policy.name} does not define {key}"
+        )
     return cls(**validated) if inherited is None else replace(inherited, **validated)
 
 
-def with_stored(policy: Policy, overrides: object, bounds: Bounds = DEFAULT_BOUNDS) -> Policy:
+def apply_stored_overrides(policy: Policy, overrides: object, bounds: Bounds = DEFAULT_BOUNDS) -> Policy:
     """Apply overrides that were validated when they were stored. This function never raises.
 
     The bounds may have changed since. A value outside them is clamped. Any other invalid field is ignored.
@@ -322,7 +328,7 @@ def _apply_clamped(
     while True:
         try:
             return _apply_strictly(policy, values, bounds, checks)
-        except Fault as error:
+        except InvalidValue as error:
             if not _correct(values, error):
                 return policy
 
@@ -340,7 +346,7 @@ def _mutable_copy(value: Any) -> Any:
     return list(value) if isinstance(value, list | tuple) else value
 
 
-def _correct(values: dict[str, Any], error: Fault) -> bool:
+def _correct(values: dict[str, Any], error: InvalidValue) -> bool:
     """Clamp or remove the value that the error names. Return whether anything changed."""
     steps = error.path.split("/")
     if steps[0] not in values:
@@ -358,7 +364,7 @@ def _correct(values: dict[str, Any], error: Fault) -> bool:
 _NAME = re.compile("[a-z][a-z0-9_-]{0,63}")
 
 
-def custom_policy(
+def build_custom_policy(
     name: str,
     definition: Mapping[str, object],
     presets: Mapping[str, Policy],
@@ -369,13 +375,15 @@ def custom_policy(
     ``definition`` may also hold the defaults for new endpoints: ``default_signing``, ``default_format``,
     ``default_ordering`` and ``default_max_in_flight``.
 
-    Raises ``Fault`` when the name is taken or not made of lower-case letters, digits, ``-`` and
-    ``_``, when the base is unknown, or as ``with_overrides`` does.
+    Raises ``InvalidValue`` when the name is taken or not made of lower-case letters, digits, ``-`` and
+    ``_``, when the base is unknown, or as ``apply_overrides`` does.
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise Fault("", "the name must be 1 to 64 characters of a-z, 0-9, - and _, starting with a letter")
+        raise InvalidValue(
+            "", "the name must be 1 to 64 characters of a-z, 0-9, - and _, starting with a letter"
+        )
     if name in presets:
-        raise Fault("", "the name is already used by a preset; choose a different name")
-    values = dict(mapping("", definition))
-    base = presets[choice("base", values.pop("base", None), tuple(presets))]
+        raise InvalidValue("", "the name is already used by a preset; choose a different name")
+    values = dict(check_mapping("", definition))
+    base = presets[check_choice("base", values.pop("base", None), tuple(presets))]
     return replace(_validate_and_apply(base, values, bounds, OVERRIDES | DEFAULTS), name=name)

@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from .json_numbers import ExactEncoder, HashingEncoder, NumberParser
-from .strict_json import rewritten
+from .strict_json import encode_unchecked
 
 # Marks a value that is removed completely.
 _REMOVED: Final = object()
@@ -34,7 +34,7 @@ class Rules:
     max_text: int | None = None
 
 
-def applied(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
+def apply_rules(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
     """Apply the rules to JSON data. `hashed` returns the replacement string for a value that is hashed."""
     if not _may_change(data, rules):
         return data
@@ -42,7 +42,9 @@ def applied(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
     value = parser.parse(data)
 
     def hash_value(item: Any) -> str:
-        return hashed(rewritten(item, HashingEncoder) if parser.found_exact else rewritten(item))
+        return hashed(
+            encode_unchecked(item, HashingEncoder) if parser.found_exact else encode_unchecked(item)
+        )
 
     if rules.without:
         value = _transform_paths(value, rules.without, lambda _: _REMOVED)
@@ -54,7 +56,7 @@ def applied(data: bytes, rules: Rules, hashed: Callable[[bytes], str]) -> bytes:
         value = _transform_paths(value, frozenset([path]), change)
     if rules.max_text is not None:
         value = _truncate_strings(value, rules.max_text)
-    return rewritten(value, ExactEncoder) if parser.found_exact else rewritten(value)
+    return encode_unchecked(value, ExactEncoder) if parser.found_exact else encode_unchecked(value)
 
 
 def _may_change(data: bytes, rules: Rules) -> bool:
@@ -62,7 +64,7 @@ def _may_change(data: bytes, rules: Rules) -> bool:
     if rules.only is not None or rules.max_text is not None:
         return True
     paths = (*rules.without, *(path for path, _ in rules.redact))
-    return any(rewritten(path.rpartition(".")[2])[1:] in data for path in paths)
+    return any(encode_unchecked(path.rpartition(".")[2])[1:] in data for path in paths)
 
 
 @lru_cache(maxsize=1024)

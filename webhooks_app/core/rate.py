@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
-from .faults import Fault, number
+from .validation import InvalidValue, check_number
 
 MIN_PER_SECOND = 0.001
 MAX_PER_SECOND = 100_000.0
@@ -28,22 +28,22 @@ class Rate:
 def parse_rate(value: object) -> Rate | None:
     """Parse ``{"per_second": n, "burst": n}``. None means no limit.
 
-    ``burst`` defaults to ``per_second``, with a minimum of 1. An invalid field raises ``Fault``.
+    ``burst`` defaults to ``per_second``, with a minimum of 1. An invalid field raises ``InvalidValue``.
     """
     if value is None:
         return None
     if not isinstance(value, Mapping):
-        raise Fault("", 'must be {"per_second": number, "burst": number} or null')
+        raise InvalidValue("", 'must be {"per_second": number, "burst": number} or null')
     for name in value:
         if name not in _LIMITS:
-            raise Fault(str(name), "unknown field, expected one of per_second, burst")
+            raise InvalidValue(str(name), "unknown field, expected one of per_second, burst")
     if "per_second" not in value:
-        raise Fault("per_second", "is required")
-    checked = {name: number(name, item, *_LIMITS[name]) for name, item in value.items()}
+        raise InvalidValue("per_second", "is required")
+    checked = {name: check_number(name, item, *_LIMITS[name]) for name, item in value.items()}
     return Rate(checked["per_second"], checked.get("burst", max(1.0, checked["per_second"])))
 
 
-def available(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> float:
+def count_tokens(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> float:
     """Return the number of tokens in the bucket at ``now``.
 
     ``tokens`` is the count at ``since``, or None for a full bucket. No tokens are added if the clock has
@@ -55,7 +55,7 @@ def available(rate: Rate, tokens: float | None, since: datetime | None, now: dat
     return min(rate.burst, tokens + seconds * rate.per_second)
 
 
-def wait_for_one(rate: Rate, tokens: float) -> float:
+def seconds_until_token(rate: Rate, tokens: float) -> float:
     """Return the seconds until a whole token is available, or 0 if one is available now.
 
     The result is rounded up to microseconds, plus one, so that rounding never makes the wait too short.

@@ -42,7 +42,7 @@ def is_signed(receipt: Receipt, signature: str, secrets: Sequence[Secret]) -> bo
     return any(hmac.compare_digest(sign_receipt(receipt, secret).encode(), provided) for secret in secrets)
 
 
-def effect_of(*, state: str, is_taken: bool, is_same: bool, by_hand: bool = False) -> Effect:
+def get_receipt_effect(*, state: str, is_taken: bool, is_same: bool, by_hand: bool = False) -> Effect:
     """Return a receipt's effect on a delivery, which needs both a 2xx response and a matching receipt.
 
     Args:

@@ -15,17 +15,17 @@ ABORT = "abort-message"
 DISABLE = "disable"
 
 STATUS_ERRORS = frozenset({"redirect", "status_4xx", "status_410", "status_5xx"})
-REFUSED = frozenset({"ssrf_blocked", "invalid_url"})
+BLOCKED_URL_ERRORS = frozenset({"ssrf_blocked", "invalid_url"})
 # These errors are never retried under any policy.
-HOPELESS = frozenset(
+PERMANENT_ERRORS = frozenset(
     {"event_unavailable", "endpoint_disabled", "endpoint_deleted", "payload_too_large", "refused"}
 )
 # These errors do not reflect the receiver's health.
-OURS = HOPELESS | {"secret_unavailable", "worker_lost"}
+INTERNAL_ERRORS = PERMANENT_ERRORS | {"secret_unavailable", "worker_lost"}
 _ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
 
 
-def error_of(status: int) -> str:
+def get_status_error(status: int) -> str:
     """Return the error code for an HTTP status, ``""`` for a 2xx.
 
     Any 2xx is success, 3xx is failure and never followed (Standard Webhooks, "Delivery success and
@@ -44,7 +44,7 @@ class Verdict(enum.Enum):
     PERMANENT = enum.auto()
 
 
-def verdict(result: AttemptResult, policy: Policy) -> Verdict:
+def classify_result(result: AttemptResult, policy: Policy) -> Verdict:
     """Classify ``result`` as a success, a retryable failure or a permanent failure.
 
     ``policy.retried`` applies to HTTP statuses and ``policy.retry_refused`` to blocked addresses. An abort by
@@ -55,15 +55,15 @@ def verdict(result: AttemptResult, policy: Policy) -> Verdict:
         return Verdict.SUCCESS
     if result.error in STATUS_ERRORS:
         is_retryable = result.http_status in policy.retried
-    elif result.error in REFUSED:
+    elif result.error in BLOCKED_URL_ERRORS:
         is_retryable = policy.retry_refused
     else:
-        is_retryable = result.error not in HOPELESS
-    is_retryable = is_retryable and control_of(result, policy) != ABORT
+        is_retryable = result.error not in PERMANENT_ERRORS
+    is_retryable = is_retryable and parse_control_header(result, policy) != ABORT
     return Verdict.RETRY if is_retryable else Verdict.PERMANENT
 
 
-def control_of(result: AttemptResult, policy: Policy) -> str | None:
+def parse_control_header(result: AttemptResult, policy: Policy) -> str | None:
     """Return the receiver's instruction from the ``webhook-delivery`` response header.
 
     ``"abort-message"`` stops retries of this event, and is ignored on a 2xx response. ``"disable"`` disables
@@ -77,11 +77,11 @@ def control_of(result: AttemptResult, policy: Policy) -> str | None:
     return None
 
 
-MIN_WAIT = 1.0  # Jitter never shortens a delay below this many seconds.
-WHOLE_SECONDS_FROM = 30.0
+MIN_WAIT_SECONDS = 1.0  # Jitter never shortens a delay below this many seconds.
+ROUNDING_THRESHOLD_SECONDS = 30.0
 
 
-def next_wait(policy: Policy, step: int, jitter: float) -> float | None:
+def get_retry_delay(policy: Policy, step: int, jitter: float) -> float | None:
     """Return the seconds to wait after the failed attempt at ``step``, or ``None`` after the last one.
 
     ``step`` counts from 0 (the first attempt); ``jitter`` lies in [0, 1). The wait is spread evenly over
@@ -95,9 +95,9 @@ def next_wait(policy: Policy, step: int, jitter: float) -> float | None:
     nominal = float(policy.waits[step])
     spread = 0.0 if policy.jitter_kind == "none" else policy.jitter
     wait = nominal * (1.0 - spread + 2.0 * spread * jitter)
-    if nominal >= WHOLE_SECONDS_FROM:
+    if nominal >= ROUNDING_THRESHOLD_SECONDS:
         wait = float(round(wait))
-    return max(min(MIN_WAIT, nominal), min(wait, max(policy.max_wait, nominal)))
+    return max(min(MIN_WAIT_SECONDS, nominal), min(wait, max(policy.max_wait, nominal)))
 
 
 def backoff(elapsed: float, *, minimum: float, maximum: float) -> float:
@@ -108,7 +108,7 @@ def backoff(elapsed: float, *, minimum: float, maximum: float) -> float:
     return min(max(elapsed / 2, minimum), maximum)
 
 
-def jitter_of(policy: Policy, *, delivery: str, step: int, chance: float) -> float:
+def compute_jitter(policy: Policy, *, delivery: str, step: int, chance: float) -> float:
     """Return the jitter, in [0, 1), for a delivery's retry delay after ``step``.
 
     Random jitter returns ``chance``. Per-delivery jitter uses 53 bits of a SHA-256 of the ID and the step, so
@@ -181,22 +181,22 @@ def _expand_year(two_digits: int, rest: tuple[int, ...], now: datetime) -> int:
 
 # The start and end of a period on hold, as Unix timestamps.
 Span = Sequence[float]
-MOST = 20
+MAX_HOLD_SPANS = 20
 
 
-def with_span(spans: Iterable[Span] | None, begin: datetime, end: datetime) -> list[list[float]]:
+def add_hold_span(spans: Iterable[Span] | None, begin: datetime, end: datetime) -> list[list[float]]:
     """Return the spans with a new one added, sorted by start time.
 
     If there are too many, the two oldest are merged, including the gap between them. This can only extend a
     retry window, so no delivery fails early.
     """
     result = sorted([*map(list, spans or ()), [begin.timestamp(), end.timestamp()]])
-    while len(result) > MOST:
+    while len(result) > MAX_HOLD_SPANS:
         result[:2] = [[result[0][0], max(result[0][1], result[1][1])]]
     return result
 
 
-def held_since(spans: Iterable[Span], since: float) -> float:
+def count_held_seconds(spans: Iterable[Span], since: float) -> float:
     """Return the seconds spent on hold after `since`. Overlapping spans are counted once."""
     total, counted_until = 0.0, since
     for begin, end in sorted(map(tuple, spans)):

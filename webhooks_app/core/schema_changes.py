@@ -35,7 +35,7 @@ _SIZE_BOUNDS: Final = ("minLength", "maxLength", "minItems", "maxItems", "minPro
 _GROUPS: Final = {"if": ("if", "then", "else"), "contains": ("contains", "minContains", "maxContains")}
 
 
-def breaking(old: Schema, new: Schema) -> list[str]:
+def find_breaking_changes(old: Schema, new: Schema) -> list[str]:
     """Return a sentence for each breaking change. A shared definition is reported at only one path."""
     return [] if old == new else _Comparison(normalize(old), normalize(new)).run()
 

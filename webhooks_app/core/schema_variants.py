@@ -114,12 +114,12 @@ def _split_by_type(parts: Sequence[Schema], unexpanded: Sequence[Any]) -> Iterat
         elif values := {
             text: value
             for text, value in sources[0].items()
-            if type_of(value) == name and all(text in other for other in sources)
+            if get_json_type(value) == name and all(text in other for other in sources)
         }:
             yield Variant(name, parts, values, unexpanded)
 
 
-def type_of(value: Any) -> str:
+def get_json_type(value: Any) -> str:
     """Return the JSON type of a parsed value."""
     return _TYPE_NAMES[type(value)]
 

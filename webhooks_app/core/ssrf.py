@@ -72,7 +72,7 @@ class Rules:
     default_ports: tuple[tuple[str, int], ...] = (("https", 443), ("http", 80))
 
     def __post_init__(self) -> None:
-        networks_of(self)
+        parse_networks(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class Networks:
 
 
 @lru_cache(maxsize=64)
-def networks_of(rules: Rules) -> Networks:
+def parse_networks(rules: Rules) -> Networks:
     """Parse and cache the networks in `rules`. Raise ValueError for an invalid network."""
     nat64 = (ip_network(text) for text in rules.nat64_prefixes)
     return Networks(
@@ -102,8 +102,8 @@ def _parse_network(text: str) -> Network:
     return IPv4Network((mapped, network.prefixlen - 96)) if mapped and network.prefixlen >= 96 else network
 
 
-MAX_URL = 2048
-MAX_HOST = 253
+MAX_URL_LENGTH = 2048
+MAX_HOST_LENGTH = 253
 CREDENTIALS_IN_URL = say(
     "the URL must not contain a username or password; for Basic authentication, add an Authorization header "
     'with the value "Basic", a space, and username:password encoded in Base64'
@@ -154,8 +154,8 @@ def check_url(url: str, rules: Rules) -> Target:
 
 def parse_url(url: str, rules: Rules) -> Target:
     """Parse a URL without applying `check_name()`. Raise Refused if its syntax or port is not allowed."""
-    if len(url) > MAX_URL:
-        raise Refused("R7", say("the URL is longer than {most} characters", most=MAX_URL))
+    if len(url) > MAX_URL_LENGTH:
+        raise Refused("R7", say("the URL is longer than {most} characters", most=MAX_URL_LENGTH))
     if invalid := _FORBIDDEN_CHARACTER.search(url):
         raise Refused("R2", _explain_character(url, invalid.start()))
     scheme, rest = _split_scheme(url, rules)
@@ -234,8 +234,8 @@ def _split_authority(authority: str, scheme: str, rules: Rules) -> tuple[str, in
 
 
 def _check_host(host: str) -> None:
-    if len(host) > MAX_HOST:
-        raise Refused("R7", say("the host name is longer than {most} characters", most=MAX_HOST))
+    if len(host) > MAX_HOST_LENGTH:
+        raise Refused("R7", say("the host name is longer than {most} characters", most=MAX_HOST_LENGTH))
     if _IP_LITERAL.fullmatch(host):
         raise Refused("R5", say("the host must be a name, not an IP address"), code="ssrf_blocked")
     if invalid := _NOT_IN_HOST.search(host):
@@ -268,7 +268,7 @@ def check_name(host: str, rules: Rules) -> None:
         raise Refused("R6", say("the host is a local or reserved name"), setting=setting)
 
 
-def rules_for(host: str, rules: Rules) -> Rules:
+def get_host_rules(host: str, rules: Rules) -> Rules:
     """Return the rules for a host's addresses. Hosts in `allow_hosts` may use private addresses."""
     if not _is_listed(host, rules.allow_hosts):
         return rules
@@ -296,7 +296,7 @@ def _table(rows: Iterable[Row]) -> Table:
     return tuple((int(net.network_address), int(net.netmask), reason) for net, reason in parsed)
 
 
-MAX_DIALLED = 4
+MAX_CONNECT_ADDRESSES = 4
 # ALLOW_NETWORKS cannot override these reasons for blocking an address.
 _METADATA_REASON, _DENIED_REASON = "cloud metadata", "denied by the operator"
 _V4 = _table(BLOCKED_V4)
@@ -311,16 +311,16 @@ def check_addresses(addresses: Iterable[str], rules: Rules) -> list[str]:
     The result is in canonical form and alternates between IPv4 and IPv6 (RFC 8305, section 4). Raise Refused
     if any address is blocked or there are no addresses.
     """
-    networks = networks_of(rules)
+    networks = parse_networks(rules)
     checked = list(dict.fromkeys(_parse_and_check_address(text, networks) for text in addresses))
     if not checked:
         raise Refused("R8", "the name has no address")
-    return [str(address) for address in _interleave_families(checked)[:MAX_DIALLED]]
+    return [str(address) for address in _interleave_families(checked)[:MAX_CONNECT_ADDRESSES]]
 
 
-def is_admitted(address: str, rules: Rules) -> bool:
+def is_allowlisted(address: str, rules: Rules) -> bool:
     """Return whether the address is in `allow_networks`, which can also allow this machine's addresses."""
-    return _is_in_networks(ip_address(address), networks_of(rules).allow)
+    return _is_in_networks(ip_address(address), parse_networks(rules).allow)
 
 
 def _parse_and_check_address(text: str, networks: Networks) -> Address:

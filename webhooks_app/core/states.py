@@ -26,8 +26,8 @@ WINDOW_EXCEEDED = State.WINDOW_EXCEEDED
 DEAD_LETTERED = State.DEAD_LETTERED
 CANCELLED = State.CANCELLED
 
-ENDED: frozenset[State] = frozenset(State) - {PENDING}
-DEAD: frozenset[State] = ENDED - {DELIVERED}
+FINAL_STATES: frozenset[State] = frozenset(State) - {PENDING}
+UNDELIVERED_STATES: frozenset[State] = FINAL_STATES - {DELIVERED}
 
 ERRORS: frozenset[str] = frozenset(
     {

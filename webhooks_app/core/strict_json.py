@@ -13,16 +13,16 @@ from functools import lru_cache
 from math import isfinite
 from typing import Any, Final
 
-from .faults import Fault
 from .json_numbers import ExactEncoder, ExactNumber, NumberParser
 from .structures import is_enum_key, is_structure, to_builtins
-from .untrusted import shown
+from .untrusted import format_field_name
+from .validation import InvalidValue
 
 MAX_DEPTH: Final = 100
 Default = Callable[[Any], str | int | float | bool | None]
 
 # The maximum number of lists and objects to search when locating an error.
-MOST_SEARCHED: Final = 5_000
+MAX_SEARCHED_CONTAINERS: Final = 5_000
 # Matches the NUL escape unless its backslash is itself escaped.
 _NUL: Final = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 _UNWRITABLE: Final = "cannot be written as JSON"
@@ -37,7 +37,7 @@ _SCALARS: Final = (str, int, float, type(None))
 _CONSTANT_KEYS: Final = {True: "true", False: "false", None: "null"}
 
 
-class PayloadError(Fault):
+class PayloadError(InvalidValue):
     """An invalid payload value. `path` is its JSON Pointer (RFC 6901). `message` never contains the value."""
 
     def __init__(self, path: str, message: str, *, code: str = "invalid_payload") -> None:
@@ -86,11 +86,11 @@ def _build_object(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
         duplicate, _ = Counter(name for name, _ in pairs).most_common(1)[0]
-        raise PayloadError("", f"The key {shown(duplicate)} appears more than once in an object.")
+        raise PayloadError("", f"The key {format_field_name(duplicate)} appears more than once in an object.")
     return result
 
 
-class Unfit(ValueError):
+class UnserializableValue(ValueError):
     """Raised by a `default` function for an unserializable value. Its message is shown to the caller."""
 
 
@@ -102,7 +102,7 @@ def encode(value: object, *, default: Default | None = None, outer: int = 0) -> 
     """Return `value` as compact UTF-8 JSON.
 
     `default` gives the str, number, bool or None to write for a value of a type that JSON does not know, or
-    raises TypeError or `Unfit`.
+    raises TypeError or `UnserializableValue`.
 
     Keys are strings, integers, booleans or None, written as `json` does.
     Dataclass instances and pydantic models are written as objects, and enum members as their values.
@@ -122,7 +122,7 @@ def _convert_structures(value: object) -> Any:
         return to_builtins(value)
     except RecursionError:
         raise PayloadError("", f"contains itself or {_TOO_DEEP}") from None
-    except Fault as problem:
+    except InvalidValue as problem:
         raise PayloadError(problem.path, problem.message) from None
 
 
@@ -141,7 +141,7 @@ def _encode(value: object, default: Default | None, outer: int) -> bytes:
     return _get_encoder(default, ExactEncoder).encode(value).encode() if finding else body
 
 
-def rewritten(value: object, encoder: Callable[..., json.JSONEncoder] = json.JSONEncoder) -> bytes:
+def encode_unchecked(value: object, encoder: Callable[..., json.JSONEncoder] = json.JSONEncoder) -> bytes:
     """Return compact JSON for a value parsed from the output of `encode()`, without validating it again."""
     return _get_encoder(None, encoder).encode(value).encode()
 
@@ -205,7 +205,7 @@ class _ErrorLocator:
 
     def __init__(self, default: Default | None, max_depth: int, finding: str) -> None:
         self._finding = finding
-        self._remaining = MOST_SEARCHED
+        self._remaining = MAX_SEARCHED_CONTAINERS
         self._default = default
         self._max_depth = max_depth
         self._ancestors: set[int] = set()
@@ -240,7 +240,7 @@ class _ErrorLocator:
             return _find_scalar_error(value)
         try:
             return _find_scalar_error(_apply_default(value, self._default))
-        except Unfit as problem:
+        except UnserializableValue as problem:
             return str(problem)
         except (TypeError, ValueError, RecursionError):
             return f"a value of type {type(value).__qualname__} is not JSON serializable"
@@ -318,4 +318,4 @@ def _raise_if_error(problem: str | None, path: Sequence[object]) -> None:
 def _format_segment(key: object) -> str:
     """Return a short, printable JSON Pointer segment that is safe for logs and responses."""
     text = key if isinstance(key, str) else _format_key(key) or type(key).__qualname__
-    return shown(text).replace("~", "~0").replace("/", "~1")
+    return format_field_name(text).replace("~", "~0").replace("/", "~1")

@@ -4,7 +4,7 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 from typing import Any, TypeGuard
 
-from .faults import Fault
+from .validation import InvalidValue
 
 
 def is_structure(value: object) -> bool:
@@ -17,14 +17,14 @@ def to_builtins(value: Any) -> Any:
 
     Raises:
         RecursionError: The value contains itself or is nested too deeply.
-        Fault: Two keys become equal, or pydantic cannot serialize a model.
+        InvalidValue: Two keys become equal, or pydantic cannot serialize a model.
     """
     if isinstance(value, Enum):
         return to_builtins(value.value)
     if isinstance(value, dict):
         converted = {_key(key): to_builtins(item) for key, item in value.items()}
         if len(converted) < len(value):
-            raise Fault("", "contains an enum key whose value equals another key")
+            raise InvalidValue("", "contains an enum key whose value equals another key")
         return converted
     if isinstance(value, list | tuple):
         return [to_builtins(item) for item in value]
@@ -33,7 +33,7 @@ def to_builtins(value: Any) -> Any:
         try:
             return value.model_dump(mode="json", by_alias=True)
         except ValueError:  # The message from pydantic can include the data.
-            raise Fault("", "contains a pydantic model that cannot be serialized as JSON") from None
+            raise InvalidValue("", "contains a pydantic model that cannot be serialized as JSON") from None
     if is_dataclass(type(value)):
         return {field.name: to_builtins(getattr(value, field.name)) for field in fields(value)}
     return value

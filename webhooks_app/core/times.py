@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from .faults import Fault
 from .texts import say
 from .trimming import trim
+from .validation import InvalidValue
 
 _MAX_LENGTH: Final = 100
 _FLAGS: Final = re.ASCII | re.IGNORECASE
@@ -61,7 +61,7 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
             which zone applies, as in a form. Without it, such input is rejected as ambiguous.
 
     Raises:
-        Fault: The text is invalid or ambiguous. The message names the cause, and the path is empty.
+        InvalidValue: The text is invalid or ambiguous. The message names the cause, and the path is empty.
     """
     text = trim(text)
     try:
@@ -71,13 +71,15 @@ def parse_time(text: str, *, now: datetime | None = None, default_zone: tzinfo |
             match = pattern.fullmatch(text)
             if match and (zone := _parse_zone(match["zone"], default_zone)):
                 return _to_utc(_local_time(match.groupdict("")), zone)
-    except Fault:
+    except InvalidValue:
         raise
     except (ValueError, OverflowError):
-        raise Fault("", say("has a date, time or offset that is out of range")) from None
+        raise InvalidValue("", say("has a date, time or offset that is out of range")) from None
     if now is None:
-        raise Fault("", say("must be a time such as 2026-10-01T12:00:00Z"))
-    raise Fault("", say("must be a time such as 2026-10-01T12:00:00Z, or an age such as 30m, 12h or 7d"))
+        raise InvalidValue("", say("must be a time such as 2026-10-01T12:00:00Z"))
+    raise InvalidValue(
+        "", say("must be a time such as 2026-10-01T12:00:00Z, or an age such as 30m, 12h or 7d")
+    )
 
 
 def is_age(text: str) -> bool:
@@ -94,7 +96,7 @@ def _local_time(parts: dict[str, str]) -> datetime:
         date += f"-{parts['day']:0>2}"
     clock = "".join(part.zfill(2) for part in parts["clock"].split(":"))
     if parts["fraction"] and len(clock) < len("HHMMSS"):
-        raise Fault("", say("must separate hours, minutes and seconds with colons"))
+        raise InvalidValue("", say("must separate hours, minutes and seconds with colons"))
     return datetime.fromisoformat(f"{date}T{clock:0<6}.{parts['fraction'] or 0}")
 
 
@@ -102,7 +104,9 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
     """Return the zone that follows a time, or None if the text does not look like a zone."""
     if not text:
         if default is None:
-            raise Fault("", say("has no time zone; add Z or an offset, as in 2026-10-01T12:00:00+01:00"))
+            raise InvalidValue(
+                "", say("has no time zone; add Z or an offset, as in 2026-10-01T12:00:00+01:00")
+            )
         return default
     if _UTC.fullmatch(text):
         return UTC
@@ -116,14 +120,20 @@ def _parse_zone(text: str | None, default: tzinfo | None) -> tzinfo | None:
         try:
             return ZoneInfo(match[1])
         except (KeyError, OSError):
-            raise Fault("", say("has an unknown time zone; use Z or an offset such as +01:00")) from None
+            raise InvalidValue(
+                "", say("has an unknown time zone; use Z or an offset such as +01:00")
+            ) from None
     if _ABBREVIATION.fullmatch(text):
-        raise Fault("", say("has an ambiguous time zone abbreviation; use Z or an offset such as +01:00"))
+        raise InvalidValue(
+            "", say("has an ambiguous time zone abbreviation; use Z or an offset such as +01:00")
+        )
     return None
 
 
 def _to_utc(local: datetime, zone: tzinfo) -> datetime:
     aware = local.replace(tzinfo=zone)
     if aware.utcoffset() != aware.replace(fold=1).utcoffset():
-        raise Fault("", say("is skipped or repeated by daylight saving time; use an offset such as +01:00"))
+        raise InvalidValue(
+            "", say("is skipped or repeated by daylight saving time; use an offset such as +01:00")
+        )
     return aware.astimezone(UTC)

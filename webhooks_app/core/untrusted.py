@@ -7,7 +7,7 @@ from typing import Final
 _MAX_NAME_LENGTH: Final = 64
 
 
-def printable(text: str, *, keep: str = "") -> str:
+def escape_unprintable(text: str, *, keep: str = "") -> str:
     """Escape all non-printable characters except those in `keep`.
 
     Control characters can manipulate a terminal, line breaks can forge log entries, and direction marks can
@@ -18,17 +18,17 @@ def printable(text: str, *, keep: str = "") -> str:
     return "".join(each if each.isprintable() or each in keep else f"\\u{ord(each):04x}" for each in text)
 
 
-def shown(name: object) -> str:
+def format_field_name(name: object) -> str:
     """Return a field name, truncated and escaped for use in an error path."""
     text = str(name)
-    return printable(text[:_MAX_NAME_LENGTH]) + ("…" if len(text) > _MAX_NAME_LENGTH else "")
+    return escape_unprintable(text[:_MAX_NAME_LENGTH]) + ("…" if len(text) > _MAX_NAME_LENGTH else "")
 
 
 # Replaces a response body or header that might reveal a secret header. It deliberately does not say which of
 # the two reasons applies.
-HIDDEN: Final = "[not kept: it repeats a secret header or was not read in full]"
+REDACTED_RESPONSE: Final = "[not kept: it repeats a secret header or was not read in full]"
 # Shorter secrets offer no protection and would match unrelated text.
-SHORTEST: Final = 4
+MIN_FRAGMENT_LENGTH: Final = 4
 
 # JSON, URLs and HTML escape punctuation differently: `/` can be echoed as `\/`, `\u002f`, `%2F` or `&#x2F;`.
 # Values are therefore also compared by their letters and digits only.
@@ -40,34 +40,37 @@ _PUNCTUATION: Final = re.compile(rb"[^0-9A-Za-z]+")
 
 # Only this many trailing bytes of a secret are compared. Both the secret and the response are untrusted, and
 # searching for a long, repetitive string is slow.
-LONGEST: Final = 16
+MAX_FRAGMENT_BYTES: Final = 16
 # The limit for the data size times the number of fragments. Larger data is assumed to contain a secret.
-SEARCHED: Final = 8_192
+MAX_SEARCH_BYTES: Final = 8_192
 
 # A fragment of a secret in three forms: verbatim, without punctuation, and without punctuation or escapes.
-Part = tuple[bytes, bytes, bytes]
+SecretFragment = tuple[bytes, bytes, bytes]
 
 
-def parts_of(secrets: Collection[str]) -> list[Part]:
+def get_secret_fragments(secrets: Collection[str]) -> list[SecretFragment]:
     """Return the fragments to search for. For example, `Bearer abcd` can be echoed as just `abcd`."""
     ends = ((value, value.rpartition(" ")[2]) for value in secrets)
-    parts = {end if len(end) >= SHORTEST else value for value, end in ends}
+    parts = {end if len(end) >= MIN_FRAGMENT_LENGTH else value for value, end in ends}
     fragments = []
     for part in parts:
-        if len(part) >= SHORTEST:
-            raw = part[-8 * LONGEST :].encode()
+        if len(part) >= MIN_FRAGMENT_LENGTH:
+            raw = part[-8 * MAX_FRAGMENT_BYTES :].encode()
             plain = [each.sub(b"", raw) for each in (_PUNCTUATION, _ESCAPES_AND_PUNCTUATION)]
-            first, second = (each[-LONGEST:] if len(each) >= SHORTEST else raw[-LONGEST:] for each in plain)
-            fragments.append((raw[-LONGEST:], first, second))
+            first, second = (
+                each[-MAX_FRAGMENT_BYTES:] if len(each) >= MIN_FRAGMENT_LENGTH else raw[-MAX_FRAGMENT_BYTES:]
+                for each in plain
+            )
+            fragments.append((raw[-MAX_FRAGMENT_BYTES:], first, second))
     return fragments
 
 
-def is_searchable(size: int, parts: Collection[Part]) -> bool:
+def is_searchable(size: int, parts: Collection[SecretFragment]) -> bool:
     """Return whether searching `size` bytes for these fragments is within the limit."""
-    return size * len(parts) <= SEARCHED
+    return size * len(parts) <= MAX_SEARCH_BYTES
 
 
-def repeats(data: bytes, parts: Collection[Part]) -> bool:
+def may_contain_secret(data: bytes, parts: Collection[SecretFragment]) -> bool:
     """Return whether `data` contains a fragment, verbatim or escaped, or is too large to search."""
     if not parts:
         return False

@@ -13,7 +13,7 @@ from uuid import UUID
 from django.db.models import Model
 
 
-def literal(kind: str, values: Iterable[Any]) -> str:
+def format_array_literal(kind: str, values: Iterable[Any]) -> str:
     """Return the array literal of values for a column of PostgreSQL type `kind`; None becomes NULL.
 
     Raises KeyError for a type that has no entry here.
@@ -142,14 +142,14 @@ class PostgreSQL:
         if not values:
             return "FALSE", []
         kind = "text" if any(isinstance(value, str) for value in values) else "bigint"
-        return f"{column} = ANY(%s::{kind}[])", [literal(kind, values)]
+        return f"{column} = ANY(%s::{kind}[])", [format_array_literal(kind, values)]
 
     def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:
-            wanted = literal("text", values)
+            wanted = format_array_literal("text", values)
             items = f"unnest(%s::text[]) item WHERE jsonb_exists({column}, item)"
         else:
-            wanted = literal("jsonb", map(dumps, values))
+            wanted = format_array_literal("jsonb", map(dumps, values))
             # `IS TRUE` keeps this a hashed subquery. Without it, the list is scanned once per item.
             among = "item IN (SELECT unnest(%s::jsonb[]))"
             items = f"jsonb_array_elements({column}) item WHERE ({among}) IS TRUE"
@@ -205,7 +205,8 @@ class PostgreSQL:
 
 def _build_column_arrays(types: dict[str, str], rows: Sequence[Row]) -> list[str]:
     return [
-        literal(kind, column) for kind, column in zip(types.values(), zip(*rows, strict=True), strict=True)
+        format_array_literal(kind, column)
+        for kind, column in zip(types.values(), zip(*rows, strict=True), strict=True)
     ]
 
 
@@ -298,7 +299,7 @@ _COLUMN_TYPES = {
 }
 
 
-def types_of(model: type[Model], columns: str) -> dict[str, str]:
+def get_column_types(model: type[Model], columns: str) -> dict[str, str]:
     """Map quoted column names to PostgreSQL types, in the form that `Dialect.values()` expects.
 
     `columns` is a comma-separated list, such as `id, state`.

@@ -14,17 +14,17 @@ from .transactions import reading
 Key = Sequence[Any]
 # A function that bounds the scan for one page. It takes the key of the previous page's last row and the page
 # size. It returns a condition for the rows to scan and their lowest key, or None if the scan reaches the end.
-Part = Callable[[Key | None, int], tuple[Q, Key | None]]
+ScanLimiter = Callable[[Key | None, int], tuple[Q, Key | None]]
 
-LOOKED_AT: Final = 2_000
+MAX_SCANNED_ROWS: Final = 2_000
 
 
-def following(keys: Sequence[str], last: Key) -> Q:
+def build_after_filter(keys: Sequence[str], last: Key) -> Q:
     """Return a condition for the rows after `last` in ascending order."""
     return _compare_keys(keys, last, "gt", "gt")
 
 
-def between(keys: Sequence[str], last: Key | None, lowest: Key | None) -> Q:
+def build_range_filter(keys: Sequence[str], last: Key | None, lowest: Key | None) -> Q:
     """Return a condition for the rows after `last` in descending order, down to and including `lowest`."""
     after = Q() if last is None else _compare_keys(keys, last, "lt", "lt")
     return after if lowest is None else after & _compare_keys(keys, lowest, "gt", "gte")
@@ -45,7 +45,7 @@ _NEWEST_ROWS_SQL = """{table} AS t WHERE t.{owner} >= o.owner AND t.{owner} <= o
 ORDER BY t.{owner} DESC, t.{key} DESC LIMIT %s"""
 
 
-def newest_of_each(
+def fetch_newest_per_owner(
     alias: str,
     model: type[Model],
     owners: Mapping[str, Collection[Any]],
@@ -115,12 +115,14 @@ class InArray(Lookup):
         return f"{column} IN ({', '.join(['%s'] * len(values)) or 'NULL'})", (*params, *values)
 
 
-def look_at_most(queryset: QuerySet[Any], *keys: str) -> Part:
-    """Limit each page to scanning `LOOKED_AT` rows of `queryset`, which must have an index on `keys`."""
+def limit_scan(queryset: QuerySet[Any], *keys: str) -> ScanLimiter:
+    """Limit each page to scanning `MAX_SCANNED_ROWS` rows of `queryset`, which needs an index on `keys`."""
 
     def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
-        remaining = queryset.filter(between(keys, last, None)).order_by(*(f"-{key}" for key in keys))
-        return Q(), next(iter(remaining.values_list(*keys)[LOOKED_AT : LOOKED_AT + 1]), None)
+        remaining = queryset.filter(build_range_filter(keys, last, None)).order_by(
+            *(f"-{key}" for key in keys)
+        )
+        return Q(), next(iter(remaining.values_list(*keys)[MAX_SCANNED_ROWS : MAX_SCANNED_ROWS + 1]), None)
 
     return bound_scan
 
@@ -130,7 +132,7 @@ def _is_after_cursor(pair: tuple[Any, Any], cursor: tuple[Any, Any]) -> bool:
     return pair[0] != cursor[0] if cursor[1] is None else pair < cursor
 
 
-def look_at_each(
+def limit_scan_per_owner(
     model: type[Model],
     owners: Mapping[str, Collection[Any]],
     *keys: str,
@@ -138,11 +140,11 @@ def look_at_each(
     only: str = "",
     since: Any = None,
     until: Any = None,
-) -> Part:
+) -> ScanLimiter:
     """Limit each page to scanning the newest rows of each owner, ordered by the first key.
 
     If `is_filtered` is true, more rows are scanned because the filters may exclude most of them. `since` and
-    `until` bound the first key. See `newest_of_each` for the other arguments.
+    `until` bound the first key. See `fetch_newest_per_owner` for the other arguments.
     """
     field: Any = model._meta.get_field(keys[0])
 
@@ -150,9 +152,9 @@ def look_at_each(
         # Fetch one extra row to detect a next page, and another because the cursor's row is returned again.
         count = limit + 1 + (last is not None)
         if is_filtered:
-            count += max(0, LOOKED_AT // max(1, sum(map(len, owners.values()))) - limit)
+            count += max(0, MAX_SCANNED_ROWS // max(1, sum(map(len, owners.values()))) - limit)
         newest = min((each for each in (last and field.to_python(last[0]), until) if each), default=None)
-        found, lowest = newest_of_each(
+        found, lowest = fetch_newest_per_owner(
             conf.current().DATABASE, model, owners, key=keys[0], last=newest, count=count, only=only
         )
         bound = None if lowest is None else (lowest, 0)

@@ -7,10 +7,10 @@ from . import transactions
 from .transactions import Tx
 
 # The lock for the periodic sweep. Its value is the time of the last sweep.
-TICK = "tick"
+SWEEP_LOCK = "tick"
 
 
-def fan_out_lock(outbox_alias: str) -> str:
+def get_fan_out_lock_name(outbox_alias: str) -> str:
     """Return the name of the lock that serializes fan-out for an outbox database."""
     return f"fan_out:{outbox_alias}"
 
@@ -28,7 +28,7 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
         )
         row = tx.row()
         if row:
-            return transactions.read(row[0])
+            return transactions.parse_db_time(row[0])
         tx.execute("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
         if tx.row():
             return None
@@ -42,7 +42,7 @@ def acquire_lock(tx: Tx, *, name: str) -> None:
     tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [name])
 
 
-def next_positions(cursor: Any, count: int) -> int:
+def reserve_positions(cursor: Any, count: int) -> int:
     """Reserve `count` consecutive positions and return the first.
 
     The counter stays locked until the transaction ends, so positions increase in commit order.
@@ -59,7 +59,7 @@ def next_positions(cursor: Any, count: int) -> int:
     raise RuntimeError("The position counter row could not be created.")
 
 
-def touch(cursor: Any, name: str, value: int) -> None:
+def set_lock_value(cursor: Any, name: str, value: int) -> None:
     """Store a value in a lock row that this transaction holds."""
     cursor.execute("UPDATE webhooks_app_pipelinelock SET value = %s WHERE name = %s", [value, name])
 

@@ -32,15 +32,15 @@ _QUERY_CANCELED = "57014"
 # Undefined table or column. SQLite has no code for these errors, so its messages are matched.
 _UNDEFINED_STATES = frozenset({"42P01", "42703"})
 _UNDEFINED_MESSAGES = ("no such table", "no such column", "has no column named")
-UNMIGRATED = "tables or columns are missing in the database: run manage.py migrate"
-_PAUSES = (0.01, 0.05, 0.2, 0.5)
+UNMIGRATED_MESSAGE = "tables or columns are missing in the database: run manage.py migrate"
+_RETRY_DELAYS_SECONDS = (0.01, 0.05, 0.2, 0.5)
 # The settings that `Dialect.limits` and `Dialect.stop_after` change.
 _LIMITS = ("lock_timeout", "statement_timeout", "idle_in_transaction_session_timeout", "synchronous_commit")
 _READ_LIMITS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in _LIMITS)
 _RESTORE_LIMITS = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for name in _LIMITS)
 
 
-class TookTooLong(Exception):
+class StatementTimeout(Exception):
     """A statement exceeded its timeout."""
 
 
@@ -106,9 +106,9 @@ def run_transaction(
         DatabaseError: The error is not transient, or the last retry failed.
     """
     skip = False
-    for delay in _PAUSES:
+    for delay in _RETRY_DELAYS_SECONDS:
         try:
-            return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
+            return _run_once(alias, work, durable=durable, brief=skip_locked, skip=skip)
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
@@ -116,10 +116,10 @@ def run_transaction(
             skip = skip or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
-    return _once(alias, work, durable=durable, brief=skip_locked, skip=skip)
+    return _run_once(alias, work, durable=durable, brief=skip_locked, skip=skip)
 
 
-def _once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, skip: bool) -> T:
+def _run_once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, skip: bool) -> T:
     connection = connections[alias]
     limits = get_dialect(connection).limits(durable=durable, brief=brief)
     if limits and _can_bypass_atomic(connection):
@@ -169,8 +169,8 @@ def _raw_transaction(connection: Any, limits: str) -> Iterator[None]:
 
 
 @contextmanager
-def stopped_after(alias: str, seconds: float) -> Iterator[None]:
-    """Run a transaction with a statement timeout. Raise TookTooLong if a statement exceeds it."""
+def statement_timeout(alias: str, seconds: float) -> Iterator[None]:
+    """Run a transaction with a statement timeout. Raise StatementTimeout if a statement exceeds it."""
     connection = connections[alias]
     try:
         with _atomic_with_own_limits(connection):
@@ -181,7 +181,7 @@ def stopped_after(alias: str, seconds: float) -> Iterator[None]:
     except OperationalError as error:
         if sqlstate(error) != _QUERY_CANCELED:
             raise
-        raise TookTooLong from error
+        raise StatementTimeout from error
 
 
 def is_transient_error(alias: str, error: Exception) -> bool:
@@ -213,7 +213,7 @@ def _is_broken(connection: Any, error: Exception) -> bool:
     return sqlstate(error) == _READ_ONLY or not connection.is_usable()
 
 
-def lacks_tables(error: Exception) -> bool:
+def is_missing_schema_error(error: Exception) -> bool:
     """Return whether a statement failed because migrations have not been applied."""
     return sqlstate(error) in _UNDEFINED_STATES or any(
         message in str(error) for message in _UNDEFINED_MESSAGES
@@ -235,7 +235,7 @@ def _keep_time(value: datetime) -> datetime:
 translate: Callable[[datetime], datetime] = _keep_time
 
 
-def read(value: object) -> datetime:
+def parse_db_time(value: object) -> datetime:
     """Convert the result of `Dialect.now_sql` to the current datetime."""
     return translate(value if isinstance(value, datetime) else timezone.now())
 
@@ -245,4 +245,4 @@ def db_now(alias: str) -> datetime:
     connection = connections[alias]
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {get_dialect(connection).now_sql}")
-        return read(cursor.fetchone()[0])
+        return parse_db_time(cursor.fetchone()[0])

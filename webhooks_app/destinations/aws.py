@@ -22,13 +22,13 @@ from botocore.exceptions import ClientError
 from botocore.loaders import Loader
 from botocore.session import Session
 
-from ..core.faults import Fault
 from ..core.formats.cloudevents import STRUCTURED
-from ..core.headers import OF_TRANSPORT
+from ..core.headers import TRANSPORT_HEADERS
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..net.replies import Failure
+from ..core.validation import InvalidValue
 from ..net.request import Request
+from ..net.responses import Failure
 from ..net.sockets import Budget
 from . import https
 from .broker import Broker, Place, Record, refused
@@ -39,7 +39,7 @@ MAX_RESPONSE_BYTES: Final = 120_000
 _REGION: Final = re.compile(r"[a-z]{2,4}(?:-[a-z]+)+-[0-9]{1,3}")
 _DEFAULT_REGION: Final = "us-east-1"
 # botocore's User-Agent would reveal details of this machine to third parties.
-_OMITTED_HEADERS: Final = OF_TRANSPORT | {"user-agent"}
+_OMITTED_HEADERS: Final = TRANSPORT_HEADERS | {"user-agent"}
 
 
 class NoResponseError(Exception):
@@ -113,11 +113,11 @@ class AWS(Broker):
     options: ClassVar[Collection[str]] = ("region",)
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the resource path and the region. Raises Fault."""
+        """Validate the resource path and the region. Raises InvalidValue."""
         if not self.path.fullmatch(path):
-            raise Fault("url", say("must have a path such as {example}", example=f"/{self.example}"))
+            raise InvalidValue("url", say("must have a path such as {example}", example=f"/{self.example}"))
         if not re.fullmatch(r"[A-Za-z0-9-]{1,63}", options.get("region", _DEFAULT_REGION)):
-            raise Fault("url", say("must name a region such as {example}", example="eu-west-1"))
+            raise InvalidValue("url", say("must name a region such as {example}", example="eu-west-1"))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

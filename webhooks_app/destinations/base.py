@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class BlockingCall:
     """A blocking call that needs a thread. `owner` identifies whose share of the threads it uses."""
 
     owner: str
@@ -25,10 +25,10 @@ class Waiting:
 
 # A generator that yields requests and receives their results, without doing I/O itself. An event loop can run
 # thousands of them in one thread, or each can run in its own thread.
-Steps: TypeAlias = Generator[Request | Waiting, Any, T]
+Steps: TypeAlias = Generator[Request | BlockingCall, Any, T]
 
 
-def carry_out(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
+def run_steps(steps: Steps[T], post: Callable[[Request], AttemptResult]) -> T:
     """Run a generator to completion with a blocking transport, and return its result."""
     try:
         request = next(steps)
@@ -69,7 +69,7 @@ class Message:
 
 
 @dataclass(slots=True)
-class Sent:
+class SentRequest:
     """The result of one request, with a record of what was signed.
 
     Attributes:

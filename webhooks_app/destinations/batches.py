@@ -11,29 +11,32 @@ from urllib.parse import unquote
 
 from ..core import headers as names
 from ..core.causes import NOT_UNDERSTOOD
-from ..core.faults import Fault
 from ..core.signing import SigningError
 from ..core.ssrf import Refused
 from ..core.states import AttemptResult
+from ..core.validation import InvalidValue
 from ..exceptions import OutOfResources
-from ..net.guard import target_of
-from ..net.replies import Failure, classify_network_error
+from ..net.guard import validate_url
+from ..net.responses import Failure, classify_network_error
 from ..net.sockets import Budget
 from ..net.streams import budget_for
 from . import https
-from .base import Message, Sent, Steps, Waiting, carry_out
+from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .broker import Broker, Place, Record, query_of, refused
 from .config import EndpointConfig
-from .kinds import broker_of
+from .kinds import get_broker
 from .network import get_url_options
 
 logger = logging.getLogger("webhooks_app.destinations")
 
 
 def build_place(config: EndpointConfig, broker: Broker) -> Place:
-    """Return the broker address and credentials of an endpoint. Raises Refused or Fault for a bad URL."""
+    """Return the broker address and credentials of an endpoint.
+
+    Raises Refused or InvalidValue for a bad URL.
+    """
     options = get_url_options(config.url)
-    target = target_of(config.url, options)
+    target = validate_url(config.url, options)
     path, query = query_of(target, broker.options)
     return Place(
         name=f"{config.public_id}:{config.revision}",
@@ -48,12 +51,12 @@ def build_place(config: EndpointConfig, broker: Broker) -> Place:
     )
 
 
-def send(config: EndpointConfig, message: Message) -> Sent:
+def send(config: EndpointConfig, message: Message) -> SentRequest:
     """Send one message to an HTTP or broker endpoint and wait for the result."""
-    if broker_of(config.url) is None:
+    if get_broker(config.url) is None:
         return https.send(config, message)
-    (sent,) = carry_out(exchange(config, [message]), https.transport().post)
-    return sent or Sent(AttemptResult(error="unavailable"))
+    (sent,) = run_steps(exchange(config, [message]), https.transport().post)
+    return sent or SentRequest(AttemptResult(error="unavailable"))
 
 
 def exchange(
@@ -62,7 +65,7 @@ def exchange(
     *,
     begins_by: float = math.inf,
     in_order: bool = False,
-) -> Steps[list[Sent | None]]:
+) -> Steps[list[SentRequest | None]]:
     """Send messages to an endpoint's broker in batches, and return a result for each message.
 
     No batch starts after half of the timeout has elapsed, because it could fail only for lack of time. The
@@ -73,19 +76,19 @@ def exchange(
         in_order: Whether to stop after a batch that contains a failure.
     """
     if config.fault:
-        return [Sent(AttemptResult(error=config.fault)) for _ in messages]
-    broker = broker_of(config.url)
+        return [SentRequest(AttemptResult(error=config.fault)) for _ in messages]
+    broker = get_broker(config.url)
     try:
         if broker is None:
-            raise Fault("url", "its destination type is no longer in DESTINATIONS")
+            raise InvalidValue("url", "its destination type is no longer in DESTINATIONS")
         place = build_place(config, broker)
         records = yield from _build_records(config, messages)
     except SigningError as error:
-        return [Sent(AttemptResult(error="secret_unavailable", detail=error.code)) for _ in messages]
+        return [SentRequest(AttemptResult(error="secret_unavailable", detail=error.code)) for _ in messages]
     except Refused as blocked:
-        return [Sent(AttemptResult(error=blocked.code, detail=blocked.rule)) for _ in messages]
-    except Fault:
-        return [Sent(AttemptResult(error="invalid_url")) for _ in messages]
+        return [SentRequest(AttemptResult(error=blocked.code, detail=blocked.rule)) for _ in messages]
+    except InvalidValue:
+        return [SentRequest(AttemptResult(error="invalid_url")) for _ in messages]
     results, seconds = list[AttemptResult](), config.policy.total_timeout
     for batch in _split_into_batches(broker, records):
         if seconds < config.policy.total_timeout / 2 or (
@@ -94,7 +97,7 @@ def exchange(
             break
         work = partial(_send_batch, broker, place, batch, seconds=seconds, begins_by=begins_by)
         try:
-            batch_results: list[AttemptResult] = yield Waiting(config.owner, work)
+            batch_results: list[AttemptResult] = yield BlockingCall(config.owner, work)
         except OutOfResources:
             if not results:
                 raise
@@ -103,7 +106,7 @@ def exchange(
         # The batches share one request timeout, so that they finish before the lease expires.
         elapsed = batch_results[0].duration_ms / 1000
         seconds, begins_by = seconds - elapsed, begins_by + elapsed
-    sent: list[Sent | None] = [
+    sent: list[SentRequest | None] = [
         _build_send_result(record, result) for record, result in zip(records, results, strict=False)
     ]
     return sent + [None] * (len(records) - len(sent))
@@ -198,6 +201,6 @@ def classify_broker_error(broker: Broker, error: BaseException, budget: Budget) 
     return refused(*failure)
 
 
-def _build_send_result(record: Record, result: AttemptResult) -> Sent:
+def _build_send_result(record: Record, result: AttemptResult) -> SentRequest:
     signatures = tuple((name, value) for name, value in record.headers if name == names.SIGNATURE)
-    return Sent(result, https.serialize_signatures(signatures), hashlib.sha256(record.body).digest())
+    return SentRequest(result, https.serialize_signatures(signatures), hashlib.sha256(record.body).digest())

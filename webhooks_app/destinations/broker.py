@@ -13,13 +13,13 @@ from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 from urllib.parse import parse_qsl, unquote
 from weakref import WeakMethod
 
-from ..core.faults import Fault
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..core.untrusted import shown
-from ..net.replies import Failure
+from ..core.untrusted import format_field_name
+from ..core.validation import InvalidValue
 from ..net.request import Certificates, NetOptions
+from ..net.responses import Failure
 from ..net.sockets import Budget
 from .config import Login
 
@@ -101,7 +101,7 @@ class Broker:
     every: ClassVar[int] = 0
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the path and the query of a URL. Raises Fault for the `url` field."""
+        """Validate the path and the query of a URL. Raises InvalidValue for the `url` field."""
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
@@ -123,18 +123,22 @@ class Broker:
 
 
 def query_of(target: Target, known: Collection[str]) -> tuple[str, dict[str, str]]:
-    """Return a URL's decoded path and query. Raises Fault for an unknown or repeated parameter."""
+    """Return a URL's decoded path and query. Raises InvalidValue for an unknown or repeated parameter."""
     path, _, query = target.path.partition("?")
     options: dict[str, str] = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in known:
             listed = ", ".join(sorted(known)) or "none"
-            raise Fault(
+            raise InvalidValue(
                 "url",
-                say("has the unknown option {name}; valid options: {known}", name=shown(name), known=listed),
+                say(
+                    "has the unknown option {name}; valid options: {known}",
+                    name=format_field_name(name),
+                    known=listed,
+                ),
             )
         if name in options:
-            raise Fault("url", say("has the option {name} twice", name=name))
+            raise InvalidValue("url", say("has the option {name} twice", name=name))
         options[name] = value
     return unquote(path[1:]), options
 
@@ -146,7 +150,7 @@ def stored(receipt: Mapping[str, Any]) -> AttemptResult:
 
 def refused(error: str, word: object = "") -> AttemptResult:
     """Return a failed result. Pass the broker's error code as `word`, never its error message."""
-    return AttemptResult(error=error, detail=shown(str(word))[:MAX_WORD] if word else "")
+    return AttemptResult(error=error, detail=format_field_name(str(word))[:MAX_WORD] if word else "")
 
 
 class Connection(Protocol):

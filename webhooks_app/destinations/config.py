@@ -7,19 +7,19 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
-from ..core import stored
-from ..core.formats import ENVELOPE, Shape
+from ..core import stored_json
+from ..core.encryption import EncryptionError
+from ..core.formats import ENVELOPE, FormatOptions
 from ..core.headers import is_secret
 from ..core.policies import Policy
-from ..core.sealing import SealingError
 from ..core.signing import SigningError, SigningKey, new_key
 from ..core.signing.keys import RANDOM_BYTES, SecretError
 from ..models import Endpoint, EndpointSecret
 from ..net.request import Certificates
+from .encryption import decrypt_credential, decrypt_header, decrypt_secret
 from .key_service import load_key
 from .oauth import Client
-from .policy import policy_of
-from .sealing import open_credential, open_header, open_secret
+from .policy import get_endpoint_policy
 
 MAX_STORED_URL_LENGTH: Final = 100
 
@@ -58,7 +58,7 @@ class EndpointConfig:
     sealed: tuple[str, ...] = field(default=(), repr=False)
     fault: str = ""
     # The history of payload formats, newest first, each with the Unix time at which it took effect.
-    shapes: tuple[tuple[float, Shape], ...] = ()
+    shapes: tuple[tuple[float, FormatOptions], ...] = ()
     # Used to isolate resource usage. An endpoint counts toward its tenant, regardless of who created it.
     owner: str = ""
     certificates: Certificates | None = None
@@ -77,7 +77,7 @@ class EndpointConfig:
         """The truncated URL to store with attempts. HTTP query strings can be secret and are removed."""
         return (self.url.partition("?")[0] if self.is_http else self.url)[:MAX_STORED_URL_LENGTH]
 
-    def shape_at(self, created: float) -> Shape:
+    def shape_at(self, created: float) -> FormatOptions:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
         return _find_shape(self.shapes, created)
 
@@ -142,7 +142,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         )
         if endpoint.authentication:
             credentials = decrypt_authentication(endpoint.public_id, endpoint.authentication)
-    except (SealingError, SecretError, SigningError):
+    except (EncryptionError, SecretError, SigningError):
         fault = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
         fault = "invalid_url"  # Malformed stored JSON must affect only this endpoint.
@@ -151,59 +151,59 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         revision=endpoint.revision,
         url=endpoint.url,
         method=endpoint.method,
-        policy=policy_of(endpoint),
+        policy=get_endpoint_policy(endpoint),
         keys=keys,
         headers=headers,
         sealed=sealed,
         fault=fault or ("" if keys else "secret_unavailable"),
-        shapes=tuple(_parse_shapes(stored.formats(endpoint.formats))),
+        shapes=tuple(_parse_shapes(stored_json.read_formats(endpoint.formats))),
         owner=_format_owner(endpoint.tenant_id, endpoint.partner_id),
         **credentials,
     )
 
 
 def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, Any]:
-    """Decrypt stored credentials and return them as EndpointConfig arguments. Raises SealingError."""
+    """Decrypt stored credentials and return them as EndpointConfig arguments. Raises EncryptionError."""
     certificate, client, trusted = (
         stored.get(name) for name in ("client_certificate", "oauth", "ca_certificates")
     )
     credentials: dict[str, Any] = {}
     if certificate or trusted:
-        key = open_credential(public_id, "key", certificate["sealed"]) if certificate else ""
+        key = decrypt_credential(public_id, "key", certificate["sealed"]) if certificate else ""
         credentials["certificates"] = Certificates(
             certificate["certificate"] if certificate else "", key, trusted or ""
         )
     if certificate:
         credentials["certified_until"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
     if client:
-        secret = open_credential(public_id, "client_secret", client["sealed"])
+        secret = decrypt_credential(public_id, "client_secret", client["sealed"])
         scope_and_audience = client.get("scope", ""), client.get("audience", "")
         credentials["oauth"] = Client(client["token_url"], client["client_id"], secret, *scope_and_audience)
     if login := stored.get("login"):
-        password = open_credential(public_id, "password", login["sealed"])
+        password = decrypt_credential(public_id, "password", login["sealed"])
         credentials["login"] = Login(login["username"] or "", password)
     return credentials
 
 
-def shape_of(endpoint: Endpoint, created: float) -> Shape:
+def get_shape(endpoint: Endpoint, created: float) -> FormatOptions:
     """Return the payload format that an endpoint had when a delivery was created (Unix time)."""
-    return _find_shape(_parse_shapes(stored.formats(endpoint.formats)), created)
+    return _find_shape(_parse_shapes(stored_json.read_formats(endpoint.formats)), created)
 
 
-def _find_shape(shapes: Iterable[tuple[float, Shape]], created: float) -> Shape:
+def _find_shape(shapes: Iterable[tuple[float, FormatOptions]], created: float) -> FormatOptions:
     for since, shape in shapes:  # A generator expression would add 5% to a delivery's cost.
         if since < created:
             return shape
     return ENVELOPE
 
 
-def _parse_shapes(formats: list[dict[str, Any]]) -> Iterator[tuple[float, Shape]]:
+def _parse_shapes(formats: list[dict[str, Any]]) -> Iterator[tuple[float, FormatOptions]]:
     """Yield the formats, newest first. The latest acknowledgment of personal fields applies to all."""
     for entry in formats:
         fields, acknowledged = frozenset(entry["fields"]), frozenset(formats[0]["acknowledged_fields"])
         yield (
             entry["since"],
-            Shape(entry["format"], entry["source"], entry["payload_mode"], fields, acknowledged),
+            FormatOptions(entry["format"], entry["source"], entry["payload_mode"], fields, acknowledged),
         )
 
 
@@ -218,13 +218,13 @@ def _decrypt_keys(endpoint: Any, secrets: list[Any]) -> Iterator[Key]:
     for index, secret in enumerate(secrets):
         try:
             yield _decrypt_key(endpoint, secret)
-        except (SealingError, SecretError, SigningError):
+        except (EncryptionError, SecretError, SigningError):
             if index == 0:
                 raise
 
 
 def _decrypt_key(endpoint: Any, secret: Any) -> Key:
-    text = open_secret(endpoint.public_id, secret.version, secret.sealed)
+    text = decrypt_secret(endpoint.public_id, secret.version, secret.sealed)
     schemes, name = tuple(secret.scheme.split()), f"{endpoint.public_id}.{secret.version}"
     until = math.inf if secret.expires_at is None else secret.expires_at.timestamp()
     return Key(SigningKey(schemes, load_key(text), name), until)
@@ -232,5 +232,5 @@ def _decrypt_key(endpoint: Any, secret: Any) -> Key:
 
 def _read_header(endpoint: Any, header: dict[str, str]) -> tuple[str, str]:
     if header.get("secret"):
-        return header["name"], open_header(endpoint.public_id, header["name"], header["sealed"])
+        return header["name"], decrypt_header(endpoint.public_id, header["name"], header["sealed"])
     return header["name"], header["value"]

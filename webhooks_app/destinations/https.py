@@ -11,17 +11,17 @@ from urllib.parse import urlsplit
 
 from ..conf import current
 from ..core import headers as names
-from ..core.faults import Fault
-from ..core.signing import SigningError, Unsigned, sign_request
+from ..core.signing import SigningError, UnsignedRequest, sign_request
 from ..core.states import AttemptResult
+from ..core.validation import InvalidValue
 from ..exceptions import OutOfResources
 from ..net.request import USER_AGENT, Request
 from ..net.transport import Transport, build_transport
 from . import oauth
-from .base import Message, Sent, Steps, Waiting, carry_out
+from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .config import EndpointConfig
 from .key_service import ServiceKey
-from .network import net_options
+from .network import get_net_options
 
 T = TypeVar("T")
 # This is well below the margin that a lease has beyond the request timeout.
@@ -32,19 +32,19 @@ Headers = tuple[tuple[str, str], ...]
 _CERTIFICATE_REJECTION_ERRORS = frozenset({"tls", "reset", "status_4xx"})
 
 
-def send(config: EndpointConfig, message: Message) -> Sent:
+def send(config: EndpointConfig, message: Message) -> SentRequest:
     """Sign and send one message, and wait for the response. See `exchange()`."""
-    return carry_out(exchange(config, message), transport().post)
+    return run_steps(exchange(config, message), transport().post)
 
 
-def exchange(config: EndpointConfig, message: Message) -> Steps[Sent]:
+def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
     """Sign a message, yield its request, and return the result.
 
     If `config.fault` is set, that error is returned without a request. `result.error` is empty after a 2xx
     response, and an error code otherwise.
     """
     if config.fault:
-        return Sent(AttemptResult(error=config.fault))
+        return SentRequest(AttemptResult(error=config.fault))
     try:
         if uses_key_service(config):
             signed = yield from sign_in_thread(config, lambda: sign_message(config, message))
@@ -52,14 +52,14 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[Sent]:
             signed = sign_message(config, message)
         headers = build_request_headers(config, message, signed)
     except SigningError as error:
-        return Sent(AttemptResult(error="secret_unavailable", detail=error.code))
-    except Fault:
-        return Sent(AttemptResult(error="invalid_url", detail="header"))
+        return SentRequest(AttemptResult(error="secret_unavailable", detail=error.code))
+    except InvalidValue:
+        return SentRequest(AttemptResult(error="invalid_url", detail="header"))
     digest = hashlib.sha256(message.content.body).digest()
     result = yield from _send_request(config, config.method, headers, message.content.body)
     if message.timestamp >= config.certified_until and result.error in _CERTIFICATE_REJECTION_ERRORS:
         result = replace(result, detail="client_certificate_expired")
-    return Sent(result, serialize_signatures(signed), digest)
+    return SentRequest(result, serialize_signatures(signed), digest)
 
 
 def uses_key_service(config: EndpointConfig) -> bool:
@@ -82,13 +82,13 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
         return sign()
 
     # All calls share one owner, so that a stalled service leaves most threads to the brokers.
-    result: T = yield Waiting("key-service", work)
+    result: T = yield BlockingCall("key-service", work)
     return result
 
 
 def sign_message(config: EndpointConfig, message: Message) -> Headers:
     """Return the signature headers for a message. Raises SigningError."""
-    unsigned = Unsigned(
+    unsigned = UnsignedRequest(
         id=message.event_id,
         timestamp=message.timestamp,
         body=message.content.body,
@@ -120,15 +120,15 @@ def _send_request(config: EndpointConfig, method: str, headers: Headers, body: b
     return result
 
 
-def origin() -> str:
+def get_origin() -> str:
     """Return the host of SITE_URL, which identifies this sender in the CloudEvents validation handshake."""
     return (urlsplit(current().SITE_URL or "").hostname or "").lower()
 
 
-def ask_options(config: EndpointConfig) -> AttemptResult:
+def send_handshake(config: EndpointConfig) -> AttemptResult:
     """Send the OPTIONS request of the CloudEvents validation handshake."""
-    headers = (("User-Agent", USER_AGENT), (names.ORIGIN, origin()), *config.headers)
-    return carry_out(_send_request(config, "OPTIONS", headers, b""), transport().post)
+    headers = (("User-Agent", USER_AGENT), (names.ORIGIN, get_origin()), *config.headers)
+    return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
 
 
 # How much of a replayable signature is stored.
@@ -151,7 +151,7 @@ def _truncate_replayable(signature: str) -> str:
     return f"{signature[:STORED_SIGNATURE_LENGTH]}…" if signature.startswith("sha256=") else signature
 
 
-def signature_headers(stored: str) -> list[str]:
+def format_signature_headers(stored: str) -> list[str]:
     """Convert an attempt's stored signatures to header lines."""
     return [line if ": " in line else f"{names.SIGNATURE}: {line}" for line in stored.splitlines()]
 
@@ -159,18 +159,18 @@ def signature_headers(stored: str) -> list[str]:
 def build_request_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
     """Return all headers for a request, with the custom headers last.
 
-    A custom header never replaces a built-in one. Raises Fault if a stored header is invalid.
+    A custom header never replaces a built-in one. Raises InvalidValue if a stored header is invalid.
     """
     headers = (
         ("Content-Type", message.content.media_type),
         ("User-Agent", USER_AGENT),
         *build_webhook_headers(config, message, signatures),
-        *(((names.ORIGIN, origin()),) if current().URL_PROOF == "handshake" else ()),
+        *(((names.ORIGIN, get_origin()),) if current().URL_PROOF == "handshake" else ()),
         *message.content.headers,
     )
     if not config.headers:
         return headers
-    return (*headers, *names.sendable(config.headers, {name.lower() for name, _ in headers}))
+    return (*headers, *names.select_sendable_headers(config.headers, {name.lower() for name, _ in headers}))
 
 
 def build_webhook_headers(config: EndpointConfig, message: Message, signatures: Headers) -> Headers:
@@ -197,7 +197,7 @@ def transport() -> Transport:
     if _transport is None:
         with _transport_lock:
             if _transport is None:
-                _transport = build_transport(net_options())
+                _transport = build_transport(get_net_options())
     return _transport
 
 

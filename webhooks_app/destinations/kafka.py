@@ -13,11 +13,11 @@ from kafka.partitioner.default import murmur2
 from kafka.protocol.producer import ProduceRequest
 from kafka.record.default_records import DefaultRecordBatchBuilder
 
-from ..core.faults import Fault
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..net.replies import Failure
+from ..core.validation import InvalidValue
+from ..net.responses import Failure
 from ..net.sockets import Budget
 from .broker import Broker, Connections, Place, Record, refused, stored
 from .kafka_cluster import MECHANISMS, Cluster
@@ -112,12 +112,14 @@ class Kafka(Broker):
         self._clusters = Connections[Cluster]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the topic and the SASL mechanism. Raises Fault."""
+        """Validate the topic and the SASL mechanism. Raises InvalidValue."""
         if not _TOPIC.fullmatch(path.replace("$type", "a")):
-            raise Fault("url", say("must name a topic: …/orders"))
+            raise InvalidValue("url", say("must name a topic: …/orders"))
         if options.get("sasl_mechanism", MECHANISMS[0]) not in MECHANISMS:
             known = ", ".join(MECHANISMS)
-            raise Fault("url", say("has an unsupported sasl_mechanism; valid values: {known}", known=known))
+            raise InvalidValue(
+                "url", say("has an unsupported sasl_mechanism; valid values: {known}", known=known)
+            )
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -17,7 +17,7 @@ from kafka.protocol.metadata import ApiVersionsRequest, MetadataRequest
 from kafka.protocol.sasl import SaslAuthenticateRequest, SaslHandshakeRequest
 
 from ..core.ssrf import Refused, Target
-from ..net.guard import target_of
+from ..net.guard import validate_url
 from ..net.sockets import Budget, TooMuchData
 from ..net.streams import connect, is_quiet
 from .broker import Place
@@ -168,7 +168,7 @@ class Cluster:
         """Validate an advertised broker with the same rules as an endpoint URL. Raises Refused."""
         scheme = self._place.target.scheme
         try:
-            return target_of(f"{scheme}://{broker.host}:{broker.port}", self._place.net)
+            return validate_url(f"{scheme}://{broker.host}:{broker.port}", self._place.net)
         except Refused as error:
             raise Refused(error.rule, error.message, code="ssrf_blocked") from None
 

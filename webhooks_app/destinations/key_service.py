@@ -9,7 +9,7 @@ from django.utils.module_loading import import_string
 
 from ..conf import current
 from ..core.signing import Key, SigningError
-from ..core.signing.keys import parse_key, plain_es256, public_text
+from ..core.signing.keys import format_public_key, parse_key, to_raw_es256
 from ..db.reconnect import close_broken_connections
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -52,14 +52,14 @@ class ServiceKey:
         if path is None:
             raise SigningError("no_key")
         try:
-            return plain_es256(_load_service(path).sign(self._name, content))
+            return to_raw_es256(_load_service(path).sign(self._name, content))
         except Exception as error:  # The class belongs to the project, and can raise anything.
             logger.warning("The key service failed to sign a request: %s", type(error).__name__)
             close_broken_connections()
             raise SigningError("no_answer") from None
 
 
-def service() -> KeyService | None:
+def get_key_service() -> KeyService | None:
     """Return the configured key service, or None."""
     path = current().KEY_SERVICE
     return None if path is None else _load_service(path)
@@ -73,11 +73,11 @@ def _load_service(path: str) -> KeyService:
 
 def create_key(endpoint_id: str) -> tuple[str, str]:
     """Create a key in the service. Return the reference to store and the formatted public key."""
-    key_service = service()
+    key_service = get_key_service()
     if key_service is None:
         raise SigningError("no_key")
     name, public = key_service.create_key(endpoint_id)
-    return PREFIX + name, public_text(public)
+    return PREFIX + name, format_public_key(public)
 
 
 def load_key(text: str) -> Key:

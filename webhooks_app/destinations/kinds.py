@@ -34,7 +34,7 @@ KINDS: Final[Mapping[str, str]] = {
 }
 
 
-def broker_of(url: str) -> Broker | None:
+def get_broker(url: str) -> Broker | None:
     """Return the broker for a URL, or None for HTTP and for schemes that are not enabled."""
     return load_brokers(current().DESTINATIONS).get(url.partition("://")[0].lower())
 
@@ -59,19 +59,19 @@ def instantiate_classes(names: Iterable[str], builtin: Mapping[str, str]) -> lis
     return objects
 
 
-def kind_of(url: str) -> str:
+def get_destination_type(url: str) -> str:
     """Return the name of a URL's destination type."""
-    broker = broker_of(url)
+    broker = get_broker(url)
     return HTTPS if broker is None else broker.kind
 
 
 @lru_cache(maxsize=4_096)
-def batches_of(url: str) -> tuple[int, int | None]:
+def get_batch_limits(url: str) -> tuple[int, int | None]:
     """Return the maximum batch size for a URL, and how many seconds to buffer its events.
 
     The buffer time is None for destinations that store each event separately, such as queues.
     """
-    broker = None if url.startswith("http") else broker_of(url)
+    broker = None if url.startswith("http") else get_broker(url)
     if broker is None:
         return 1, None
     if not broker.every:

@@ -9,12 +9,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ..core.faults import Fault
-from ..core.formats.cloudevents import header_value
+from ..core.formats.cloudevents import encode_header_value
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..core.untrusted import shown
-from ..net.replies import Failure
+from ..core.untrusted import format_field_name
+from ..core.validation import InvalidValue
+from ..net.responses import Failure
 from ..net.sockets import Budget
 from ..net.streams import connect
 from .broker import Broker, Connections, Place, Record, refused, stored
@@ -53,7 +53,7 @@ def _encode_headers(place: Place, record: Record) -> bytes:
     Streams deduplicate by `Nats-Msg-Id`. The ID includes the endpoint, because endpoints can share a stream.
     """
     headers = [("Nats-Msg-Id", f"{place.name}/{record.unique}"), *record.headers]
-    headers += [(f"ce-{name}", header_value(value)) for name, value in record.attributes.items()]
+    headers += [(f"ce-{name}", encode_header_value(value)) for name, value in record.attributes.items()]
     headers.append(("ce-datacontenttype" if record.attributes else "Content-Type", record.media_type))
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
     return f"NATS/1.0\r\n{lines}\r\n".encode()
@@ -68,7 +68,7 @@ def _parse_ack(reply: InboxMessage) -> AttemptResult:
         if error := ack.get("error"):
             code = int(error["err_code"])
             return refused(_ERROR_CODES.get(code, "unavailable"), code)
-        return stored({"stream": shown(ack["stream"]), "sequence": int(ack["seq"])})
+        return stored({"stream": format_field_name(ack["stream"]), "sequence": int(ack["seq"])})
     except (ValueError, TypeError, LookupError, AttributeError):
         return refused("invalid_response", "acknowledgement")
 
@@ -84,9 +84,9 @@ class NATS(Broker):
         self._connections = Connections[Client]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the subject. Raises Fault."""
+        """Validate the subject. Raises InvalidValue."""
         if not _SUBJECT(path):
-            raise Fault("url", say("must name a subject without wildcards: …/orders.$type"))
+            raise InvalidValue("url", say("must name a subject without wildcards: …/orders.$type"))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from ..net.replies import Failure
+from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import encrypt, is_quiet
 from .broker import Place

@@ -4,14 +4,14 @@ import logging
 from urllib.parse import urlsplit
 
 from ..conf import Settings, current, deny_patterns
-from ..core.faults import Fault
 from ..core.ssrf import Refused, Rules, Target
 from ..core.texts import say
+from ..core.validation import InvalidValue
 from ..exceptions import InvalidRequest
-from ..net.guard import ResolutionError, check_registration, target_of
+from ..net.guard import ResolutionError, check_registration, validate_url
 from ..net.request import NetOptions
 from .broker import query_of
-from .kinds import broker_of, get_broker_options
+from .kinds import get_broker, get_broker_options
 
 logger = logging.getLogger("webhooks_app.destinations")
 
@@ -28,7 +28,7 @@ _CONFIDENTIAL_RULES = frozenset({"R8", "R9", "R10", "R11", "R12"})
 _NOT_PUBLIC = say("the host name does not resolve to an allowed public address; check its DNS records")
 
 
-def net_options() -> NetOptions:
+def get_net_options() -> NetOptions:
     """Return the options for outgoing requests.
 
     Plain HTTP, loopback addresses and static hosts also require development mode, so that a copied
@@ -60,12 +60,12 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
     """
     if not isinstance(url, str):
         raise InvalidRequest([("url", "must be a string")])
-    broker, options = broker_of(url), get_url_options(url)
+    broker, options = get_broker(url), get_url_options(url)
     try:
         if broker is not None:
-            broker.check(*query_of(target_of(url, options), broker.options))
+            broker.check(*query_of(validate_url(url, options), broker.options))
         return check_registration(url, options)
-    except Fault as fault:
+    except InvalidValue as fault:
         raise InvalidRequest([(fault.path, fault.message)]) from None
     except Refused as error:
         reason = f"{error.message}{_format_setting_hint(error.setting)}"
@@ -100,14 +100,14 @@ def _format_customer_message(error: Refused) -> str:
 
 def get_url_options(url: str) -> NetOptions:
     """Return the network options for a URL. The allowed ports depend on its destination type."""
-    broker = broker_of(url)
-    return net_options() if broker is None else get_broker_options(broker, net_options())
+    broker = get_broker(url)
+    return get_net_options() if broker is None else get_broker_options(broker, get_net_options())
 
 
-def known_target(url: str) -> Target | None:
+def parse_stored_url(url: str) -> Target | None:
     """Return a stored URL's target with its host and port normalized, or None if the URL is not allowed."""
     try:
-        return target_of(url, get_url_options(url))
+        return validate_url(url, get_url_options(url))
     except Refused:
         return None
 

@@ -6,18 +6,18 @@ from functools import lru_cache
 from django.urls import NoReverseMatch
 
 from ..conf import Settings, current
-from ..core.formats import ENVELOPE, Content, Event, Shape, render
-from ..core.matching import OWN, matches
-from ..core.payload import Rules, applied
+from ..core.formats import ENVELOPE, Content, Event, FormatOptions, render
+from ..core.matching import RESERVED_TYPE_PREFIX, matches
+from ..core.payload import Rules, apply_rules
 from ..core.type_names import url_name
-from ..event_types import known_type
+from ..event_types import get_event_type
 from ..routing import reverse_url
-from .sealing import fingerprints
+from .encryption import get_fingerprints
 
 NO_RULES = Rules()
 
 
-def content_of(event_type: str, event: Event, shape: Shape, cache: dict[Rules, Event]) -> Content:
+def render_content(event_type: str, event: Event, shape: FormatOptions, cache: dict[Rules, Event]) -> Content:
     """Render an event in an endpoint's format.
 
     The current rules apply, so a field that has since been marked as personal or redacted is also withheld
@@ -42,10 +42,10 @@ def _filter_event(event: Event, rules: Rules) -> Event:
     """Apply the rules to an event. Hashes include the tenant, so they cannot be compared across tenants."""
 
     def hash_value(value: bytes) -> str:
-        return fingerprints("redaction").of(event.tenant + value)
+        return get_fingerprints("redaction").of(event.tenant + value)
 
     data = event.data
-    filtered = applied(data, rules, hash_value)
+    filtered = apply_rules(data, rules, hash_value)
     return event if filtered is data else event.with_data(filtered)
 
 
@@ -54,7 +54,7 @@ def get_schema_url(event_type: str) -> str:
 
     The URL has no version, so that a retry has the same body even if the schema has changed.
     """
-    definition, site = known_type(event_type), current().SITE_URL
+    definition, site = get_event_type(event_type), current().SITE_URL
     if definition is None or definition.schema is None or site is None or not _get_schema_prefix():
         return ""
     return f"{site}{_get_schema_prefix()}{url_name(definition.name)}.json"
@@ -68,11 +68,13 @@ def _get_schema_prefix() -> str:
         return ""
 
 
-def get_payload_rules(event_type: str, shape: Shape, settings: Settings) -> Rules:
+def get_payload_rules(event_type: str, shape: FormatOptions, settings: Settings) -> Rules:
     """Return the payload rules for an event type, which are usually NO_RULES."""
-    definition, is_snapshot = known_type(event_type), shape.payload == "snapshot"
+    definition, is_snapshot = get_event_type(event_type), shape.payload == "snapshot"
     is_changed = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
-    if event_type.startswith(OWN) or not (is_changed or (definition and definition.personal)):
+    if event_type.startswith(RESERVED_TYPE_PREFIX) or not (
+        is_changed or (definition and definition.personal)
+    ):
         return NO_RULES
     acknowledged = () if shape.payload == "thin" else shape.acknowledged
     return Rules(

@@ -7,12 +7,12 @@ from typing import Any, Protocol
 from django.core.signals import setting_changed
 
 from .. import conf
-from ..core.overrides import with_stored
+from ..core.overrides import apply_stored_overrides
 from ..core.policies import PRESETS, Policy
 
 
 @lru_cache(maxsize=4096)
-def resolve(name: str, overrides: str) -> Policy:
+def resolve_policy(name: str, overrides: str) -> Policy:
     """Return the policy `name` with `overrides` (the stored JSON string) applied.
 
     An unknown name falls back to the default policy, and values outside the current bounds are clamped.
@@ -20,7 +20,7 @@ def resolve(name: str, overrides: str) -> Policy:
     """
     settings, policies = conf.current(), conf.policies()
     policy = policies.get(name) or policies.get(settings.DEFAULT_POLICY) or PRESETS["standard"]
-    return with_stored(policy, loads(overrides), settings.POLICY_BOUNDS)
+    return apply_stored_overrides(policy, loads(overrides), settings.POLICY_BOUNDS)
 
 
 class _Row(Protocol):
@@ -30,14 +30,14 @@ class _Row(Protocol):
     def policy_overrides(self) -> Any: ...
 
 
-def policy_of(endpoint: _Row) -> Policy:
+def get_endpoint_policy(endpoint: _Row) -> Policy:
     """Return the policy of an endpoint row."""
-    return resolve(endpoint.policy, dumps(endpoint.policy_overrides, sort_keys=True))
+    return resolve_policy(endpoint.policy, dumps(endpoint.policy_overrides, sort_keys=True))
 
 
 def _clear_cache(*, setting: str, **_: object) -> None:
     if setting == "WEBHOOKS":
-        resolve.cache_clear()
+        resolve_policy.cache_clear()
 
 
 setting_changed.connect(_clear_cache, dispatch_uid="webhooks_app.destinations.policy")

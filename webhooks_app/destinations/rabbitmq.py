@@ -13,10 +13,10 @@ import amqp
 from amqp.exceptions import AccessRefused, AMQPError, NotAllowed, NotFound, PreconditionFailed
 from amqp.transport import TCPTransport
 
-from ..core.faults import Fault
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..net.replies import Failure
+from ..core.validation import InvalidValue
+from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, is_quiet
 from .broker import Broker, Connections, Place, Record, refused, stored
@@ -196,9 +196,9 @@ class RabbitMQ(Broker):
         self._connections = Connections[_Connection]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Check that the URL specifies either a queue or an exchange. Raises Fault."""
+        """Check that the URL specifies either a queue or an exchange. Raises InvalidValue."""
         if ("queue" in options) == ("exchange" in options):
-            raise Fault("url", say("must name a queue or an exchange: …/vhost?queue=orders"))
+            raise InvalidValue("url", say("must name a queue or an exchange: …/vhost?queue=orders"))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

@@ -23,10 +23,10 @@ from redis.exceptions import (
 )
 from redis.retry import Retry
 
-from ..core.faults import Fault
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..net.replies import Failure
+from ..core.validation import InvalidValue
+from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, is_quiet
 from .broker import Broker, Connections, Place, Record, refused, stored
@@ -142,12 +142,12 @@ class RedisStreams(Broker):
         self._connections = Connections[RedisConnection]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Check that the URL specifies a stream and that its options are numbers. Raises Fault."""
+        """Check that the URL specifies a stream and that its options are numbers. Raises InvalidValue."""
         if not path:
-            raise Fault("url", say("must name a stream: …/orders"))
+            raise InvalidValue("url", say("must name a stream: …/orders"))
         for name, value in options.items():
             if not _NUMBER(value):
-                raise Fault("url", say("has the option {name}, which must be a number", name=name))
+                raise InvalidValue("url", say("has the option {name}, which must be a number", name=name))
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget

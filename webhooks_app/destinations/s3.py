@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from hashlib import md5, sha256
 from typing import Any, Final
 
-from ..core.faults import Fault
 from ..core.states import AttemptResult
 from ..core.texts import say
+from ..core.validation import InvalidValue
 from .aws import AWS, serialize_record
 from .broker import Place, Record, stored
 
@@ -38,7 +38,7 @@ class S3(AWS):
     example = "bucket/prefix"
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the bucket and the buffer time. Raises Fault."""
+        """Validate the bucket and the buffer time. Raises InvalidValue."""
         super().check(path, options)
         seconds = options.get("every", "60")
         if not (
@@ -47,7 +47,7 @@ class S3(AWS):
             and len(seconds) < 5
             and int(seconds) <= MAX_BUFFER_SECONDS
         ):
-            raise Fault(
+            raise InvalidValue(
                 "url", say("must set `every` to between 0 and {most} seconds", most=MAX_BUFFER_SECONDS)
             )
 

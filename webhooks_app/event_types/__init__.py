@@ -13,7 +13,16 @@ from typing import Any
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
 from ..exceptions import ConfigurationError
 from .examples import as_sent
-from .schemas import Fault, Schema, Validator, build_schema, compiled, find_first_error, has_path, promised
+from .schemas import (
+    Fault,
+    Schema,
+    Validator,
+    build_published_schema,
+    build_schema,
+    compile_schema,
+    find_first_error,
+    has_path,
+)
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -38,7 +47,7 @@ class EventType:
     @cached_property
     def published_schema(self) -> Schema:
         """The normalized schema with optional personal fields. It is empty if the type has no schema."""
-        return promised(self.schema, self.personal) if self.schema else {}
+        return build_published_schema(self.schema, self.personal) if self.schema else {}
 
     def fault_in(self, data: Any) -> Fault | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
@@ -83,7 +92,7 @@ def event_type(
     if isinstance(personal, str):
         raise ConfigurationError(f'the personal fields of {name} must be a list such as ["customer.email"]')
     json_schema = build_schema(name, schema)
-    validator = None if json_schema is None else compiled(name, json_schema)
+    validator = None if json_schema is None else compile_schema(name, json_schema)
     definition = EventType(
         name=name,
         permission=permission,
@@ -149,12 +158,12 @@ def event_types() -> tuple[EventType, ...]:
     return tuple(_types[name] for name in sorted(_types))
 
 
-def known_type(name: str) -> EventType | None:
+def get_event_type(name: str) -> EventType | None:
     """Return the event type with this name, or None if it is not registered."""
     return _types.get(name)
 
 
-def subscribed(patterns: Collection[str]) -> tuple[EventType, ...]:
+def match_event_types(patterns: Collection[str]) -> tuple[EventType, ...]:
     """Return the registered types that match patterns such as `*`, `order.paid` or `order.*`."""
     prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(WILDCARDS))
     everything = EVERYTHING in patterns
@@ -165,12 +174,12 @@ def subscribed(patterns: Collection[str]) -> tuple[EventType, ...]:
     )
 
 
-def permissions_for(patterns: Collection[str]) -> frozenset[str]:
+def get_required_permissions(patterns: Collection[str]) -> frozenset[str]:
     """Return the permissions required to subscribe to these event patterns."""
-    return frozenset(each.permission for each in subscribed(patterns) if each.permission)
+    return frozenset(each.permission for each in match_event_types(patterns) if each.permission)
 
 
-def promises() -> Mapping[str, Any]:
+def get_published_schemas() -> Mapping[str, Any]:
     """Return the version and published schema of each event type that has a schema."""
     return {
         each.name: {"version": each.version, "schema": each.published_schema}

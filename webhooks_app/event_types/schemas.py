@@ -55,7 +55,9 @@ def build_schema(name: str, source: Any) -> Schema | None:
             f"the schema of {name} refers to {error}, which it does not contain; put it into $defs"
         ) from None
     except (AttributeError, ImportError, TypeError, ValueError):
-        compiled(name, schema)  # This raises a clearer error for a malformed schema or a missing package.
+        compile_schema(
+            name, schema
+        )  # This raises a clearer error for a malformed schema or a missing package.
         raise
     if is_dataclass:
         return inline_single_uses(normalized)
@@ -84,7 +86,7 @@ def _lazy_text(value: object) -> str:
     raise TypeError(f"it contains a value of type {type(value).__name__}")
 
 
-def compiled(name: str, schema: Schema) -> Validator:
+def compile_schema(name: str, schema: Schema) -> Validator:
     """Return a validator. Raise ConfigurationError if the schema is invalid or the extra is missing."""
     try:
         from jsonschema_rs import Draft202012Validator
@@ -156,11 +158,15 @@ def has_path(schema: Schema, path: str) -> bool:
     return contains_path(normalize(schema), path)
 
 
-def inlined(schema: Schema) -> dict[str, Any]:
+def inline_definitions(schema: Schema) -> dict[str, Any]:
     """Return the normalized schema with the definitions that it uses only once inlined."""
     return inline_single_uses(normalize(schema))
 
 
-def promised(schema: Schema, personal: Sequence[str]) -> dict[str, Any]:
+def build_published_schema(schema: Schema, personal: Sequence[str]) -> dict[str, Any]:
     """Return the schema to publish. Personal fields are optional, because most endpoints do not get them."""
-    return inline_single_uses(make_optional(normalize(schema), personal)) if personal else inlined(schema)
+    return (
+        inline_single_uses(make_optional(normalize(schema), personal))
+        if personal
+        else inline_definitions(schema)
+    )

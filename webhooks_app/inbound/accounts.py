@@ -5,8 +5,8 @@ import logging
 from django.utils.module_loading import import_string
 
 from ..conf import current
-from ..core.inbound import Account, account_of
-from ..core.untrusted import printable
+from ..core.inbound import Account, parse_account
+from ..core.untrusted import escape_unprintable
 from .providers import PROVIDERS, CertificateUnavailable, InboundRequest, Provider
 
 logger = logging.getLogger("webhooks_app.inbound")
@@ -18,7 +18,7 @@ def find_account(provider: str, tenant: str | None) -> Account | None:
     if not isinstance(settings, str):
         return settings.get(name)
     config = import_string(settings)(provider, tenant)
-    return None if config is None else account_of(name, config)
+    return None if config is None else parse_account(name, config)
 
 
 def verify_request(provider: Provider, account: Account, request: InboundRequest) -> bool:
@@ -36,11 +36,11 @@ def _is_signed(provider: Provider, secret: str, request: InboundRequest) -> bool
         return False
 
 
-def account_fault(account: Account) -> str:
+def get_account_error(account: Account) -> str:
     """Return the configuration error that makes an account unusable, or an empty string."""
     provider = get_provider(account)
     if provider is None:
-        return f"unknown provider {printable(account.scheme)}; choose one of {', '.join(PROVIDERS)}"
+        return f"unknown provider {escape_unprintable(account.scheme)}; choose one of {', '.join(PROVIDERS)}"
     if not account.secrets:
         return "the secret is empty"
     for secret in account.secrets:

@@ -4,7 +4,7 @@ from django.db import transaction
 
 from .. import conf
 from ..actions.access import audit
-from ..actions.access.actor import CHANGE_INBOUND, Actor, require_django, require_operator
+from ..actions.access.actor import CHANGE_INBOUND, Actor, require_django_permissions, require_operator
 from ..actions.retention.erase_inbound import ERASED, erase_inbound_events
 from ..db import transactions
 from ..exceptions import Conflict
@@ -52,7 +52,7 @@ def erase_body(actor: Actor, event: InboundEvent) -> None:
 
 def _require_permission(actor: Actor) -> None:
     require_operator(actor)
-    require_django(actor, {CHANGE_INBOUND})
+    require_django_permissions(actor, {CHANGE_INBOUND})
 
 
 def _record_audit_entry(actor: Actor, event: InboundEvent, action: str) -> None:

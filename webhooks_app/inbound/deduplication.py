@@ -9,7 +9,7 @@ from typing import Final
 
 from django.db.models import F, QuerySet
 
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import InboundEvent
 from .providers import InboundRequest, Provider, ProviderEvent, compute_digest_id
 
@@ -70,7 +70,7 @@ def _is_same_event(
 
 
 def _get_plain_id(event: ProviderEvent) -> str:
-    return _shorten_id(printable(str(event.id))) if event.id else compute_digest_id(event.body)
+    return _shorten_id(escape_unprintable(str(event.id))) if event.id else compute_digest_id(event.body)
 
 
 def _get_full_id(event: ProviderEvent) -> str:

@@ -111,7 +111,7 @@ def get_handlers(provider: str, event_type: str) -> list[Handler]:
     return [entry.handler for entry in _entries if entry.matches(provider, event_type)]
 
 
-def handled_providers() -> frozenset[str]:
+def get_handled_providers() -> frozenset[str]:
     """Return the providers that have a handler."""
     return frozenset(entry.provider for entry in _entries)
 

@@ -15,19 +15,19 @@ from django.db.models import F, QuerySet
 
 from ..conf import current
 from ..core.policies import STANDARD
-from ..core.retry import next_wait
+from ..core.retry import get_retry_delay
 from ..db.transactions import db_now
 from ..models import InboundEvent
 from .handlers import QUERY_KEY, InboundWebhook, get_handler_name, get_handlers
 
 logger = logging.getLogger("webhooks_app.inbound")
 
-CLAIM = timedelta(minutes=1)
+CLAIM_DURATION = timedelta(minutes=1)
 MAX_CANDIDATES = 50
 PENDING = InboundEvent.State.PENDING
 
 
-def claim(alias: str, limit: int) -> list[InboundEvent]:
+def claim_events(alias: str, limit: int) -> list[InboundEvent]:
     """Claim and return up to `limit` events that are due."""
     rows, now = InboundEvent.objects.using(alias).filter(state=PENDING), db_now(alias)
     due = rows.filter(next_at__lte=now)
@@ -38,21 +38,23 @@ def claim(alias: str, limit: int) -> list[InboundEvent]:
             break
         token = uuid4()
         # The update matches no row if another worker has claimed it and advanced `next_at`.
-        updated = due.filter(pk=pk).update(claim=token, next_at=now + CLAIM, attempts=F("attempts") + 1)
+        updated = due.filter(pk=pk).update(
+            claim=token, next_at=now + CLAIM_DURATION, attempts=F("attempts") + 1
+        )
         event = rows.filter(pk=pk, claim=token).first() if updated else None
         if event is not None:
             claimed.append(event)
     return claimed
 
 
-def keep(alias: str, events: Collection[InboundEvent]) -> None:
+def extend_claims(alias: str, events: Collection[InboundEvent]) -> None:
     """Extend the claims on events whose handlers are still running."""
     # Filter by primary key as well, because the claim column has no index.
     rows = InboundEvent.objects.using(alias).filter(pk__in=[event.pk for event in events], state=PENDING)
-    rows.filter(claim__in=[event.claim for event in events]).update(next_at=db_now(alias) + CLAIM)
+    rows.filter(claim__in=[event.claim for event in events]).update(next_at=db_now(alias) + CLAIM_DURATION)
 
 
-def process(alias: str, event: InboundEvent) -> None:
+def process_event(alias: str, event: InboundEvent) -> None:
     """Call the handlers of a claimed event and record the outcome."""
     if event.attempts > STANDARD.max_attempts:  # The worker died during the last allowed attempt.
         _finish_event(alias, event, InboundEvent.State.FAILED, error="worker_lost")
@@ -72,7 +74,7 @@ def process(alias: str, event: InboundEvent) -> None:
         # An ignored event keeps the problem found on arrival, which can explain why no handler matched.
         _finish_event(alias, event, state, error="" if handlers else event.error)
         return
-    delay = next_wait(STANDARD, event.attempts - 1, random())
+    delay = get_retry_delay(STANDARD, event.attempts - 1, random())
     if delay is None:
         _finish_event(alias, event, InboundEvent.State.FAILED, error=error)
         logger.error("Inbound event %s failed permanently. You can reprocess it in the admin.", event.pk)
@@ -84,8 +86,8 @@ def process(alias: str, event: InboundEvent) -> None:
 def process_due() -> None:
     """Process all due events sequentially in the calling thread. This is intended for tests."""
     alias = current().DATABASE
-    while events := claim(alias, 1):
-        process(alias, events[0])
+    while events := claim_events(alias, 1):
+        process_event(alias, events[0])
 
 
 def _build_webhook(event: InboundEvent) -> InboundWebhook:

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 from django.db import transaction
 
 from ..conf import current
-from ..core.untrusted import printable
-from ..db.dialect import types_of
+from ..core.untrusted import escape_unprintable
+from ..db.dialect import get_column_types
 from ..db.transactions import reading
 from ..models import InboundEvent
 from ..pipeline import publisher
@@ -22,7 +22,7 @@ logger = logging.getLogger("webhooks_app.inbound")
 
 MAX_TYPE_LENGTH: Final = 128
 MAX_HEADER_LENGTH: Final = 4_096
-_COLUMN_TYPES: Final = types_of(
+_COLUMN_TYPES: Final = get_column_types(
     InboundEvent,
     "provider, tenant_id, event_id, type, body, headers, state, attempts, repeats, error, fingerprint",
 )
@@ -80,7 +80,7 @@ def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str
     """Return the headers, and the signed query string, that are stored with an event."""
     names = ("content-type", *provider.headers)
     headers = {
-        name: printable(request.headers[name][:MAX_HEADER_LENGTH])
+        name: escape_unprintable(request.headers[name][:MAX_HEADER_LENGTH])
         for name in names
         if name in request.headers
     }
@@ -90,5 +90,5 @@ def select_headers(provider: Provider, request: InboundRequest) -> dict[str, str
 
 
 def _build_columns(event: ProviderEvent, headers: str) -> tuple[object, ...]:
-    event_type, state = printable(str(event.type))[:MAX_TYPE_LENGTH], InboundEvent.State.PENDING
+    event_type, state = escape_unprintable(str(event.type))[:MAX_TYPE_LENGTH], InboundEvent.State.PENDING
     return event_type, event.body, headers, state, 0, 0, event.problem, event.fingerprint or None

@@ -14,7 +14,7 @@ from ..core.headers import DELIVERY_ID, ENDPOINT_ID, ID
 from ..core.trimming import trim
 
 if TYPE_CHECKING:
-    from ..core.verifying import Received
+    from ..core.verification import Received
 
 
 def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], **options: Any) -> "Received":
@@ -31,9 +31,9 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
         VerificationError: The request is not authentic. `code` gives the reason.
         SecretError: A key is invalid.
     """
-    from ..core import verifying
+    from ..core import verification
 
-    return verifying.verify(body, headers, keys, now=time.time(), **options)
+    return verification.verify(body, headers, keys, now=time.time(), **options)
 
 
 def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from django.http import HttpRequest
 
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 
 # The length of the column `ReceivedEvent.source`.
 MAX_SOURCE_LENGTH: Final = 64
@@ -84,4 +84,4 @@ def _get_dotted_path(target: Any) -> tuple[str, bool]:
 
 def _append_digest(name: str, *details: str) -> str:
     digest = sha256(ascii((name, *details)).encode()).hexdigest()[:DIGEST_LENGTH]
-    return f"{printable(name)}#{digest}"[-MAX_SOURCE_LENGTH:]
+    return f"{escape_unprintable(name)}#{digest}"[-MAX_SOURCE_LENGTH:]

@@ -9,13 +9,13 @@ from django.db import DatabaseError
 from django.utils import timezone
 
 from .. import conf
-from ..actions.jobs.job import OPEN
-from ..core.faults import Fault
+from ..actions.jobs.job import ACTIVE_STATES
 from ..core.times import parse_time
-from ..db.transactions import UNMIGRATED, lacks_tables
+from ..core.validation import InvalidValue
+from ..db.transactions import UNMIGRATED_MESSAGE, is_missing_schema_error
 from ..exceptions import ActionError, ConfigurationError
 from ..models import Job
-from ..worker.jobs import take_turn
+from ..worker.jobs import run_batch
 
 
 class DatabaseCommand(BaseCommand):
@@ -30,8 +30,8 @@ class DatabaseCommand(BaseCommand):
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
         except DatabaseError as error:
-            if lacks_tables(error):
-                raise CommandError(UNMIGRATED) from error
+            if is_missing_schema_error(error):
+                raise CommandError(UNMIGRATED_MESSAGE) from error
             raise
 
 
@@ -44,7 +44,7 @@ def parse_time_option(name: str, text: str | None) -> datetime | None:
         return None
     try:
         return parse_time(text, now=timezone.now())
-    except Fault as fault:
+    except InvalidValue as fault:
         raise CommandError(f"--{name}: {fault.message}") from None
 
 
@@ -55,8 +55,8 @@ JOB_POLL_SECONDS = 0.5
 def run_job(job: Job) -> Job:
     """Process a job alongside any workers until it finishes. Raise CommandError unless it succeeds."""
     alias = conf.current().DATABASE
-    while job.state in OPEN:
-        if not take_turn(alias, job.pk):
+    while job.state in ACTIVE_STATES:
+        if not run_batch(alias, job.pk):
             time.sleep(JOB_POLL_SECONDS)
         job.refresh_from_db(using=alias)
     if job.state != Job.State.SUCCEEDED:

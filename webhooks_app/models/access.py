@@ -5,14 +5,14 @@ from datetime import timedelta
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored
+from ..core import stored_json
 from .tolerant_json import TolerantJsonModel
 
 
 class ApiKey(TolerantJsonModel):
     """A REST API key with its scope and permissions. The token is shown once, and only its hash is stored."""
 
-    readers = {"permissions": stored.texts}
+    readers = {"permissions": stored_json.read_strings}
 
     class Scope(models.TextChoices):
         PLATFORM = "platform"
@@ -59,13 +59,13 @@ HEALTH_ENTRIES = models.Q(
     ],
 )
 
-DISABLED = models.Q(action="webhook.disabled")
+DISABLE_ENTRIES = models.Q(action="webhook.disabled")
 
 
 class AuditEntry(TolerantJsonModel):
     """An action by a user, an API key or the system. `details` never contains payloads or secrets."""
 
-    readers = {"details": stored.members}
+    readers = {"details": stored_json.read_object}
 
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=30, unique=True)
@@ -91,7 +91,7 @@ class AuditEntry(TolerantJsonModel):
                 condition=models.Q(partner_id__isnull=False),
             ),
             models.Index(fields=["created_at"], name="webhooks_audit_passing", condition=HEALTH_ENTRIES),
-            models.Index(fields=["created_at"], name="webhooks_audit_disabled", condition=DISABLED),
+            models.Index(fields=["created_at"], name="webhooks_audit_disabled", condition=DISABLE_ENTRIES),
         ]
 
     def __str__(self) -> str:
@@ -104,7 +104,7 @@ class IdempotencyRecord(TolerantJsonModel):
     A retry takes over a stalled request with a compare-and-set on `started_at`.
     """
 
-    readers = {"headers": stored.members}
+    readers = {"headers": stored_json.read_object}
     KEPT = timedelta(days=30)
 
     class State(models.TextChoices):

@@ -6,9 +6,9 @@ The delivery row is the source of truth. Queue messages only wake the workers.
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored
+from ..core import stored_json
 from ..core.ids import delivery_id, format_id
-from ..core.states import DEAD, State
+from ..core.states import UNDELIVERED_STATES, State
 from .endpoint import Endpoint
 from .event import Event
 from .tolerant_json import TolerantJsonModel
@@ -108,7 +108,7 @@ class Delivery(models.Model):
             models.Index(
                 fields=["endpoint", "event"],
                 name="webhooks_delivery_dead",
-                condition=Q(state__in=sorted(state.value for state in DEAD)),
+                condition=Q(state__in=sorted(state.value for state in UNDELIVERED_STATES)),
             ),
             models.Index(
                 fields=["first_delivered_at"],
@@ -119,7 +119,7 @@ class Delivery(models.Model):
             models.Index(
                 fields=["finished_at"],
                 name="webhooks_delivery_lost",
-                condition=Q(state__in=sorted(state.value for state in DEAD)),
+                condition=Q(state__in=sorted(state.value for state in UNDELIVERED_STATES)),
             ),
         ]
 
@@ -135,7 +135,7 @@ class Delivery(models.Model):
 class Attempt(TolerantJsonModel):
     """A request and its response. Responses are untrusted input, so always escape them for display."""
 
-    readers = {"reply_headers": stored.pairs}
+    readers = {"reply_headers": stored_json.read_pairs}
 
     class Trigger(models.TextChoices):
         SCHEDULE = "schedule"

@@ -3,9 +3,9 @@
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored
-from ..core.breaker import BreakerFacts
-from ..core.health import HealthFacts
+from ..core import stored_json
+from ..core.breaker import BreakerSnapshot
+from ..core.health import FailureStreak
 from .tolerant_json import TolerantJsonModel
 
 
@@ -13,13 +13,13 @@ class Endpoint(TolerantJsonModel):
     """A destination for events. It belongs to a tenant, a partner or, if neither is set, the platform."""
 
     readers = {
-        "events": stored.texts,
-        "identity_ids": stored.texts_or_none,
-        "policy_overrides": stored.members,
-        "headers": stored.headers,
-        "rate_limit": stored.rate,
-        "formats": stored.formats_or_none,
-        "authentication": stored.authentication,
+        "events": stored_json.read_strings,
+        "identity_ids": stored_json.read_optional_strings,
+        "policy_overrides": stored_json.read_object,
+        "headers": stored_json.read_headers,
+        "rate_limit": stored_json.read_rate,
+        "formats": stored_json.read_optional_formats,
+        "authentication": stored_json.read_authentication,
     }
 
     # The display name of the tenant or partner, set by `tenancy.name_owners`.
@@ -312,21 +312,21 @@ class EndpointState(models.Model):
         return self.is_failing and since is not None and began is not None and since >= began
 
     @property
-    def health(self) -> HealthFacts:
+    def health(self) -> FailureStreak:
         """The failure history that determines whether the endpoint is disabled automatically."""
-        return HealthFacts(
+        return FailureStreak(
             self.consecutive_failures, self.first_failure_at, self.last_failure_at, self.failing_from
         )
 
     @property
-    def circuit(self) -> BreakerFacts:
+    def circuit(self) -> BreakerSnapshot:
         """The state of the circuit breaker."""
-        return BreakerFacts(
+        return BreakerSnapshot(
             self.breaker, self.breaker_at, self.breaker_error, self.breaker_successes, self.probe_at
         )
 
     @circuit.setter
-    def circuit(self, facts: BreakerFacts) -> None:
+    def circuit(self, facts: BreakerSnapshot) -> None:
         self.breaker, self.breaker_at, self.breaker_error = facts.state, facts.at, facts.error
         self.breaker_successes, self.probe_at = facts.successes, facts.probe_at
 

@@ -8,7 +8,7 @@ from django.db.models.functions import Coalesce, Now
 
 # The `outbox_alias` of a replay copy, whose body is built from the original event's body. Version 0.1.0
 # workers treat it as an unreachable outbox and leave the delivery to newer workers.
-ORIGINAL: Final = ""
+REPLAY_COPY_ALIAS: Final = ""
 
 
 class Event(models.Model):

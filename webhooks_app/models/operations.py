@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from ..core import stored
+from ..core import stored_json
 from .endpoint import Endpoint
 from .tolerant_json import TolerantJsonModel
 
@@ -10,7 +10,7 @@ from .tolerant_json import TolerantJsonModel
 class Job(TolerantJsonModel):
     """A background job that can resume after a crash. `cursor` is the last primary key that it processed."""
 
-    readers = {"params": stored.members}
+    readers = {"params": stored_json.read_object}
 
     class Kind(models.TextChoices):
         RECOVER = "recover"

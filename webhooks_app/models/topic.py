@@ -3,7 +3,7 @@
 from django.db import models
 from django.db.models import Q
 
-from ..core import stored
+from ..core import stored_json
 from .tolerant_json import TolerantJsonModel
 
 
@@ -14,7 +14,7 @@ class TopicSubscription(TolerantJsonModel):
     there is no claim, `next_at` is the earliest time at which a worker can take one.
     """
 
-    readers = {"authentication": stored.authentication, "positions": stored.members}
+    readers = {"authentication": stored_json.read_authentication, "positions": stored_json.read_object}
 
     class Start(models.TextChoices):
         EARLIEST = "earliest"

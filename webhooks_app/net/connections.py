@@ -25,7 +25,7 @@ from urllib3.poolmanager import PoolManager
 from ..core.ssrf import Target
 from . import guard, sockets
 from .prepared import GuardedRequest
-from .proxy import choose_address, proxy_at
+from .proxy import choose_address, get_proxy
 from .request import Certificates, NetOptions
 from .sockets import GuardedSocket, open_connection
 from .tls import GuardedTLSSocket, get_client_context
@@ -101,7 +101,7 @@ class GuardedConnection(HTTPConnection):
         self._connect_deadline = min(monotonic() + budget.connect_timeout, budget.deadline)
         try:
             if budget.options.proxy:
-                proxy, address = proxy_at(budget.options.proxy), choose_address(addresses)
+                proxy, address = get_proxy(budget.options.proxy), choose_address(addresses)
                 connection = proxy.connect(address, self.port, until=self._connect_deadline)
             else:
                 connection = open_connection(addresses, self.port, until=self._connect_deadline)

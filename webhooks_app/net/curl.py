@@ -27,9 +27,9 @@ from ..core.states import AttemptResult
 from ..exceptions import OutOfResources
 from . import guard, tls, watchdog
 from .guard import LookupResult, ResolutionError
-from .proxy import choose_address, format_host, proxy_at
-from .replies import Failure
+from .proxy import choose_address, format_host, get_proxy
 from .request import BadRequestError, NetOptions, Request, prepare_headers
+from .responses import Failure
 from .transfer import HostState, ResultCallback, Transfer
 
 logger = logging.getLogger("webhooks_app.net")
@@ -180,11 +180,13 @@ class Loop:
             self._hosts.pop(host.key, None)
 
     def _validate_url(self, url: str) -> Target:
-        return guard.target_of(url, self._options)
+        return guard.validate_url(url, self._options)
 
     def _new_transfer(self) -> Transfer:
         options = self._options
-        transfer = Transfer(self._headers_received.append, proxy_at(options.proxy) if options.proxy else None)
+        transfer = Transfer(
+            self._headers_received.append, get_proxy(options.proxy) if options.proxy else None
+        )
         self._transfers[transfer.handle] = transfer
         age, bundle = int(options.conn_max_age), tls.get_ca_bundle(options.ca_bundle)
         fixed: dict[int, Any] = {

@@ -13,7 +13,15 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..core.ssrf import Refused, Target, check_addresses, check_name, is_admitted, parse_url, rules_for
+from ..core.ssrf import (
+    Refused,
+    Target,
+    check_addresses,
+    check_name,
+    get_host_rules,
+    is_allowlisted,
+    parse_url,
+)
 from ..exceptions import OutOfResources
 from .request import NetOptions, StaticHosts
 
@@ -21,13 +29,13 @@ if TYPE_CHECKING:
     import pycares
 
 
-def target_of(url: str, options: NetOptions) -> Target:
+def validate_url(url: str, options: NetOptions) -> Target:
     """Validate a URL's syntax, port and host name. Raises Refused.
 
     Names in `static_hosts` are exempt from the host name rules.
     """
     target = parse_url(url, options.rules)
-    if static_addresses(target.host, options.static_hosts) is None:
+    if get_static_addresses(target.host, options.static_hosts) is None:
         check_name(target.host, options.rules)
     return target
 
@@ -37,7 +45,7 @@ def check_registration(url: str, options: NetOptions) -> Target:
 
     Raises Refused, or ResolutionError if the name does not resolve within `dns_timeout`.
     """
-    target = target_of(url, options)
+    target = validate_url(url, options)
     resolve_and_validate(target.host, options, timeout=options.dns_timeout)
     return target
 
@@ -54,7 +62,7 @@ def resolve_and_validate(host: str, options: NetOptions, *, timeout: float) -> l
 
 def start_lookup(host: str, options: NetOptions) -> "Future[LookupResult]":
     """Start a DNS lookup. Pass its result to `validate_lookup()`. Raises OutOfResources."""
-    addresses = static_addresses(host, options.static_hosts)
+    addresses = get_static_addresses(host, options.static_hosts)
     if addresses is None:
         return _resolver.start_lookup(host)
     known: Future[LookupResult] = Future()
@@ -72,11 +80,11 @@ def validate_lookup(host: str, answer: "LookupResult", options: NetOptions) -> l
 
 
 def _validate_addresses(host: str, answers: Iterable[str], options: NetOptions) -> list[str]:
-    rules = rules_for(host, options.rules)
+    rules = get_host_rules(host, options.rules)
     addresses = check_addresses(answers, rules)
     for address in addresses:
         # ALLOW_HOSTS permits private addresses, but this machine's addresses also need ALLOW_NETWORKS.
-        if is_local_address(address) and not is_admitted(address, options.rules):
+        if is_local_address(address) and not is_allowlisted(address, options.rules):
             message = "the name resolves to one of our own addresses"
             raise Refused("R12", message, setting="ALLOW_NETWORKS")
     return addresses
@@ -117,7 +125,7 @@ def resolve(host: str, *, timeout: float, static_hosts: StaticHosts = ()) -> tup
 
     Raises ResolutionError if the lookup fails or takes more than `timeout` seconds.
     """
-    addresses = static_addresses(host, static_hosts)
+    addresses = get_static_addresses(host, static_hosts)
     if addresses is None:
         addresses = look_up(host, timeout)
     if not addresses:
@@ -126,7 +134,7 @@ def resolve(host: str, *, timeout: float, static_hosts: StaticHosts = ()) -> tup
 
 
 @lru_cache(maxsize=1024)
-def static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...] | None:
+def get_static_addresses(host: str, static_hosts: StaticHosts) -> tuple[str, ...] | None:
     """Return the static addresses of a lowercase name, or None. The longest matching suffix is used."""
     table = {name.lower(): addresses for name, addresses in static_hosts}
     if host in table:

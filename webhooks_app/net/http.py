@@ -6,17 +6,17 @@ from typing import Any
 
 import urllib3
 
-from ..core.retry import error_of
+from ..core.retry import get_status_error
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
-from ..core.untrusted import parts_of
+from ..core.untrusted import get_secret_fragments
 from ..exceptions import OutOfResources
 from ..scrubbing import unrecorded
 from . import guard
 from .connections import GuardedAdapter
 from .prepared import GuardedRequest, prepare_request
-from .replies import classify_network_error, kept_headers, read_body
 from .request import NetOptions, Request
+from .responses import classify_network_error, read_body, sanitize_headers
 from .sockets import Budget, current_budget
 
 _URL_CACHE_SIZE = 4_096
@@ -62,7 +62,7 @@ class HttpTransport:
         self._get_adapter().close()
 
     def _validate_url(self, url: str) -> Target:
-        return guard.target_of(url, self._options)
+        return guard.validate_url(url, self._options)
 
     def _make_attempt(self, request: Request, budget: Budget) -> AttemptResult:
         target = self._target(request.url)
@@ -70,11 +70,11 @@ class HttpTransport:
         # The headers are copied because monitoring tools add their own to the message.
         budget.path, budget.headers = target.path, dict(message.headers)
         raw = self._send_with_retry(message, budget)
-        hidden = parts_of(request.secrets)
-        headers = kept_headers(raw.headers.items(), hidden)
+        hidden = get_secret_fragments(request.secrets)
+        headers = sanitize_headers(raw.headers.items(), hidden)
         body = read_body(raw, budget, request.reply_bytes, hidden)
         return AttemptResult(
-            error=error_of(raw.status),
+            error=get_status_error(raw.status),
             http_status=raw.status,
             detail=body.note,
             duration_ms=budget.duration_ms(),

@@ -19,7 +19,9 @@ class _NoRedirect(HTTPRedirectHandler):
         """Do not follow the redirect."""
 
 
-def ask(method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> tuple[int, bytes]:
+def send_request(
+    method: str, url: str, headers: Mapping[str, str], body: bytes | None = None
+) -> tuple[int, bytes]:
     """Return the status and up to MAX_BYTES of the body. Raises Unreachable, or ValueError for a bad URL."""
     if not url.lower().startswith(("http://", "https://")):
         raise ValueError(f"{url} is not a valid URL; use a URL such as http://localhost:8000/hooks")

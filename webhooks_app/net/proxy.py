@@ -140,7 +140,7 @@ class Proxy:
 
 
 @lru_cache(maxsize=4)
-def proxy_at(url: str) -> Proxy:
+def get_proxy(url: str) -> Proxy:
     """Return the shared client for a proxy URL."""
     return Proxy(url)
 

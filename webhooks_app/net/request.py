@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from .. import __version__
-from ..core.headers import OF_TRANSPORT
+from ..core.headers import TRANSPORT_HEADERS
 from ..core.ssrf import Rules
 
 StaticHosts = tuple[tuple[str, tuple[str, ...]], ...]
@@ -124,7 +124,7 @@ def prepare_headers(request: Request) -> dict[str, str]:
         if value != value.strip(" "):
             raise BadRequestError("header")
         names.add(_normalize_header_name(name))
-    if len(names) < len(request.headers) or names & OF_TRANSPORT:
+    if len(names) < len(request.headers) or names & TRANSPORT_HEADERS:
         raise BadRequestError("header")
     headers = dict(request.headers)
     if "user-agent" not in names:

@@ -11,7 +11,7 @@ from typing import Final
 
 from ..core.ssrf import Target
 from . import guard, sockets
-from .proxy import choose_address, proxy_at
+from .proxy import choose_address, get_proxy
 from .request import Certificates, NetOptions, Request
 from .sockets import Budget, GuardedSocket, open_connection
 from .tls import GuardedTLSSocket, get_client_context
@@ -63,7 +63,7 @@ def connect(
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:
-        stream = proxy_at(options.proxy).connect(choose_address(addresses), target.port, until=until)
+        stream = get_proxy(options.proxy).connect(choose_address(addresses), target.port, until=until)
     else:
         stream = open_connection(addresses, target.port, until=until)
     budget.peer = stream.peer

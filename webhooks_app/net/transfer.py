@@ -8,21 +8,21 @@ from typing import Any, Final
 
 import pycurl
 
-from ..core.retry import error_of
+from ..core.retry import get_status_error
 from ..core.ssrf import Target
 from ..core.states import AttemptResult
-from ..core.untrusted import SEARCHED, parts_of
+from ..core.untrusted import MAX_SEARCH_BYTES, get_secret_fragments
 from ..exceptions import OutOfResources, ProxyUnavailable
 from .proxy import Proxy, TunnelRefused
-from .replies import (
+from .request import Certificates, NetOptions, Request
+from .responses import (
     CERTIFICATE_ERRORS,
     UNREACHABLE_ERRNOS,
     Failure,
     classify_tls_alert,
-    kept_headers,
     sanitize_body,
+    sanitize_headers,
 )
-from .request import Certificates, NetOptions, Request
 from .sockets import MIN_CHARGE_BYTES, RESOURCE_ERRNOS
 
 # Called with the attempt's result, or with OutOfResources if the request could not be sent.
@@ -124,7 +124,7 @@ class Transfer:
         self.request, self.done, self.started = request, done, monotonic()
         self.bytes_left, self.max_body_bytes = options.max_wire, request.reply_bytes
         if request.secrets and self.max_body_bytes:
-            self.max_body_bytes = max(self.max_body_bytes, SEARCHED)
+            self.max_body_bytes = max(self.max_body_bytes, MAX_SEARCH_BYTES)
         self.is_retry = False
         self.reset_for_retry()
 
@@ -232,7 +232,7 @@ class Transfer:
             except ProxyUnavailable as failure:
                 return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
-        hidden = parts_of(self.request.secrets)
+        hidden = get_secret_fragments(self.request.secrets)
         body = sanitize_body(
             self.body,
             self.request.reply_bytes,
@@ -242,12 +242,12 @@ class Transfer:
             note=f"body_{self._describe_body_error(code, message)}" if code and not self.is_truncated else "",
         )
         return AttemptResult(
-            error=error_of(self.status),
+            error=get_status_error(self.status),
             http_status=self.status,
             detail=body.note,
             duration_ms=self.duration_ms(),
             target_ip=peer,
-            headers=kept_headers(self.headers, hidden),
+            headers=sanitize_headers(self.headers, hidden),
             body=body.data,
             body_complete=body.complete,
         )

@@ -32,7 +32,7 @@ class Transport(Protocol):
 
 
 @cache
-def curl_lacks() -> str:
+def get_curl_problem() -> str:
     """Return the reason why libcurl cannot be used, or an empty string if it can."""
     if find_spec("pycurl") is None:
         return NOT_INSTALLED
@@ -54,7 +54,7 @@ def curl_lacks() -> str:
 
 def uses_curl(options: NetOptions) -> bool:
     """Return whether libcurl sends the requests. A system check reports a fallback to `requests`."""
-    if options.transport == REQUESTS or curl_lacks():
+    if options.transport == REQUESTS or get_curl_problem():
         return False
     import pycurl
 

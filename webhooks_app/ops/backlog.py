@@ -9,11 +9,17 @@ from typing import Any
 from django.db.models import F, OuterRef, Q, QuerySet, Subquery
 
 from ..conf import current
-from ..core.rate import available
+from ..core.rate import count_tokens
 from ..core.states import PENDING
 from ..models import Delivery, Endpoint, EndpointState, RateBucket
 from ..models.endpoint import UNPROVEN
-from ..pipeline.limits import GATHERING, GATHERING_SHARED, gathered, resolve_rate, shared_limits
+from ..pipeline.limits import (
+    REFILL_SECONDS,
+    SHARED_REFILL_SECONDS,
+    get_refill,
+    get_shared_limits,
+    resolve_rate,
+)
 
 MAX_COUNTED = 1_000
 
@@ -101,7 +107,7 @@ def _find_oldest_due_by_priority(
 
 
 # The endpoint's own rate limit, and those shared by tenant or partner, by host, and by unproven endpoints.
-LIMITS = ("webhook", "tenant", "host", "unproven")
+RATE_LIMIT_NAMES = ("webhook", "tenant", "host", "unproven")
 # A shared bucket with at least this fraction of the required tokens is not considered limiting.
 MIN_TOKEN_FRACTION = 0.9
 
@@ -113,17 +119,19 @@ def find_limiting_rate(alias: str, endpoint: Endpoint, now: datetime) -> str | N
     """
     state = endpoint.state
     endpoint_limit = resolve_rate(dumps(endpoint.rate_limit))
-    if endpoint_limit is not None and available(
+    if endpoint_limit is not None and count_tokens(
         endpoint_limit, state.tokens, state.tokens_at, now
-    ) < gathered(endpoint_limit, GATHERING):
+    ) < get_refill(endpoint_limit, REFILL_SECONDS):
         return "webhook"
-    limits = shared_limits(endpoint.tenant_id, endpoint.partner_id, endpoint.url, unproven=state.is_unproven)
+    limits = get_shared_limits(
+        endpoint.tenant_id, endpoint.partner_id, endpoint.url, unproven=state.is_unproven
+    )
     rows = RateBucket.objects.using(alias).filter(pk__in=limits)
     depleted = [
         row.key
         for row in rows
-        if available(limits[row.key], row.tokens, row.updated_at, now)
-        < gathered(limits[row.key], GATHERING_SHARED) * MIN_TOKEN_FRACTION
+        if count_tokens(limits[row.key], row.tokens, row.updated_at, now)
+        < get_refill(limits[row.key], SHARED_REFILL_SECONDS) * MIN_TOKEN_FRACTION
     ]
     if not depleted:
         return None

@@ -13,13 +13,13 @@ from typing import Final
 from django.db.models import F, Q
 
 from ..conf import current
-from ..core.states import CANCELLED, DEAD
+from ..core.states import CANCELLED, UNDELIVERED_STATES
 from ..db.transactions import reading
 from ..models import Delivery, Statistic
-from .statistics import Figures
+from .statistics import Metrics
 
 # A cancelled delivery was stopped on purpose, so it is not a failure.
-FAILED_STATES: Final = sorted(state.value for state in DEAD - {CANCELLED})
+FAILED_STATES: Final = sorted(state.value for state in UNDELIVERED_STATES - {CANCELLED})
 # Failed deliveries that never arrived and that no operator has dismissed with "Ignore".
 UNRESOLVED: Final = Q(state__in=FAILED_STATES, first_delivered_at=None) & (
     Q(endpoint__state__ignored_at=None) | Q(finished_at__gt=F("endpoint__state__ignored_at"))
@@ -30,7 +30,7 @@ MAX_ROWS: Final = 50_000
 # SQLite uses a partial index only if the query repeats its condition exactly.
 _COUNT: Final = f"""SELECT endpoint, FLOOR(({{seconds}} - %s) / %s), count(*) FROM (
  SELECT {{endpoint}} AS endpoint, finished_at FROM webhooks_app_delivery
- WHERE state IN ({", ".join(f"'{state}'" for state in sorted(DEAD))}) AND state <> '{CANCELLED}'
+ WHERE state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))}) AND state <> '{CANCELLED}'
  AND first_delivered_at IS NULL AND finished_at BETWEEN %s AND %s AND {{condition}} LIMIT %s
 ) AS failed GROUP BY 1, 2"""
 
@@ -43,10 +43,10 @@ class FailureCounts:
     # Counts of earlier intervals are lower bounds, because rows were pruned or were too many to read.
     exact_from: datetime
 
-    def apply(self, intervals: Iterable[Figures], endpoint_id: int = Statistic.TOGETHER) -> list[Figures]:
+    def apply(self, intervals: Iterable[Metrics], endpoint_id: int = Statistic.TOGETHER) -> list[Metrics]:
         """Replace the failure counters in `intervals`, and add the intervals that have only failures."""
         counts, failed = self.counts[endpoint_id], Statistic.Outcome.FAILED
-        by_start = {start: Figures(start) for start in counts}
+        by_start = {start: Metrics(start) for start in counts}
         by_start.update((interval.at, interval) for interval in intervals if interval.at)
         for start, interval in by_start.items():
             counter = interval.outcomes[failed] if start < self.exact_from else 0

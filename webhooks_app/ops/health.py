@@ -5,12 +5,12 @@ from enum import StrEnum
 from functools import cached_property
 from urllib.parse import urlsplit
 
-from ..core.causes import Cause, cause_of
-from ..core.health import progress
-from ..core.untrusted import printable
-from ..destinations.policy import policy_of
+from ..core.causes import Cause, explain_failure
+from ..core.health import get_disable_progress
+from ..core.untrusted import escape_unprintable
+from ..destinations.policy import get_endpoint_policy
 from ..models import Delivery, Endpoint
-from ..pipeline.scheduling import live_claims
+from ..pipeline.scheduling import get_active_claims
 from .backlog import Backlog, find_limiting_rate, get_backlog_seconds, measure_backlog
 from .sample import Sample, get_latest_failure, sample_attempts
 
@@ -18,7 +18,7 @@ from .sample import Sample, get_latest_failure, sample_attempts
 NORMAL_DELAY_SECONDS = 1.0
 
 
-class Situation(StrEnum):
+class EndpointStatus(StrEnum):
     """An endpoint's overall status, which combines its settings and recent results."""
 
     DELETED = "Deleted"
@@ -29,30 +29,30 @@ class Situation(StrEnum):
     NEW = "New"
 
 
-def situation_of(endpoint: Endpoint) -> Situation:
+def get_endpoint_status(endpoint: Endpoint) -> EndpointStatus:
     """Return an endpoint's status. States that stop delivery take precedence over recent results."""
     state = endpoint.state
     conditions = {
-        Situation.DELETED: endpoint.deleted_at is not None,
-        Situation.OFF: not state.enabled,
-        Situation.PAUSED: state.paused_at is not None,
-        Situation.FAILING: state.is_failing,
-        Situation.WORKING: (state.last_success_at or state.tested_at) is not None,
+        EndpointStatus.DELETED: endpoint.deleted_at is not None,
+        EndpointStatus.OFF: not state.enabled,
+        EndpointStatus.PAUSED: state.paused_at is not None,
+        EndpointStatus.FAILING: state.is_failing,
+        EndpointStatus.WORKING: (state.last_success_at or state.tested_at) is not None,
     }
-    return next((situation for situation, applies in conditions.items() if applies), Situation.NEW)
+    return next((situation for situation, applies in conditions.items() if applies), EndpointStatus.NEW)
 
 
 def format_owner_possessive(endpoint: Endpoint) -> str:
     """Return the possessive that starts a failure message, such as "Acme's". Load the owner's name first."""
-    return f"{printable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
+    return f"{escape_unprintable(endpoint.owner_name)}'s" if endpoint.owner_name else "The receiver's"
 
 
-def why_it_fails(alias: str, endpoint: Endpoint, whose: str = "The receiver's") -> Cause | None:
+def get_failure_cause(alias: str, endpoint: Endpoint, whose: str = "The receiver's") -> Cause | None:
     """Return why an endpoint is failing, or None. This runs one query for a failing endpoint."""
     if not endpoint.state.is_failing:
         return None
     host = urlsplit(endpoint.url).hostname or ""
-    return cause_of(get_latest_failure(alias, endpoint), whose=whose, host=host)
+    return explain_failure(get_latest_failure(alias, endpoint), whose=whose, host=host)
 
 
 class Health:
@@ -68,8 +68,12 @@ class Health:
     @property
     def disable_progress(self) -> float | None:
         """Progress toward automatic disabling, from 0 to 1, or None if the policy never disables."""
-        rule = policy_of(self.endpoint).auto_disable
-        return None if rule is None else min(1.0, progress(rule, self.endpoint.state.health, self._now))
+        rule = get_endpoint_policy(self.endpoint).auto_disable
+        return (
+            None
+            if rule is None
+            else min(1.0, get_disable_progress(rule, self.endpoint.state.health, self._now))
+        )
 
     @property
     def window(self) -> int:
@@ -85,7 +89,7 @@ class Health:
     @property
     def delivering(self) -> bool:
         """Whether a worker holds an unexpired claim, which means that requests are in flight."""
-        return bool(live_claims(self.endpoint.state, self._now))
+        return bool(get_active_claims(self.endpoint.state, self._now))
 
     @property
     def owner(self) -> str | None:
@@ -107,7 +111,7 @@ class Health:
     @cached_property
     def cause(self) -> Cause | None:
         """The cause of the current failure and who can fix it, or None if the endpoint is not failing."""
-        return why_it_fails(self._alias, self.endpoint)
+        return get_failure_cause(self._alias, self.endpoint)
 
     @cached_property
     def sample(self) -> Sample:

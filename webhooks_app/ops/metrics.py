@@ -15,13 +15,13 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from ..conf import current
-from ..core.histogram import longest
+from ..core.histogram import get_upper_bound_ms
 from ..core.states import DELIVERED, ERRORS, PENDING
-from ..db.locks import TICK
+from ..db.locks import SWEEP_LOCK
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
-from ..pipeline.fan_out.entries import waiting_since
-from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, FINAL_STATES, Totals, totals
+from ..pipeline.fan_out.entries import get_oldest_pending_time
+from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, FINAL_STATES, Totals, read_totals
 from .backlog import find_oldest_due
 
 # Backlog gauges stop counting here. For larger backlogs, the age gauges are more useful.
@@ -49,7 +49,7 @@ class DatabaseCollector(Collector):
         """Yield every metric."""
         alias = current().DATABASE
         now = db_now(alias)
-        yield from _collect_counters(totals(alias))
+        yield from _collect_counters(read_totals(alias))
         yield from _collect_deliveries(alias, now)
         yield from _collect_outboxes()
         yield _collect_endpoints(alias)
@@ -78,7 +78,10 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
     yield disabled
     steps = {int(label): counters[DURATIONS, label] for label in _get_label_values(counters, DURATIONS)}
     buckets = [
-        (str(longest(end) / 1000), float(sum(count for step, count in steps.items() if step <= end)))
+        (
+            str(get_upper_bound_ms(end) / 1000),
+            float(sum(count for step, count in steps.items() if step <= end)),
+        )
         for end in BUCKETS
     ]
     # Only bucket counts are stored, so there is no _sum series, and the client then omits _count too.
@@ -135,7 +138,7 @@ def _collect_outboxes() -> Iterator[Metric]:
             waiting.add_metric(
                 [alias], _count_capped(entries.filter(set_aside_at=None).order_by("tenant_id", "id"))
             )
-            age.add_metric([alias], _get_age_seconds(waiting_since(alias), db_now(alias)))
+            age.add_metric([alias], _get_age_seconds(get_oldest_pending_time(alias), db_now(alias)))
             quarantined.add_metric(
                 [alias], _count_capped(entries.filter(set_aside_at__isnull=False).order_by("id"))
             )
@@ -167,7 +170,9 @@ def _collect_endpoints(alias: str) -> Metric:
 
 
 def _collect_workers(alias: str, now: datetime) -> Iterator[Metric]:
-    last_run = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
+    last_run = (
+        PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
+    )
     if last_run:
         yield GaugeMetricFamily(
             "webhook_tick_age_seconds",

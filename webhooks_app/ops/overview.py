@@ -9,13 +9,13 @@ from typing import Final, NamedTuple
 from django.db.models import Count, F, Min, OrderBy, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
-from ..core.causes import Cause, cause_of
-from ..core.states import CANCELLED, DEAD, PENDING, AttemptResult
+from ..core.causes import Cause, explain_failure
+from ..core.states import CANCELLED, PENDING, UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
 from ..db.transactions import reading
 from ..models import Delivery, Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
-from ..pipeline.totals import together
+from ..pipeline.totals import get_combined_statistics
 from ..tenancy import name_owners
 from .doctor.finding import Finding, Level, ok, warning
 from .doctor.flow import (
@@ -27,15 +27,15 @@ from .doctor.flow import (
     check_tick,
 )
 from .failures import UNRESOLVED, count_failures, count_recovered
-from .health import Situation, format_owner_possessive, situation_of, why_it_fails
-from .statistics import Figures, statistics, total
+from .health import EndpointStatus, format_owner_possessive, get_endpoint_status, get_failure_cause
+from .statistics import Metrics, aggregate_statistics, sum_metrics
 from .subscriptions import FailingSubscription, failing_subscriptions
 
 DAY: Final = timedelta(days=1)
 MAX_LISTED_ISSUES: Final = 5
 MAX_LISTED_JOBS: Final = 3
 # Counting stops here. The recovery page shows the exact number before it starts a job.
-MOST_COUNTED: Final = 2_000
+MAX_COUNTED_DELIVERIES: Final = 2_000
 
 _REASON: Final = EndpointState.DisabledReason
 _ENABLED: Final = Q(state__enabled=True)
@@ -64,7 +64,7 @@ class Issue:
     @property
     def works_again(self) -> bool:
         """Whether the endpoint is receiving events again."""
-        return situation_of(self.endpoint) in (Situation.WORKING, Situation.NEW)
+        return get_endpoint_status(self.endpoint) in (EndpointStatus.WORKING, EndpointStatus.NEW)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +80,10 @@ class Overview:
     # The first few of the `issue_count` endpoints that need attention.
     issues: Sequence[Issue]
     issue_count: int
-    day: Figures
+    day: Metrics
     recovered: int
     # The hours with any activity, oldest first.
-    hours: Sequence[Figures]
+    hours: Sequence[Metrics]
     jobs: Sequence[Job]
     findings: Sequence[Finding]
     subscriptions: Sequence[FailingSubscription]
@@ -108,7 +108,9 @@ def build_overview(alias: str) -> Overview:
         off=Count("pk", filter=~_ENABLED),
         next_poll_at=Min("state__next_at"),
     )
-    hours = count_failures(alias, since, now).apply(statistics(together(alias, since), span="hour"))
+    hours = count_failures(alias, since, now).apply(
+        aggregate_statistics(get_combined_statistics(alias, since), span="hour")
+    )
     issues, issue_count = _find_issues(endpoints.select_related("state"), since)
     jobs = _get_active_jobs(alias)
     return Overview(
@@ -119,7 +121,7 @@ def build_overview(alias: str) -> Overview:
         others={name: counts[name] for name in ("ignored", "paused", "off") if counts[name]},
         issues=issues,
         issue_count=issue_count,
-        day=total(hours),
+        day=sum_metrics(hours),
         recovered=count_recovered(alias, since),
         hours=hours,
         jobs=jobs,
@@ -186,34 +188,36 @@ def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
     state = endpoint.state
     since = state.first_failure_at if state.is_failing else state.last_failure_at
     since = (state.paused_at or since) if state.enabled else state.disabled_at
-    return Issue(endpoint, since, why_it_fails(alias, endpoint, format_owner_possessive(endpoint)), *found)
+    return Issue(
+        endpoint, since, get_failure_cause(alias, endpoint, format_owner_possessive(endpoint)), *found
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Glance:
+class EndpointSummary:
     """An endpoint's status, metrics and failed deliveries in the last 24 hours, for use in lists."""
 
     endpoint: Endpoint
-    situation: Situation
+    situation: EndpointStatus
     cause: Cause | None
-    day: Figures
-    hours: Sequence[Figures]
+    day: Metrics
+    hours: Sequence[Metrics]
     missing: int
 
 
-def glances(
+def summarize_endpoints(
     alias: str,
     endpoints: Sequence[Endpoint],
     now: datetime,
     *,
     whose: str = "Their",
     include_ignored: bool = False,
-) -> list[Glance]:
+) -> list[EndpointSummary]:
     """Summarize a page of endpoints in a fixed number of queries. Causes come from error codes only."""
     endpoint_ids = [endpoint.pk for endpoint in endpoints]
     counted = Statistic.objects.using(alias).filter(endpoint_id__in=endpoint_ids, at__gte=now - DAY)
-    hours: dict[str | None, list[Figures]] = {}
-    for each in statistics(counted, span="hour", by=["webhook"]) if endpoint_ids else []:
+    hours: dict[str | None, list[Metrics]] = {}
+    for each in aggregate_statistics(counted, span="hour", by=["webhook"]) if endpoint_ids else []:
         hours.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
     counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
@@ -221,11 +225,15 @@ def glances(
     found = []
     for endpoint in endpoints:
         hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
-        situation = situation_of(endpoint)
-        is_failing = situation is Situation.FAILING
+        situation = get_endpoint_status(endpoint)
+        is_failing = situation is EndpointStatus.FAILING
         last_result = AttemptResult(error=endpoint.state.last_error)
-        cause = cause_of(last_result, whose=whose) if is_failing else None
-        found.append(Glance(endpoint, situation, cause, total(hourly), hourly, counts[endpoint.pk].missing))
+        cause = explain_failure(last_result, whose=whose) if is_failing else None
+        found.append(
+            EndpointSummary(
+                endpoint, situation, cause, sum_metrics(hourly), hourly, counts[endpoint.pk].missing
+            )
+        )
     return found
 
 
@@ -239,13 +247,14 @@ class Undelivered(NamedTuple):
 # The limits apply per endpoint, so that one large backlog cannot hide the others.
 _UNDELIVERED: Final = f"""SELECT s.endpoint_id, (SELECT count(*) FROM (
  SELECT state, first_delivered_at, finished_at FROM webhooks_app_delivery d
- WHERE d.endpoint_id = s.endpoint_id AND d.state IN ({", ".join(f"'{state}'" for state in sorted(DEAD))})
- ORDER BY d.event_id DESC LIMIT {MOST_COUNTED}) AS newest
+ WHERE d.endpoint_id = s.endpoint_id
+ AND d.state IN ({", ".join(f"'{state}'" for state in sorted(UNDELIVERED_STATES))})
+ ORDER BY d.event_id DESC LIMIT {MAX_COUNTED_DELIVERIES}) AS newest
  WHERE state <> '{CANCELLED}' AND first_delivered_at IS NULL AND finished_at >= %s
  AND (%s OR s.ignored_at IS NULL OR finished_at > s.ignored_at)),
 (SELECT count(*) FROM (SELECT priority FROM webhooks_app_delivery d
  WHERE d.endpoint_id = s.endpoint_id AND d.state = '{PENDING}'
- ORDER BY priority, due_at, id LIMIT {MOST_COUNTED}) AS open)
+ ORDER BY priority, due_at, id LIMIT {MAX_COUNTED_DELIVERIES}) AS open)
 FROM webhooks_app_endpointstate s WHERE {{ids}}"""
 
 
@@ -254,7 +263,7 @@ def count_undelivered(
 ) -> dict[int, Undelivered]:
     """Count each endpoint's pending deliveries and its unrecovered failures after `since`.
 
-    Each count stops at MOST_COUNTED. The portal passes `include_ignored`, because an operator's
+    Each count stops at MAX_COUNTED_DELIVERIES. The portal passes `include_ignored`, because an operator's
     "Ignore" must not hide missing events from the customer.
     """
     with reading(alias) as tx:

@@ -5,7 +5,7 @@ from typing import Final
 
 from django.db.models import Count, Q
 
-from ..core.states import CANCELLED, DEAD, DELIVERED, PENDING
+from ..core.states import CANCELLED, DELIVERED, PENDING, UNDELIVERED_STATES
 from ..models import Delivery, Job
 
 # Maximum number of deliveries to read, starting at the first queued one. This takes tens of milliseconds.
@@ -31,7 +31,7 @@ class RecoveryOutcomes:
     is_complete: bool
 
 
-def recovered(alias: str, job: Job) -> RecoveryOutcomes | None:
+def count_recovery_outcomes(alias: str, job: Job) -> RecoveryOutcomes | None:
     """Return the outcomes of a recovery job, or None if it is unfinished or queued nothing."""
     first_event_id = job.params.get("first")
     if job.kind != Job.Kind.RECOVER or not isinstance(first_event_id, int) or job.finished_at is None:
@@ -51,7 +51,7 @@ def recovered(alias: str, job: Job) -> RecoveryOutcomes | None:
         "delivered": Q(state=DELIVERED),
         "retrying": Q(state=PENDING) & ~untried,
         "waiting": Q(state=PENDING) & untried,
-        "failed": Q(state__in=sorted(DEAD - {CANCELLED})),
+        "failed": Q(state__in=sorted(UNDELIVERED_STATES - {CANCELLED})),
         "cancelled": Q(state=CANCELLED),
     }
     counts = queued.aggregate(**{name: Count("pk", filter=each) for name, each in conditions.items()})

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from django.utils.timezone import localtime
 
-from ..core.causes import Cause, cause_of
+from ..core.causes import Cause, explain_failure
 from ..core.states import PENDING
 from ..core.texts import say
 from ..db import transactions
@@ -18,7 +18,7 @@ from .failures import FAILED_STATES, count_failures, count_recovered
 from .health import format_owner_possessive
 from .overview import DAY, count_undelivered
 from .sample import get_latest_failure
-from .statistics import Figures
+from .statistics import Metrics
 
 MAX_LISTED_DELIVERIES: Final = 7
 MAX_LISTED_RESPONSES: Final = 5
@@ -78,18 +78,18 @@ class Report:
     # Deliveries that arrived in the period after having failed permanently.
     recovered: int
     undelivered: Sequence[Delivery]
-    spans: Sequence[Figures]
-    answers: Sequence[Figures]
+    spans: Sequence[Metrics]
+    answers: Sequence[Metrics]
 
 
-def report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
+def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
     """Collect the report for an endpoint. Call `name_owners()` on the endpoint first."""
     now = transactions.db_now(alias)
     cause = owner_cause = None
     if endpoint.state.is_failing:
         failure, host = get_latest_failure(alias, endpoint), urlsplit(endpoint.url).hostname or ""
-        cause = cause_of(failure, whose=format_owner_possessive(endpoint), host=host)
-        owner_cause = cause_of(failure, whose="Your", host=host)
+        cause = explain_failure(failure, whose=format_owner_possessive(endpoint), host=host)
+        owner_cause = explain_failure(failure, whose="Your", host=host)
     counts = count_undelivered(alias, [endpoint.pk], now - DAY, include_ignored=include_ignored)[endpoint.pk]
     spans, answers = _read_statistics(alias, endpoint.pk, period, now)
     since = period.moments(now)[0]
@@ -121,9 +121,9 @@ GROUP BY http_status, error ORDER BY 3 DESC LIMIT {MAX_LISTED_RESPONSES}"""
 
 def _read_statistics(
     alias: str, endpoint_id: int, period: Period, now: datetime
-) -> tuple[list[Figures], list[Figures]]:
+) -> tuple[list[Metrics], list[Metrics]]:
     """Return the metrics for each interval, and the counts of the most frequent responses."""
-    spans, answers = [Figures(start) for start in period.moments(now)], []
+    spans, answers = [Metrics(start) for start in period.moments(now)], []
     first = period.moments(now)[0]
     with reading(alias) as tx:
         # Stop at `now`, because a minute that starts later belongs to no interval.
@@ -137,7 +137,7 @@ def _read_statistics(
                 spans[index].times[latency] += count
         tx.execute(_RESPONSES_SQL, range_params)
         for status, error, count in tx.rows():
-            answers.append(Figures(None, http_status=status or None, error=error or None))
+            answers.append(Metrics(None, http_status=status or None, error=error or None))
             answers[-1].outcomes.update({"all": count})
     return spans, answers
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from django.db.models import QuerySet
 
 from ..core.matching import NEVER_FANNED_OUT
-from ..core.retry import OURS
+from ..core.retry import INTERNAL_ERRORS
 from ..core.states import AttemptResult
 from ..models import Attempt, Endpoint
 
@@ -120,7 +120,7 @@ def _select_sample(rows: Iterable[_Row], now: datetime) -> list[_Row]:
 
 def summarize_attempts(rows: Sequence[Any]) -> Sample:
     """Summarize rows that have `error`, `duration_ms` and `created_at` attributes."""
-    external = [row for row in rows if row.error not in OURS]
+    external = [row for row in rows if row.error not in INTERNAL_ERRORS]
     if not rows:
         return Sample()
     succeeded = sum(not row.error for row in external)

@@ -24,17 +24,17 @@ DIMENSIONS: Final = {
 }
 SPANS: Final = ("minute", "hour", "day")
 # The response must fit in the socket buffers. Otherwise, a client that stops reading would block a thread.
-MAX_FIGURES: Final = 1_000
+MAX_GROUPS: Final = 1_000
 # Each group is built from several rows, one per outcome and latency bucket.
-MAX_ROWS: Final = 20 * MAX_FIGURES
+MAX_ROWS: Final = 20 * MAX_GROUPS
 
 
-class TooMuch(Exception):
+class TooManyGroups(Exception):
     """The result has too many groups. Use a shorter time range or fewer dimensions."""
 
 
 @dataclass(slots=True)
-class Figures:
+class Metrics:
     """Attempt metrics for one interval and group. Dimensions that were not requested are None."""
 
     at: datetime | None
@@ -61,9 +61,9 @@ class Figures:
         return Latency(*(percentile(self.times, share) for share in (0.5, 0.95, 0.99)))
 
 
-def statistics(
+def aggregate_statistics(
     rows: QuerySet[Statistic], *, span: str | None = None, by: Collection[str] = (), bounded: bool = False
-) -> list[Figures]:
+) -> list[Metrics]:
     """Group and sum attempt counters, oldest first.
 
     Args:
@@ -73,7 +73,7 @@ def statistics(
         bounded: Whether to limit the result's size. Use this if the query comes from a client.
 
     Raises:
-        TooMuch: `bounded` is set and the result is too large.
+        TooManyGroups: `bounded` is set and the result is too large.
     """
     columns = sorted({DIMENSIONS[name] for name in by})
     if span is not None:
@@ -82,18 +82,18 @@ def statistics(
     counted = rows.order_by().values(*columns, "outcome", "latency").annotate(**statistic_sums())
     results = list(counted[: MAX_ROWS + 1] if bounded else counted)
     if bounded and len(results) > MAX_ROWS:
-        raise TooMuch
+        raise TooManyGroups
     figures = _group_rows(
         results, by, _load_owners(rows.db, results) if {"webhook", "tenant"} & set(by) else {}
     )
-    if bounded and len(figures) > MAX_FIGURES:
-        raise TooMuch
+    if bounded and len(figures) > MAX_GROUPS:
+        raise TooManyGroups
     return figures
 
 
-def total(results: Iterable[Figures]) -> Figures:
+def sum_metrics(results: Iterable[Metrics]) -> Metrics:
     """Return the sum of several groups' metrics."""
-    figures = Figures(None)
+    figures = Metrics(None)
     for each in results:
         figures.outcomes.update(each.outcomes)
         figures.times.update(each.times)
@@ -112,8 +112,8 @@ def _load_owners(alias: str, results: Iterable[dict[str, Any]]) -> dict[int, tup
 
 def _group_rows(
     results: Iterable[dict[str, Any]], by: Collection[str], owners: dict[int, tuple[str, str | None]]
-) -> list[Figures]:
-    groups: dict[tuple[Any, ...], Figures] = {}
+) -> list[Metrics]:
+    groups: dict[tuple[Any, ...], Metrics] = {}
     for row in results:
         webhook_id, tenant_id = owners.get(row.get("endpoint_id", 0), (None, None))
         key = (
@@ -124,7 +124,7 @@ def _group_rows(
             row.get("http_status") or None,
             row.get("error") or None,
         )
-        figures = groups.setdefault(key, Figures(*key))
+        figures = groups.setdefault(key, Metrics(*key))
         figures.outcomes[row["outcome"]] += row["total"]
         if row["latency"] == Statistic.NO_REQUEST:
             figures.failed_without_request += row["total"]

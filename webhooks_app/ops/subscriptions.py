@@ -5,7 +5,7 @@ from datetime import datetime
 
 from django.db.models import Q
 
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import TopicSubscription
 from .doctor.flow import DELAY_WARNING_THRESHOLD
 
@@ -27,7 +27,7 @@ def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription
     failing = []
     for row in rows.order_by("pk").only("public_id", "error"):
         if row.error:
-            message = f"The topic cannot be read: {printable(row.error).rstrip('.')}."
+            message = f"The topic cannot be read: {escape_unprintable(row.error).rstrip('.')}."
             fix = "Check that the broker is running and that the URL and credentials are correct."
         else:
             message = "No worker is reading the topic."

@@ -11,12 +11,12 @@ from typing import Final
 
 from django.utils.translation import gettext
 
-from .texts import amount
+from .texts import format_number
 
 # Dimensions in SVG units.
-ABOVE, BELOW = 56.0, 28.0
-GAP, LEAST = 2.0, 4.0
-LINE, HEIGHT = 60.0, 90.0
+HEIGHT_ABOVE_AXIS, HEIGHT_BELOW_AXIS = 56.0, 28.0
+GAP, MIN_BAR_HEIGHT = 2.0, 4.0
+AXIS_Y, HEIGHT = 60.0, 90.0
 _SCALE_STEPS: Final = (1, 1.2, 1.6, 2, 3, 4, 5, 6, 8, 10)
 
 
@@ -86,7 +86,7 @@ class Curves:
         return self.up // 2
 
 
-def curves(spans: Sequence[tuple[int | None, int | None]]) -> Curves:
+def build_latency_curves(spans: Sequence[tuple[int | None, int | None]]) -> Curves:
     """Build the curves from (median, p95) pairs in ms. Intervals without requests have None values."""
     up = _round_up_scale(max([p95 or 0 for _, p95 in spans], default=0))
     median_path = _build_path([median for median, _ in spans], up)
@@ -105,14 +105,14 @@ def _build_path(times: Sequence[int | None], up: int) -> str:
     return path
 
 
-def chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
+def build_chart(spans: Sequence[tuple[str, int, int, int]]) -> Chart:
     """Build a chart from (label, delivered, retried, failed) tuples."""
     delivered = max([count for _, count, _, _ in spans], default=0)
     failures = max([retried + failed for _, _, retried, failed in spans], default=0)
     # The lower scale leaves space for a bar of the minimum height below the tallest one.
-    needed = ceil(failures * BELOW / (BELOW - LEAST))
+    needed = ceil(failures * HEIGHT_BELOW_AXIS / (HEIGHT_BELOW_AXIS - MIN_BAR_HEIGHT))
     down = _round_up_scale(max(needed, _round_up_scale(delivered) // 100)) if failures else None
-    up = _round_up_scale(max(delivered, ceil((down or 0) * ABOVE / BELOW)))
+    up = _round_up_scale(max(delivered, ceil((down or 0) * HEIGHT_ABOVE_AXIS / HEIGHT_BELOW_AXIS)))
     return Chart([_build_column(*each, up=up, down=down or 1) for each in spans], up, down)
 
 
@@ -125,13 +125,13 @@ def _round_up_scale(value: int) -> int:
 
 
 def _build_column(name: str, delivered: int, retried: int, failed: int, *, up: int, down: int) -> Column:
-    bars, depth = [], LINE + GAP
+    bars, depth = [], AXIS_Y + GAP
     if delivered:
-        height = max(LEAST / 4, ABOVE * delivered / up)
-        bars.append(Bar("wh-ok", round(LINE - height, 2), round(height, 2)))
+        height = max(MIN_BAR_HEIGHT / 4, HEIGHT_ABOVE_AXIS * delivered / up)
+        bars.append(Bar("wh-ok", round(AXIS_Y - height, 2), round(height, 2)))
     for kind, count in (("wh-no", failed), ("wh-re", retried)):
         if count:
-            height = max(LEAST, BELOW * count / down)
+            height = max(MIN_BAR_HEIGHT, HEIGHT_BELOW_AXIS * count / down)
             bars.append(Bar(kind, round(depth, 2), round(height, 2)))
             depth += height
     return Column(name, (delivered, retried, failed), bars)
@@ -144,5 +144,5 @@ def outcomes(delivered: int, retried: int, failed: int) -> str:
         gettext("{count} retried"): retried,
         gettext("{count} failed"): failed,
     }
-    phrases = [template.format(count=amount(count)) for template, count in counts.items() if count]
+    phrases = [template.format(count=format_number(count)) for template, count in counts.items() if count]
     return ", ".join(phrases) or gettext("no deliveries")

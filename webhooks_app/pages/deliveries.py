@@ -7,13 +7,13 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from .. import conf
-from ..core.causes import cause_of
-from ..core.states import CANCELLED, DEAD, DELIVERED, EXPIRED, PENDING, AttemptResult
+from ..core.causes import explain_failure
+from ..core.states import CANCELLED, DELIVERED, EXPIRED, PENDING, UNDELIVERED_STATES, AttemptResult
 from ..models import Attempt, Delivery, EndpointState
-from .texts import amount, translated
+from .texts import format_number, translated
 
 # The CSS style of each display status, most important first.
-LOOKS = {
+STATUS_STYLES = {
     "failed": "bad",
     "retrying": "warn",
     "held": "hold",
@@ -21,7 +21,7 @@ LOOKS = {
     "delivered": "good",
     "cancelled": "off",
 }
-STATES = {
+STATUS_LABELS = {
     "failed": _("Failed"),
     "retrying": _("Retrying"),
     "held": _("Held"),
@@ -30,7 +30,7 @@ STATES = {
     "cancelled": _("Canceled"),
 }
 # Short labels for error codes. `core.causes` has the full explanations.
-ANSWERS = {
+ERROR_LABELS = {
     "status_5xx": _("Server error (5xx)"),
     "status_4xx": _("Client error (4xx)"),
     "status_410": _("Gone (410)"),
@@ -61,16 +61,16 @@ ANSWERS = {
 }
 
 
-def state_of(delivery: Delivery) -> str:
+def get_display_status(delivery: Delivery) -> str:
     """Return the display status of a delivery, such as "retrying" or "held"."""
     if delivery.state == PENDING:
-        if hasattr(delivery, "endpoint") and why_held(delivery.endpoint.state):
+        if hasattr(delivery, "endpoint") and get_hold_reason(delivery.endpoint.state):
             return "held"
         return "retrying" if delivery.last_error else "waiting"
     return delivery.state if delivery.state in {DELIVERED, CANCELLED} else "failed"
 
 
-def why_held(state: EndpointState) -> str:
+def get_hold_reason(state: EndpointState) -> str:
     """Return why an endpoint's deliveries are on hold, or "" if they are not."""
     reasons = {
         _("The webhook is disabled."): not state.enabled,
@@ -81,7 +81,7 @@ def why_held(state: EndpointState) -> str:
     return next((str(reason) for reason, applies in reasons.items() if applies), "")
 
 
-def last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None, Attempt]:
+def fetch_last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None, Attempt]:
     """Return the latest attempt by delivery ID, in one query that does not load response bodies."""
     numbers = {row.pk: row.attempts for row in deliveries if row.attempts}
     rows = Attempt.objects.using(conf.current().DATABASE)
@@ -92,20 +92,20 @@ def last_attempts(deliveries: Collection[Delivery]) -> Mapping[int | None, Attem
     }
 
 
-def answer_of(delivery: Delivery, last: Attempt | None, *, whose: str = "Their") -> str:
+def summarize_response(delivery: Delivery, last: Attempt | None, *, whose: str = "Their") -> str:
     """Summarize the latest response. `whose` is the possessive that starts a failure message."""
     if delivery.state == DELIVERED:
         if last is None or not last.http_status:
             return ""
         return gettext("{status} in {duration} ms").format(
-            status=last.http_status, duration=amount(last.duration_ms)
+            status=last.http_status, duration=format_number(last.duration_ms)
         )
     if delivery.state == EXPIRED:
         return gettext("Expired before delivery.")
     result = AttemptResult(error=delivery.last_error)
     if last and last.error:
         result = AttemptResult(last.error, last.http_status, last.detail, last.duration_ms)
-    cause = cause_of(result, whose=whose)
+    cause = explain_failure(result, whose=whose)
     return translated(cause.message) if cause else ""
 
 
@@ -117,13 +117,13 @@ _ON_HOLD = (
 )
 
 
-def condition_of(state: str) -> Q:
+def build_status_filter(state: str) -> Q:
     """Return the filter for deliveries with a display status. An empty status matches all deliveries."""
     held_endpoints = EndpointState.objects.using(conf.current().DATABASE).filter(_ON_HOLD)
     held = Q(endpoint__in=held_endpoints.values("pk"))
     is_pending, is_untried = Q(state=PENDING), Q(last_error="")
     conditions = {
-        "failed": Q(state__in=sorted(DEAD - {CANCELLED})),
+        "failed": Q(state__in=sorted(UNDELIVERED_STATES - {CANCELLED})),
         "retrying": is_pending & ~is_untried & ~held,
         "held": is_pending & held,
         "waiting": is_pending & is_untried & ~held,

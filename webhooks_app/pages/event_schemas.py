@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from ..core.schema_refs import Schema, embed, unique_name
-from ..core.states import CANCELLED, DEAD
+from ..core.states import CANCELLED, UNDELIVERED_STATES
 from ..event_types import EventType
 
 _STRING: Final = {"type": "string"}
@@ -120,7 +120,7 @@ _OPERATIONAL_SCHEMAS: Final = {
     "webhook.recovered": _build_data_schema(_build_reason_property("delivered", "breaker_closed")),
     "webhook.attempt_exhausted": _build_data_schema(
         {
-            "state": {"type": "string", "enum": sorted(DEAD - {CANCELLED})},
+            "state": {"type": "string", "enum": sorted(UNDELIVERED_STATES - {CANCELLED})},
             "event_id": _STRING,
             "event_type": _STRING,
             "attempts": _INTEGER,

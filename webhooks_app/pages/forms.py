@@ -10,16 +10,16 @@ from django.core.exceptions import ValidationError
 from django.utils import timezone
 from django.utils.text import capfirst
 
-from ..core.faults import Fault
 from ..core.times import parse_time
 from ..core.trimming import trim
+from ..core.validation import InvalidValue
 from ..exceptions import ActionError, InvalidRequest
 from .texts import translated
 
 _MONTHS_PER_YEAR = 12
 
 
-def refuse(form: forms.BaseForm, error: ActionError, *, summary: str = "") -> None:
+def add_action_errors(form: forms.BaseForm, error: ActionError, *, summary: str = "") -> None:
     """Add an action's errors to the form. `summary` replaces the text of an error that names no field."""
     if not isinstance(error, InvalidRequest):
         form.add_error(None, summary or error.told)
@@ -50,12 +50,12 @@ class TrimMixin(forms.BaseForm):
 def _parse_time(text: str, now: datetime | None = None) -> datetime:
     try:
         return parse_time(text, now=now, default_zone=timezone.get_current_timezone())
-    except Fault as error:
+    except InvalidValue as error:
         summary = forms.DateTimeField.default_error_messages["invalid"]
         raise ValidationError(f"{summary} {capfirst(translated(error.message))}.", code="invalid") from None
 
 
-class MomentField(forms.DateTimeField):
+class TimestampField(forms.DateTimeField):
     """A time in a format of the API or the active language, by default in the current time zone."""
 
     widget = forms.DateTimeInput(attrs={"type": "datetime-local", "step": 1}, format="%Y-%m-%dT%H:%M:%S")
@@ -87,7 +87,7 @@ class MomentField(forms.DateTimeField):
         return None
 
 
-class SplitMomentField(forms.SplitDateTimeField):
+class SplitTimestampField(forms.SplitDateTimeField):
     """The admin's date and time inputs. A complete timestamp can be pasted into the date input."""
 
     def clean(self, value: Any) -> datetime | None:

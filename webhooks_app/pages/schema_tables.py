@@ -9,7 +9,7 @@ from django.utils.html import escape
 from django.utils.safestring import SafeString, mark_safe
 
 from ..core.schema_refs import CHOICES, UNIONS, Schema, alternatives, declared_types
-from ..core.schema_variants import listed_values, type_of
+from ..core.schema_variants import get_json_type, listed_values
 
 Row = dict[str, Any]
 
@@ -92,7 +92,7 @@ def _type_label(schema: Any, root: Schema, depth: int = 0) -> str:
     for part in parts:
         listed = listed_values(part) or {}
         values |= listed
-        types = declared_types(part) or [type_of(value) for value in listed.values()]
+        types = declared_types(part) or [get_json_type(value) for value in listed.values()]
         if not types and not part.keys() & {"$ref", *CHOICES}:
             types = ["object"] if "properties" in part else ["array"] if "items" in part else []
         labels += [

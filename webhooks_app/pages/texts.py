@@ -15,10 +15,10 @@ from django.utils.translation import get_language_bidi, gettext
 
 from ..core.json_numbers import ExactEncoder, loads_exact
 from ..core.texts import Text
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import Endpoint
 
-NOTHING = "-"
+EMPTY_VALUE = "-"
 
 
 def translated(text: str) -> str:
@@ -29,21 +29,21 @@ def translated(text: str) -> str:
     if not text or not isinstance(text, Text) or text.parts.get("whose", "Your") != "Your":
         return text
     parts = {
-        name: (translated(part) if isinstance(part, Text) else isolated(part))
+        name: (translated(part) if isinstance(part, Text) else isolate_bidi(part))
         if isinstance(part, str)
-        else amount(part)
+        else format_number(part)
         for name, part in text.parts.items()
     }
     template = gettext(text.form or str(text))
     return template.format(**parts) if parts else template
 
 
-def isolated(text: str) -> str:
+def isolate_bidi(text: str) -> str:
     """Wrap text in Unicode isolates on right-to-left pages, so that it keeps its own direction."""
     return f"\u2068{text}\u2069" if get_language_bidi() else text
 
 
-def amount(number: Any) -> str:
+def format_number(number: Any) -> str:
     """Format a number with the thousands separator of the active language."""
     return number_format(number, force_grouping=True)
 
@@ -51,29 +51,29 @@ def amount(number: Any) -> str:
 MAX_BLOCK_LENGTH, MAX_ERROR_LENGTH, MAX_JSON_DEPTH = 20_000, 160, 20
 
 
-def pre(text: str | bytes | memoryview | None) -> SafeString | str:
+def render_text(text: str | bytes | memoryview | None) -> SafeString | str:
     """Render text or bytes as an escaped <pre> block, truncating long content."""
     if not text:
-        return NOTHING
+        return EMPTY_VALUE
     if not isinstance(text, str):
         text = bytes(text).decode("utf-8", "replace")
     suffix = " …" if len(text) > MAX_BLOCK_LENGTH else ""
     # tabindex lets keyboard users scroll a long block.
     return format_html(
         '<pre class="wh-text" tabindex="0">{}{}</pre>',
-        printable(text[:MAX_BLOCK_LENGTH], keep="\n\t"),
+        escape_unprintable(text[:MAX_BLOCK_LENGTH], keep="\n\t"),
         suffix,
     )
 
 
-def pretty(text: bytes | memoryview | None) -> SafeString | str:
+def render_body(text: bytes | memoryview | None) -> SafeString | str:
     """Render a body as an escaped block. JSON is indented unless its size or depth would make that slow."""
     if text and (len(text) > MAX_BLOCK_LENGTH or _measure_depth(bytes(text)) > MAX_JSON_DEPTH):
-        return pre(text)
+        return render_text(text)
     try:
-        return pre_json(loads_exact(bytes(text or b"")))
+        return render_json(loads_exact(bytes(text or b"")))
     except (ValueError, RecursionError):
-        return pre(text)
+        return render_text(text)
 
 
 def _measure_depth(text: bytes) -> int:
@@ -86,7 +86,7 @@ def _measure_depth(text: bytes) -> int:
 _ERROR_FIELDS = ("message", "error", "detail", "error_description", "title")
 
 
-def said(body: bytes | memoryview | None) -> str:
+def extract_error_message(body: bytes | memoryview | None) -> str:
     """Extract a short error message from a response body. Return "" for HTML or long text."""
     try:
         value = json.loads(bytes(body or b"null"))
@@ -95,24 +95,24 @@ def said(body: bytes | memoryview | None) -> str:
     for _ in range(2):
         if isinstance(value, dict):
             value = next((value[name] for name in _ERROR_FIELDS if value.get(name)), None)
-    text = printable(value) if isinstance(value, str) and "<" not in value else ""
+    text = escape_unprintable(value) if isinstance(value, str) and "<" not in value else ""
     return text if len(text) <= MAX_ERROR_LENGTH else ""
 
 
-def pre_json(value: Any) -> SafeString | str:
+def render_json(value: Any) -> SafeString | str:
     """Return a JSON value as an escaped, indented block."""
-    return pre(json.dumps(value, indent=2, ensure_ascii=False, cls=ExactEncoder))
+    return render_text(json.dumps(value, indent=2, ensure_ascii=False, cls=ExactEncoder))
 
 
-def moment(at: datetime | None, *, seconds: bool = False) -> str:
+def format_timestamp(at: datetime | None, *, seconds: bool = False) -> str:
     """Format a timestamp in the current time zone, which forms also use."""
     template = "%Y-%m-%d %H:%M:%S" if seconds else "%Y-%m-%d %H:%M"
-    return localtime(at).strftime(template) if at else NOTHING
+    return localtime(at).strftime(template) if at else EMPTY_VALUE
 
 
-def called(row: Any) -> str:
+def get_display_name(row: Any) -> str:
     """Return "owner · label" for an endpoint, or the string form of any other object."""
-    return " · ".join(filter(None, names(row))) if isinstance(row, Endpoint) else str(row)
+    return " · ".join(filter(None, get_endpoint_names(row))) if isinstance(row, Endpoint) else str(row)
 
 
 class EndpointNames(NamedTuple):
@@ -122,7 +122,7 @@ class EndpointNames(NamedTuple):
     label: str
 
 
-def names(endpoint: Endpoint) -> EndpointNames:
+def get_endpoint_names(endpoint: Endpoint) -> EndpointNames:
     """Return the owner and label of an endpoint.
 
     The owner is "" for a platform endpoint. The label is the description, falling back to the host name or
@@ -131,7 +131,9 @@ def names(endpoint: Endpoint) -> EndpointNames:
     owner = endpoint.owner_name or endpoint.tenant_id or endpoint.partner_id or ""
     is_http = endpoint.kind == "https"
     destination = urlsplit(endpoint.url).hostname if is_http else endpoint.url.partition("://")[2]
-    return EndpointNames(printable(owner), printable(endpoint.description or destination or ""))
+    return EndpointNames(
+        escape_unprintable(owner), escape_unprintable(endpoint.description or destination or "")
+    )
 
 
 def host(url: str) -> str:
@@ -139,5 +141,5 @@ def host(url: str) -> str:
     try:
         parts = urlsplit(url)
     except ValueError:
-        return NOTHING
+        return EMPTY_VALUE
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"

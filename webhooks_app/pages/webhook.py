@@ -14,22 +14,22 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
 from .. import conf
-from ..actions.endpoints.keys import schemes_of
-from ..core.causes import cause_of, status_name
+from ..actions.endpoints.keys import get_current_schemes
+from ..core.causes import explain_failure, format_status
 from ..core.matching import EVERYTHING
 from ..core.states import AttemptResult
-from ..core.untrusted import printable
-from ..destinations.policy import policy_of
+from ..core.untrusted import escape_unprintable
+from ..destinations.policy import get_endpoint_policy
 from ..models import Endpoint, EndpointState
 from ..models.statistic import Statistic
 from ..ops.health import Health
-from ..ops.overview import DAY, Glance, Overview, glances
+from ..ops.overview import DAY, EndpointSummary, Overview, summarize_endpoints
 from ..ops.report import Period, Report
-from ..ops.statistics import Figures, total
+from ..ops.statistics import Metrics, sum_metrics
 from . import texts
-from .charts import Chart, chart, curves
-from .deliveries import why_held
-from .texts import isolated, translated
+from .charts import Chart, build_chart, build_latency_curves
+from .deliveries import get_hold_reason
+from .texts import isolate_bidi, translated
 
 MAX_LISTED_TYPES: Final = 3
 OUTCOMES: Final = (Statistic.Outcome.DELIVERED, Statistic.Outcome.RETRIED, Statistic.Outcome.FAILED)
@@ -37,7 +37,7 @@ _HOUR: Final = timedelta(hours=1)
 
 _REASON: Final = EndpointState.DisabledReason
 # Phrases that follow "Disabled" or "Disabled <time>".
-WHY_OFF: Final[Mapping[str, str | Promise]] = {
+DISABLED_REASONS: Final[Mapping[str, str | Promise]] = {
     _REASON.FAILING: _("after days of failures"),
     _REASON.GONE: _("because the server returned 410 Gone"),
     _REASON.CONSUMER: _("at the receiver's request"),
@@ -54,25 +54,27 @@ _RATE_LIMITS: Final = {
 }
 
 
-def why_waiting(endpoint: Endpoint, metrics: Report) -> str:
+def get_waiting_reason(endpoint: Endpoint, metrics: Report) -> str:
     """Return why pending deliveries are held back, or "" if they are not or another banner says so."""
     if not metrics.waiting or not endpoint.state.enabled or endpoint.state.paused:
         return ""
-    if held := why_held(endpoint.state):
+    if held := get_hold_reason(endpoint.state):
         return held
     health = Health(conf.current().DATABASE, endpoint, metrics.now)
     if health.hold_until:
-        until = texts.moment(health.hold_until, seconds=True)
-        return gettext("The receiving server asked for a pause until {time}.").format(time=isolated(until))
+        until = texts.format_timestamp(health.hold_until, seconds=True)
+        return gettext("The receiving server asked for a pause until {time}.").format(
+            time=isolate_bidi(until)
+        )
     if health.limited_by:
         outlook = gettext("The events are sent automatically as the limit allows.")
         return f"{_RATE_LIMITS[health.limited_by]} {outlook}"
     return ""
 
 
-def figures(metrics: Report, period: Period) -> dict[str, Any]:
+def build_metrics_context(metrics: Report, period: Period) -> dict[str, Any]:
     """Return the template context with the totals and charts of a period."""
-    totals = total(metrics.spans)
+    totals = sum_metrics(metrics.spans)
     delivered, retried, failed = _count_outcomes(totals)
     times = [each.latency for each in metrics.spans]
     return {
@@ -83,7 +85,7 @@ def figures(metrics: Report, period: Period) -> dict[str, Any]:
         "share": delivered_percentage(delivered, failed),
         "latency": totals.latency,
         "chart": _build_period_chart(metrics, period),
-        "curves": curves([(each.p50_ms, each.p95_ms) for each in times]),
+        "curves": build_latency_curves([(each.p50_ms, each.p95_ms) for each in times]),
     }
 
 
@@ -94,7 +96,7 @@ def delivered_percentage(delivered: int, failed: int) -> float | None:
     return min(99.9, 100 * delivered / (delivered + failed))
 
 
-def _count_outcomes(figures: Figures) -> tuple[int, int, int]:
+def _count_outcomes(figures: Metrics) -> tuple[int, int, int]:
     delivered, retried, failed = (figures.outcomes[each] for each in OUTCOMES)
     return delivered, retried, failed
 
@@ -111,7 +113,7 @@ def _build_period_chart(metrics: Report, period: Period) -> Chart:
     # The x-axis has space for four or five labels, followed by the current time.
     step = period.spans // (5 if period.spans % 4 else 4)
     marks = (*timestamps[:-1:step], timestamps[-1])
-    return replace(chart(spans), names=[date_format(each, period.mark) for each in marks])
+    return replace(build_chart(spans), names=[date_format(each, period.mark) for each in marks])
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +126,7 @@ class ResponseCount:
     is_bad: bool
 
 
-def answers(metrics: Sequence[Figures], *, whose: str = "Their") -> list[ResponseCount]:
+def count_responses(metrics: Sequence[Metrics], *, whose: str = "Their") -> list[ResponseCount]:
     """Return the response breakdown. `whose` is the possessive that starts a failure message."""
     max_count = max((each.attempts for each in metrics), default=1)
     return [
@@ -138,16 +140,16 @@ def answers(metrics: Sequence[Figures], *, whose: str = "Their") -> list[Respons
     ]
 
 
-def _label_response(figures: Figures, whose: str) -> str:
+def _label_response(figures: Metrics, whose: str) -> str:
     if figures.http_status is not None:
-        return isolated(status_name(figures.http_status))
-    cause = cause_of(AttemptResult(error=figures.error or ""), whose=whose)
+        return isolate_bidi(format_status(figures.http_status))
+    cause = explain_failure(AttemptResult(error=figures.error or ""), whose=whose)
     return translated(cause.message).rstrip(".") if cause else gettext("Accepted")
 
 
-def about(endpoint: Endpoint, now: datetime) -> dict[str, str]:
+def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]:
     """Return an endpoint's subscriptions, format, signature schemes and retry limit, keyed by label."""
-    delays = policy_of(endpoint).waits
+    delays = get_endpoint_policy(endpoint).waits
     attempts = gettext("Up to {count}").format(count=len(delays) + 1)
     if sum(delays) >= 60:
         span = timesince(now, now + timedelta(seconds=sum(delays)))
@@ -158,7 +160,8 @@ def about(endpoint: Endpoint, now: datetime) -> dict[str, str]:
     return {
         gettext("Subscribed events"): receives(endpoint.events),
         gettext("Payload format"): payload_format,
-        gettext("Signature scheme"): ", ".join(schemes_of(endpoint.secrets.all())) or texts.NOTHING,
+        gettext("Signature scheme"): ", ".join(get_current_schemes(endpoint.secrets.all()))
+        or texts.EMPTY_VALUE,
         gettext("Attempts"): attempts,
     }
 
@@ -167,13 +170,13 @@ def receives(events: Sequence[str]) -> str:
     """Return a list of subscribed event types as text, abbreviated if it is long."""
     if EVERYTHING in events:
         return gettext("All event types")
-    listed = ", ".join(isolated(printable(each)) for each in events[:MAX_LISTED_TYPES])
+    listed = ", ".join(isolate_bidi(escape_unprintable(each)) for each in events[:MAX_LISTED_TYPES])
     if len(events) > MAX_LISTED_TYPES:
         return gettext("{names} and {count} more").format(names=listed, count=len(events) - MAX_LISTED_TYPES)
     return listed or gettext("No event types")
 
 
-def chart_of_day(metrics: Overview, now: datetime) -> Chart:
+def build_day_chart(metrics: Overview, now: datetime) -> Chart:
     """Return the chart of the last 24 hours, up to `now`."""
     timestamps = _list_hours(now)
     names = [
@@ -183,7 +186,7 @@ def chart_of_day(metrics: Overview, now: datetime) -> Chart:
         (f"{begin}–{end}", *counts)
         for begin, end, counts in zip(names, names[1:], _count_by_hour(metrics, timestamps), strict=False)
     ]
-    return replace(chart(spans), names=(*names[:24:6], names[-1]))
+    return replace(build_chart(spans), names=(*names[:24:6], names[-1]))
 
 
 def _list_hours(now: datetime) -> list[datetime]:
@@ -192,7 +195,9 @@ def _list_hours(now: datetime) -> list[datetime]:
     return [first + index * _HOUR for index in range(24)]
 
 
-def _count_by_hour(metrics: Overview | Glance, timestamps: Sequence[datetime]) -> list[tuple[int, int, int]]:
+def _count_by_hour(
+    metrics: Overview | EndpointSummary, timestamps: Sequence[datetime]
+) -> list[tuple[int, int, int]]:
     hours = {each.at: _count_outcomes(each) for each in metrics.hours}
     return [hours.get(timestamp, (0, 0, 0)) for timestamp in timestamps]
 
@@ -201,23 +206,25 @@ def _count_by_hour(metrics: Overview | Glance, timestamps: Sequence[datetime]) -
 class EndpointRow:
     """A row of the endpoint list, with a chart of the last 24 hours."""
 
-    glance: Glance
+    glance: EndpointSummary
     chart: Chart
     delivered: int
     retried: int
     failed: int
 
 
-def rows_of(
+def build_endpoint_rows(
     endpoints: Sequence[Endpoint], now: datetime, *, whose: str = "Their", include_ignored: bool = False
 ) -> list[EndpointRow]:
     """Build the rows of the endpoint list. `whose` is the possessive that starts a failure message."""
-    metrics = glances(conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored)
+    metrics = summarize_endpoints(
+        conf.current().DATABASE, endpoints, now, whose=whose, include_ignored=include_ignored
+    )
     timestamps = _list_hours(now)
     return [
         EndpointRow(
             each,
-            chart([("", *counts) for counts in _count_by_hour(each, timestamps)]),
+            build_chart([("", *counts) for counts in _count_by_hour(each, timestamps)]),
             *_count_outcomes(each.day),
         )
         for each in metrics

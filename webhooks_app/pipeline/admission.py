@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from ..core import stored
-from ..core.breaker import Admission, admits
-from ..core.health import SLOW_MS, SLOW_WINDOW
+from ..core import stored_json
+from ..core.breaker import Admission, check_admission
+from ..core.health import SLOW_CONCURRENCY, SLOW_MS
 from ..core.matching import FIFO
 from ..core.policies import Policy
 from ..core.rate import Rate
-from ..core.retry import held_since
+from ..core.retry import count_held_seconds
 from ..models import EndpointState
 
 # The (tenant ID, partner ID) that owns an endpoint. Both are None for a platform endpoint.
@@ -22,7 +22,7 @@ MAX_REQUESTS_PER_ENDPOINT = 50
 MAX_LEASE_SIZE = 200
 # The maximum per broker endpoint. Each batch in flight uses a thread and keeps its bodies in memory.
 MAX_BATCHES_IN_FLIGHT = 8
-MIN_FAST_CONCURRENCY = SLOW_WINDOW + 1
+MIN_FAST_CONCURRENCY = SLOW_CONCURRENCY + 1
 # A request to a fast endpoint costs less than a claim, so each request slot sends several deliveries in
 # sequence per claim.
 FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
@@ -98,12 +98,16 @@ class EndpointSnapshot:
 
     def held_since(self, timestamp: float) -> float:
         """Return the seconds that the endpoint was paused or suspended since a Unix timestamp."""
-        return held_since(stored.spans(self.state.held_spans), timestamp) if self.state.held_spans else 0.0
+        return (
+            count_held_seconds(stored_json.read_spans(self.state.held_spans), timestamp)
+            if self.state.held_spans
+            else 0.0
+        )
 
     def admission(self, now: datetime) -> Admission:
         """Return which requests the circuit breaker allows."""
         probing = self.state.probe_until is not None and self.state.probe_until >= now
-        return admits(self.policy.breaker, self.state.circuit, now, probing=probing)
+        return check_admission(self.policy.breaker, self.state.circuit, now, probing=probing)
 
     def opens_at(self, now: datetime) -> datetime:
         """Return when both the receiver's hold and the circuit breaker next allow a request."""

@@ -23,7 +23,7 @@ from . import tracing
 from .operational_events import MAX_INDIVIDUAL_REPORTS
 from .record.outcomes import EvaluatedAttempt
 from .record.write import Recorded
-from .work import Ended, HealthChange, Lease
+from .work import FailedDelivery, HealthChange, Lease
 
 logger = logging.getLogger("webhooks_app.deliveries")
 
@@ -35,14 +35,14 @@ def report_recorded(result: Recorded, now: datetime) -> None:
         public_ids = _get_endpoint_ids({each.delivery.endpoint_id for each in result.attempts})
         for each in result.attempts:
             _send_attempt_signal(each, public_ids.get(each.delivery.endpoint_id, ""))
-    ended(result.ended, now)
-    changed(result.changes)
+    report_failed_deliveries(result.ended, now)
+    report_health_changes(result.changes)
 
 
 def report_lease(lease: Lease) -> None:
     """Report the failed deliveries and health changes of a committed lease."""
-    ended(lease.ended, lease.claimed_at)
-    changed(lease.changes)
+    report_failed_deliveries(lease.ended, lease.claimed_at)
+    report_health_changes(lease.changes)
 
 
 def _send_attempt_signal(each: EvaluatedAttempt, endpoint_id: str) -> None:
@@ -79,7 +79,7 @@ def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
 _next_log_at = 0.0
 
 
-def changed(changes: Collection[HealthChange]) -> None:
+def report_health_changes(changes: Collection[HealthChange]) -> None:
     """Log each change of an endpoint's health and send its signal."""
     public_ids = _get_endpoint_ids({each.endpoint_id for each in changes}) if changes else {}
     for each in changes:
@@ -110,7 +110,7 @@ _SIGNALS: dict[str, tuple[Signal, dict[str, str]]] = {
 }
 
 
-def ended(deliveries: Collection[Ended], now: datetime) -> None:
+def report_failed_deliveries(deliveries: Collection[FailedDelivery], now: datetime) -> None:
     """Log unsuccessful deliveries, without URL or payload, and send a signal for each.
 
     If many deliveries to one endpoint fail for the same reason, only the first few and a count are logged.

@@ -17,7 +17,7 @@ from ..core.retry import backoff
 from ..db import transactions
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx
-from ..tenancy import host, is_host_error, partner_by, partners_of
+from ..tenancy import ask_backend_for_partner, get_tenancy_backend, is_host_error, load_partner_ids
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -101,8 +101,10 @@ _instances: list[Backoff[Any]] = []
 def look_up_partners(tx: Tx, tenant_ids: Collection[str], delays: Backoff[str]) -> dict[str, str | None]:
     """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
     if current().TENANCY is None:
-        return {**dict.fromkeys(tenant_ids), **partners_of(tx, tenant_ids)}
-    return delays.look_up(tx.alias, tenant_ids, lambda tenant_id: partner_by(host(), tenant_id))
+        return {**dict.fromkeys(tenant_ids), **load_partner_ids(tx, tenant_ids)}
+    return delays.look_up(
+        tx.alias, tenant_ids, lambda tenant_id: ask_backend_for_partner(get_tenancy_backend(), tenant_id)
+    )
 
 
 def clear_all(**_: object) -> None:
@@ -112,7 +114,7 @@ def clear_all(**_: object) -> None:
 
 
 def _now() -> float:
-    return transactions.read(None).timestamp()
+    return transactions.parse_db_time(None).timestamp()
 
 
 setting_changed.connect(clear_all, dispatch_uid="webhooks_app.pipeline.backoff")

@@ -12,7 +12,7 @@ from typing import Final
 
 from ..db.transactions import Tx
 from .scheduling import mark_endpoints_due
-from .work import Ended
+from .work import FailedDelivery
 
 # These are not forwarded, because the payload is gone or the owner deleted the endpoint.
 _EXCLUDED_ERRORS: Final = frozenset({"event_unavailable", "endpoint_deleted"})
@@ -29,7 +29,7 @@ FROM {letters} JOIN webhooks_app_delivery d ON d.id = v.given_up
 WHERE d.dead_letter IS NULL AND {condition} ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 
 
-def write_dead_letters(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
+def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Create dead-letter deliveries and return the IDs of their endpoints.
 
     An endpoint that already has a delivery of the event gets no second one. If its state row is locked, the

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
-from ..core.envelope import with_id
+from ..core.envelope import replace_id
 from ..core.ids import alternate_event_id
 from ..db.transactions import Tx, reading
 from ..models import OutboxEntry
@@ -90,7 +90,7 @@ def rename_collisions(tx: Tx, outbox_alias: str, entry_ids: Collection[int]) -> 
         entry = entries.filter(pk=entry_id).first()
         if entry is None or (new_id := _replacement_id(tx, outbox_alias, entry)) is None:
             continue
-        body = with_id(bytes(entry.body), entry.event_id, new_id)
+        body = replace_id(bytes(entry.body), entry.event_id, new_id)
         entries.filter(pk=entry_id).update(event_id=new_id, body=body)
         renamed[entry_id] = new_id
         logger.info(

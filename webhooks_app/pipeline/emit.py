@@ -17,25 +17,25 @@ from django.db.models import Model
 
 from ..conf import Settings
 from ..core import envelope
-from ..core.ids import IdError, check_event_id, id_text
-from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, OWN
+from ..core.ids import IdError, check_event_id, stringify_id
+from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..core.ordering import SUBJECT_KIND
-from ..core.strict_json import Unfit
+from ..core.strict_json import UnserializableValue
 from ..core.trimming import trim
-from ..core.untrusted import shown
-from ..db.dialect import Dialect, types_of
+from ..core.untrusted import format_field_name
+from ..db.dialect import Dialect, get_column_types
 from ..db.transactions import Tx, reading
-from ..event_types import known_type
+from ..event_types import get_event_type
 from ..exceptions import EventTooLarge, InvalidEvent
 from ..ids import new_id
 from ..models import OutboxEntry
-from ..tenancy import LEAST, Days
+from ..tenancy import MIN_RETENTION, RetentionLookup
 from .deduplication import EventKey, StoredEvent, resolve_ids
 from .sequences import CounterKey, SequenceOwner, allocate, equivalent_kinds
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-_TYPES = types_of(
+_TYPES = get_column_types(
     OutboxEntry,
     """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
     occurred_at, expires_at, failures, traceparent""",
@@ -85,7 +85,7 @@ class Draft:
         return self.owner or (SUBJECT_KIND if is_numbered_later else None, None)
 
 
-def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "") -> Draft:
+def build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime, *, path: str = "") -> Draft:
     """Validate the arguments for one event and return its draft.
 
     Args:
@@ -101,7 +101,7 @@ def draft(values: Mapping[str, Any], days: Days, now: datetime, *, path: str = "
         raise InvalidEvent(f"{path}/{error.path}" if path else error.path, error.message) from None
 
 
-def _build_draft(values: Mapping[str, Any], days: Days, now: datetime, path: str) -> Draft:
+def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime, path: str) -> Draft:
     owner = values.get("owner")
     return Draft(
         path=path,
@@ -122,7 +122,7 @@ def _build_draft(values: Mapping[str, Any], days: Days, now: datetime, path: str
 def _clean_type(value: object) -> str:
     if not isinstance(value, str) or len(value) > 128 or not EVENT_TYPE.fullmatch(value):
         raise InvalidEvent("type", EVENT_TYPE_RULE)
-    if value.startswith(OWN):
+    if value.startswith(RESERVED_TYPE_PREFIX):
         raise InvalidEvent("type", "must not start with 'webhook.', which is reserved for operational events")
     return value
 
@@ -131,7 +131,7 @@ def _clean_reference(name: str, value: object) -> str | None:
     """Convert a string, a number, a UUID or a saved model instance to a validated ID string."""
     if value is None:
         return None
-    value = _get_saved_pk(name, value) if isinstance(value, Model) else id_text(value)
+    value = _get_saved_pk(name, value) if isinstance(value, Model) else stringify_id(value)
     limit = _MAX_LENGTHS[name]
     if not isinstance(value, str) or not 0 < len(value) <= limit:
         message = f"must be a string of 1 to {limit} characters, a number, a UUID or a saved model instance"
@@ -178,7 +178,7 @@ def _clean_owner(value: object) -> tuple[str, str] | None:
 def _clean_event_id(value: object) -> str | None:
     if value is None:
         return None
-    value = id_text(value)
+    value = stringify_id(value)
     try:
         check_event_id(value)  # type: ignore[arg-type]
     except IdError as error:
@@ -186,11 +186,13 @@ def _clean_event_id(value: object) -> str | None:
     return str(value)
 
 
-def _clean_occurred_at(value: object, tenant_id: str | None, days: Days, now: datetime) -> datetime:
+def _clean_occurred_at(
+    value: object, tenant_id: str | None, days: RetentionLookup, now: datetime
+) -> datetime:
     if value is None:
         return now
     timestamp = _require_aware("occurred_at", value)
-    if now - LEAST < timestamp <= now + MAX_FUTURE_OFFSET:
+    if now - MIN_RETENTION < timestamp <= now + MAX_FUTURE_OFFSET:
         return timestamp
     retention_days = days(tenant_id)
     if not now - timedelta(days=retention_days) < timestamp <= now + MAX_FUTURE_OFFSET:
@@ -234,7 +236,7 @@ class _LostRaceError(Exception):
     """Another transaction committed one of the event IDs between the duplicate check and the insert."""
 
 
-def append(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
+def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
     """Write the drafts to the outbox of database `alias`, with one statement per table.
 
     Raises:
@@ -336,7 +338,7 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
             identity_id=draft.identity_id,
             data=draft.data,
             max_bytes=settings.MAX_BODY_BYTES,
-            default=json_form,
+            default=to_json_value,
         )
     except envelope.PayloadError as error:
         kind = EventTooLarge if error.code == EventTooLarge.code else InvalidEvent
@@ -349,7 +351,7 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
 
 def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
     """Validate the serialized data against the schema of its event type, if there is one."""
-    event_type = known_type(draft.type)
+    event_type = get_event_type(draft.type)
     if event_type is None or event_type.validator is None:
         return
     violation = event_type.fault_in(json.loads(b"{" + after[1:])["data"])
@@ -362,18 +364,18 @@ def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
         )
     # Field names in the data can be untrusted input.
     if _is_first_warning(f"{draft.type} {violation.detail}"):
-        where = shown(violation.path)
+        where = format_field_name(violation.path)
         logger.warning(
             "An event of type %s breaks the rule %s of its schema at %s", draft.type, violation.detail, where
         )
 
 
-def json_form(value: object) -> Any:
+def to_json_value(value: object) -> Any:
     """Convert a value as Django's JSON encoder does, but reject naive datetimes and non-finite decimals."""
     if isinstance(value, datetime) and value.utcoffset() is None:
-        raise Unfit("a naive datetime is ambiguous; give it a time zone")
+        raise UnserializableValue("a naive datetime is ambiguous; give it a time zone")
     if isinstance(value, Decimal) and not value.is_finite():
-        raise Unfit("NaN and Infinity are not valid JSON numbers")
+        raise UnserializableValue("NaN and Infinity are not valid JSON numbers")
     return _django_default(value)
 
 

@@ -9,7 +9,7 @@ from .operational_events import write_failure_events
 from .ordering import promote_heads
 from .scheduling import mark_endpoints_due
 from .statistics import count_finished_without_request
-from .work import Ended
+from .work import FailedDelivery
 
 _FINISH = """UPDATE webhooks_app_delivery SET state = %s, last_error = COALESCE(NULLIF(%s, ''), last_error),
 finished_at = %s, due_at = NULL, lease_token = NULL, lease_until = NULL
@@ -17,7 +17,7 @@ WHERE {ids} AND state = 'pending' AND (lease_until IS NULL OR lease_until < %s)
 RETURNING id, endpoint_id, event_id, state, last_error, attempts, {occurred}, {created}, lane"""
 
 
-def end_unsent(
+def finish_without_request(
     tx: Tx,
     delivery_ids: Collection[int],
     now: datetime,
@@ -25,7 +25,7 @@ def end_unsent(
     state: str,
     error: str = "",
     promote_limit: int = 1,
-) -> tuple[list[Ended], set[int]]:
+) -> tuple[list[FailedDelivery], set[int]]:
     """Finish the deliveries that are pending and not in flight. The caller holds the state row locks.
 
     Args:
@@ -45,7 +45,7 @@ def end_unsent(
         [str(state), error, timestamp, *ids, timestamp],
     )
     rows = tx.rows()
-    ended = [Ended(*columns) for *columns, _lane in rows]
+    ended = [FailedDelivery(*columns) for *columns, _lane in rows]
     for endpoint_id, count in sorted(Counter(each.endpoint_id for each in ended).items()):
         tx.execute(
             "UPDATE webhooks_app_endpointstate SET dead_lettered = dead_lettered + %s WHERE endpoint_id = %s",

@@ -11,7 +11,7 @@ from math import inf
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError
 
 from ..db.transactions import run_transaction
-from ..destinations.base import Sent, Steps
+from ..destinations.base import SentRequest, Steps
 from ..destinations.config import EndpointConfig, load_configs
 from ..exceptions import OutOfResources
 from . import announce
@@ -30,7 +30,7 @@ MAX_RECORD_DELAY_SECONDS = 0.1
 MAX_WAITING_BYTES = 262_144
 
 
-class OutcomesKeptError(Exception):
+class ResultsNotRecordedError(Exception):
     """Some results were not recorded, because the state rows of their endpoints are locked."""
 
 
@@ -218,7 +218,7 @@ class InFlight:
                 self._first_result_at = self._first_result_at or time.monotonic()
         announce.report_recorded(result, self.lease.now(time.monotonic()))
         if result.unrecorded:
-            raise OutcomesKeptError
+            raise ResultsNotRecordedError
         return result
 
     def record_individually(self, alias: str) -> None:
@@ -236,7 +236,7 @@ class InFlight:
             while done:
                 try:
                     self._record_one(done[0], alias)
-                except (OperationalError, InterfaceError, OutcomesKeptError):
+                except (OperationalError, InterfaceError, ResultsNotRecordedError):
                     raise
                 except Exception:  # The next result may be valid.
                     rejected.append(done[0])
@@ -245,7 +245,7 @@ class InFlight:
             with self._lock:
                 self._results = rejected + done + self._results
         if rejected:
-            raise OutcomesKeptError
+            raise ResultsNotRecordedError
 
     def _record_one(self, done: SendResult, alias: str) -> None:
         try:
@@ -254,7 +254,7 @@ class InFlight:
             result = record_results(alias, self.lease, [_strip_response(done)])
         announce.report_recorded(result, self.lease.now(time.monotonic()))
         if result.unrecorded:
-            raise OutcomesKeptError
+            raise ResultsNotRecordedError
 
     def discard_results(self) -> int:
         """Discard the unrecorded results of an expired lease, and return their number."""
@@ -279,7 +279,7 @@ def _strip_response(done: SendResult) -> SendResult:
     if done.sent is None:
         return done
     result = replace(done.sent.result, headers=(), body=b"", detail="unrecordable", target_ip=None)
-    return replace(done, sent=Sent(result))
+    return replace(done, sent=SentRequest(result))
 
 
 def prepare_sending(
@@ -292,7 +292,7 @@ def prepare_sending(
     """
     try:
         load_missing_configs(alias, lease, configs)
-        return InFlight(lease, payloads_of(alias, lease), notify)
+        return InFlight(lease, load_payloads(alias, lease), notify)
     except Exception:
         release_lease(alias, lease)
         raise
@@ -308,7 +308,7 @@ def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None
         configs.add(load_configs(alias, missing))
 
 
-def payloads_of(alias: str, lease: Lease) -> dict[int, Payload]:
+def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
     """Return the payloads by event key, and charge large bodies to the shared rate limits."""
     deliveries = (*lease.deliveries, *lease.lost)
     payloads = read_payloads(alias, {delivery.event_id for delivery in deliveries if not delivery.is_ping})

@@ -18,7 +18,7 @@ from functools import lru_cache
 from json import loads
 
 from ..conf import current
-from ..core.rate import Rate, available, parse_rate, wait_for_one
+from ..core.rate import Rate, count_tokens, parse_rate, seconds_until_token
 from ..db.transactions import Tx
 from ..models import EndpointState
 from .admission import EndpointSnapshot
@@ -28,7 +28,7 @@ from .work import ClaimedDelivery, Lease
 # An empty bucket refills for this long before the next poll, so that 100 requests per second do not need 100
 # polls. Shared buckets refill for longer, because every waiting endpoint would otherwise poll ten times per
 # second.
-GATHERING, GATHERING_SHARED = 0.1, 5.0
+REFILL_SECONDS, SHARED_REFILL_SECONDS = 0.1, 5.0
 TOKEN_BYTES = 65_536
 # Each worker can use this fraction of a shared limit without reading its row, so quiet hosts need no query.
 LOCAL_FRACTION, MAX_LOCAL_BUCKETS = 0.01, 50_000
@@ -54,7 +54,7 @@ def get_host(url: str) -> str:
     return match[1].lower().rstrip(".") if match else ""
 
 
-def gathered(rate: Rate, seconds: float) -> float:
+def get_refill(rate: Rate, seconds: float) -> float:
     """Return the tokens that an empty bucket gains in `seconds`, but at least one."""
     return max(1.0, min(rate.burst, rate.per_second * seconds))
 
@@ -75,7 +75,9 @@ class Bucket:
 
     def wait(self, refill_seconds: float) -> float:
         """Return the seconds until the bucket holds `refill_seconds` worth of tokens, and at least one."""
-        return wait_for_one(self.rate, self.tokens - self.taken - gathered(self.rate, refill_seconds) + 1.0)
+        return seconds_until_token(
+            self.rate, self.tokens - self.taken - get_refill(self.rate, refill_seconds) + 1.0
+        )
 
 
 def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now: datetime) -> Bucket:
@@ -84,7 +86,7 @@ def _refill_bucket(rate: Rate, tokens: float | None, since: datetime | None, now
     A transaction that waited for the lock can have an earlier `now` than the previous one. The bucket's time
     never moves back, because that would add the same tokens twice.
     """
-    return Bucket(rate, available(rate, tokens, since, now), now if since is None else max(since, now))
+    return Bucket(rate, count_tokens(rate, tokens, since, now), now if since is None else max(since, now))
 
 
 @dataclass(slots=True)
@@ -117,9 +119,9 @@ class Buckets:
         `offset` in [0, 1) adds jitter for shared buckets, so that the same endpoints are not always first.
         All endpoints of a lease use the same offset.
         """
-        own = self.own[endpoint_id].wait(GATHERING) if endpoint_id in self.own else 0.0
+        own = self.own[endpoint_id].wait(REFILL_SECONDS) if endpoint_id in self.own else 0.0
         empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.left < 1]
-        waits = [(each.wait(GATHERING_SHARED / 2), each.wait(GATHERING_SHARED)) for each in empty]
+        waits = [(each.wait(SHARED_REFILL_SECONDS / 2), each.wait(SHARED_REFILL_SECONDS)) for each in empty]
         return max([own, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
 
     def _get_shared(self, endpoint_id: int) -> list[Bucket]:
@@ -130,7 +132,7 @@ class Buckets:
         return [*buckets, self.own[endpoint_id]] if endpoint_id in self.own else buckets
 
 
-def shared_limits(
+def get_shared_limits(
     tenant_id: str | None, partner_id: str | None, url: str, *, unproven: bool
 ) -> dict[str, Rate]:
     """Return the rate limits that an endpoint shares with others, by bucket key."""
@@ -201,7 +203,7 @@ def _take_local_tokens(
     if own.burst < wanted:
         return False
     tokens, since = local_tokens.get(key, (None, None))
-    left = available(own, tokens, since, now) - wanted
+    left = count_tokens(own, tokens, since, now) - wanted
     if left < 0:
         return False
     if len(local_tokens) >= MAX_LOCAL_BUCKETS:

@@ -16,8 +16,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from django.db import connections
 
-from ..core.faults import Fault
 from ..core.matching import EVERYTHING, check_patterns, matches
+from ..core.validation import InvalidValue
 from ..db.drivers import bypass_pools
 from ..db.reconnect import close_broken_connections
 from ..exceptions import ConfigurationError
@@ -73,7 +73,7 @@ def on_event(*patterns: str) -> Callable[[L], L]:
     type_patterns = list(patterns) or [EVERYTHING]
     try:
         check_patterns(type_patterns)
-    except Fault as error:
+    except InvalidValue as error:
         raise ConfigurationError(f"on_event: {error}") from None
 
     def register(function: L) -> L:

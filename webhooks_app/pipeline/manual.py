@@ -13,10 +13,10 @@ from uuid import UUID
 from django.db import InterfaceError, OperationalError
 
 from ..db.transactions import Tx, close_if_broken, run_transaction
-from ..destinations.base import carry_out
+from ..destinations.base import run_steps
 from ..ids import new_token
 from . import publisher
-from .in_flight import InFlight, OutcomesKeptError, prepare_sending
+from .in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from .lease.candidates import claim_one
 from .lease.claim import LEASE_MARGIN, read_endpoints
 from .record.write import Recorded
@@ -24,7 +24,7 @@ from .send import ConfigCache, post
 from .states import lock_states
 from .work import Lease
 
-RECORD_AGAIN = 0.2
+RECORD_RETRY_SECONDS = 0.2
 # A user and a web server thread wait for the response, so this caps the policy's timeout.
 LONGEST_WAIT = 10.0
 
@@ -38,14 +38,14 @@ class GoneError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Manual:
+class ManualResult:
     """The attempt's ID and the delivery's state. The ID is None if the body is temporarily unavailable."""
 
     attempt_id: UUID | None
     state: str
 
 
-def send_now(alias: str, delivery_id: int) -> Manual:
+def send_now(alias: str, delivery_id: int) -> ManualResult:
     """Make one attempt of a pending or finished delivery. Call this outside a transaction.
 
     The call waits for the policy's total timeout, but at most `LONGEST_WAIT`.
@@ -62,13 +62,13 @@ def send_now(alias: str, delivery_id: int) -> Manual:
     if config is not None:
         configs.add({delivery.endpoint_id: config.within(LONGEST_WAIT)})
     for steps in in_flight.iter_send_steps(configs, lambda: False):
-        carry_out(steps, post)
+        run_steps(steps, post)
     recorded = _record(alias, in_flight)
     if recorded.more or recorded.events:
         publisher.wake()
     if not recorded.attempts:
-        return Manual(None, delivery.state)
-    return Manual(UUID(int=lease.attempt_id(delivery)), str(recorded.attempts[0].outcome.state))
+        return ManualResult(None, delivery.state)
+    return ManualResult(UUID(int=lease.attempt_id(delivery)), str(recorded.attempts[0].outcome.state))
 
 
 def _record(alias: str, in_flight: InFlight) -> Recorded:
@@ -76,12 +76,12 @@ def _record(alias: str, in_flight: InFlight) -> Recorded:
     while True:
         try:
             return in_flight.record(alias)
-        except (OutcomesKeptError, OperationalError, InterfaceError) as error:
-            if not isinstance(error, OutcomesKeptError):
+        except (ResultsNotRecordedError, OperationalError, InterfaceError) as error:
+            if not isinstance(error, ResultsNotRecordedError):
                 close_if_broken(alias, error)
-            if in_flight.lease.seconds_left(time.monotonic()) <= RECORD_AGAIN:
+            if in_flight.lease.seconds_left(time.monotonic()) <= RECORD_RETRY_SECONDS:
                 raise
-        time.sleep(RECORD_AGAIN)
+        time.sleep(RECORD_RETRY_SECONDS)
 
 
 def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:

@@ -11,23 +11,23 @@ from json import dumps, loads
 from typing import Any
 
 from ..conf import current
-from ..core import envelope, stored
+from ..core import envelope, stored_json
 from ..core.formats.traits import get_traits
 from ..core.ids import system_event_id
-from ..core.matching import GIVEN_UP, OPERATIONAL
+from ..core.matching import ATTEMPT_EXHAUSTED, OPERATIONAL_TYPES
 from ..core.states import CANCELLED
-from ..db.dialect import types_of
+from ..db.dialect import get_column_types
 from ..db.transactions import Tx, reading
-from ..destinations.policy import resolve
+from ..destinations.policy import resolve_policy
 from ..ids import new_id
 from ..models import AuditEntry, Endpoint, Event
 from . import requeue
 from .backoff import Backoff, look_up_partners
 from .dead_letters import write_dead_letters
-from .work import Ended, HealthChange
+from .work import FailedDelivery, HealthChange
 
 
-def own_body(
+def build_operational_body(
     event_id: str, type: str, data: Mapping[str, Any], *, tenant_id: str | None, at: datetime
 ) -> bytes:
     """Return the envelope of an operational event, which has no sequence number."""
@@ -59,12 +59,12 @@ _partner_lookups = Backoff[str]("the fan-out of operational events")
 
 _SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
 FROM webhooks_app_endpoint WHERE {}"""
-_TYPES = types_of(
+_TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, environment, occurred_at, recorded_at, body, about_endpoint_id,
     fan_out_cursor""",
 )
-_AUDIT_TYPES = types_of(
+_AUDIT_TYPES = get_column_types(
     AuditEntry,
     """public_id, action, actor_kind, actor_id, target_type, target_id, tenant_id, partner_id, request_id,
     details, created_at""",
@@ -116,7 +116,7 @@ def write_audit(tx: Tx, changes: Sequence[HealthChange], now: datetime) -> None:
         _write_audit_entry(tx, each.kind, subjects[each.endpoint_id], {"reason": each.reason}, now=now)
 
 
-def write_failure_events(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[int]:
+def write_failure_events(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Write `webhook.attempt_exhausted` events for unsuccessful deliveries, except canceled ones.
 
     Deliveries of operational events are ignored, because two failing receivers would otherwise report each
@@ -129,15 +129,17 @@ def write_failure_events(tx: Tx, ended: Sequence[Ended], now: datetime) -> set[i
         return set()
     condition, values = tx.dialect.among("id", sorted({each.event_id for each in ended}))
     tx.execute(f"SELECT id, public_id, type FROM webhooks_app_event WHERE {condition}", values)
-    names = {key: (public_id, type) for key, public_id, type in tx.rows() if type not in OPERATIONAL}
-    groups: dict[tuple[int, str, str], list[Ended]] = {}
+    names = {key: (public_id, type) for key, public_id, type in tx.rows() if type not in OPERATIONAL_TYPES}
+    groups: dict[tuple[int, str, str], list[FailedDelivery]] = {}
     for each in ended:
         if each.event_id in names and each.state != CANCELLED:
             groups.setdefault((each.endpoint_id, each.state, each.error), []).append(each)
     events = []
     for group in groups.values():
         reported, count = (group, 1) if len(group) <= MAX_INDIVIDUAL_REPORTS else (group[:1], len(group))
-        events += [(GIVEN_UP, _describe_failure(each, *names[each.event_id], count)) for each in reported]
+        events += [
+            (ATTEMPT_EXHAUSTED, _describe_failure(each, *names[each.event_id], count)) for each in reported
+        ]
     if not events:
         return set()
     subjects = _read_subjects(tx, {key for key, _, _ in groups})
@@ -151,18 +153,18 @@ def _write_gaps(
 ) -> set[int]:
     """Queue one failure event at each affected endpoint whose format sends it as a gap notice."""
     gaps = {
-        each.endpoint_id: _derive_event_id(GIVEN_UP, subjects[each.endpoint_id], each, now)
+        each.endpoint_id: _derive_event_id(ATTEMPT_EXHAUSTED, subjects[each.endpoint_id], each, now)
         for each in failures
         if _reports_gap(subjects[each.endpoint_id], each.data["error"])
     }
     for key, event_id in sorted(gaps.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
-        items = [requeue.Place(event_key, None, None, now, None) for (event_key,) in tx.rows()]
+        items = [requeue.QueueItem(event_key, None, None, now, None) for (event_key,) in tx.rows()]
         requeue.queue(tx, key, items, priority=requeue.RETRY, now=now)
     return set(gaps)
 
 
-def _describe_failure(each: Ended, event_id: str, event_type: str, count: int) -> HealthChange:
+def _describe_failure(each: FailedDelivery, event_id: str, event_type: str, count: int) -> HealthChange:
     data = {
         "state": each.state,
         "event_id": event_id,
@@ -171,7 +173,9 @@ def _describe_failure(each: Ended, event_id: str, event_type: str, count: int) -
         "error": each.error,
         "count": count,
     }
-    return HealthChange(GIVEN_UP, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}")
+    return HealthChange(
+        ATTEMPT_EXHAUSTED, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}"
+    )
 
 
 def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
@@ -185,7 +189,7 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
             partner,
             environment,
             partner,
-            resolve(*policy).notify_tenant,
+            resolve_policy(*policy).notify_tenant,
             formats,
         )
         for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
@@ -218,7 +222,7 @@ def resolve_partners(alias: str) -> None:
 
 
 def _reports_gap(subject: _Subject, error: str) -> bool:
-    latest = stored.formats(loads(subject.formats or "[]"))[:1]
+    latest = stored_json.read_formats(loads(subject.formats or "[]"))[:1]
     return any(get_traits(each["format"]).reports_gap(each["source"], error) for each in latest)
 
 
@@ -252,14 +256,14 @@ def _derive_event_id(type: str, subject: _Subject, change: HealthChange, now: da
 
 
 def _build_body(event_id: str, type: str, subject: _Subject, change: HealthChange, *, at: datetime) -> bytes:
-    reason = {} if type == GIVEN_UP else {"reason": change.reason}
+    reason = {} if type == ATTEMPT_EXHAUSTED else {"reason": change.reason}
     data = {"webhook_id": subject.public_id, **reason, **_format_datetimes(change.data)}
-    return own_body(event_id, type, data, tenant_id=subject.tenant_id, at=at)
+    return build_operational_body(event_id, type, data, tenant_id=subject.tenant_id, at=at)
 
 
 def _format_datetimes(data: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        name: envelope.timestamp(value) if isinstance(value, datetime) else value
+        name: envelope.format_timestamp(value) if isinstance(value, datetime) else value
         for name, value in data.items()
     }
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypeAlias
 
-from ..db.dialect import literal
+from ..db.dialect import format_array_literal
 from ..db.transactions import Tx
 
 Lane: TypeAlias = tuple[int, str]
@@ -129,7 +129,9 @@ def _query_each(
         arrays = ", ".join(f"%s::{kind}[]" for kind in _KINDS[:width])
         statement = _LATERAL.format(arrays=arrays, names=", ".join(_NAMES[:width]), query=subquery)
         columns = zip(_KINDS, zip(*keys, strict=True), strict=False)
-        tx.execute(statement, [*(literal(kind, column) for kind, column in columns), *before, *after])
+        tx.execute(
+            statement, [*(format_array_literal(kind, column) for kind, column in columns), *before, *after]
+        )
         return tx.rows()
     statement = query.format(endpoint="%s", lane="%s", order=_ORDER)
     rows: list[tuple[Any, ...]] = []

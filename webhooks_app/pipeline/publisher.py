@@ -131,7 +131,7 @@ def ping(timeout: float) -> None:
         connection.close()
 
 
-def scheduled_tasks() -> frozenset[str] | None:
+def get_scheduled_tasks() -> frozenset[str] | None:
     """Return the task names in the Celery beat schedule, or None if the schedule is in the database."""
     from celery import current_app
 
@@ -205,7 +205,7 @@ class Publisher:
         return self._idle.wait(seconds)
 
     def _has_thread(self) -> bool:
-        if self._thread is None and threads_work():
+        if self._thread is None and can_run_threads():
             with self._lock:
                 if self._thread is None:
                     thread = threading.Thread(target=self._run, name="webhooks-publisher", daemon=True)
@@ -246,7 +246,7 @@ class Publisher:
         return True
 
 
-def threads_work() -> bool:
+def can_run_threads() -> bool:
     """Return whether background threads run in this process. uWSGI requires --enable-threads."""
     uwsgi = sys.modules.get("uwsgi")
     return uwsgi is None or bool(getattr(uwsgi, "opt", {}).get("enable-threads"))

@@ -12,23 +12,23 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from ..conf import current
-from ..core.rate import Rate, available
+from ..core.rate import Rate, count_tokens
 from ..db.transactions import Tx
 from .limits import lock_buckets, save_buckets
 
 PREFIX: Final = "storage:"
 # The estimated size of a row without its payload, including indexes and dependent rows.
-ROW: Final = 1_024
+ROW_BYTES: Final = 1_024
 
 
-def storage_rate() -> Rate | None:
+def get_storage_rate() -> Rate | None:
     """Return the quota as a rate that refills over the retention period, or None if there is no quota."""
     settings = current()
     limit, span = settings.TENANT_STORAGE_BYTES, timedelta(days=settings.RETENTION_DAYS)
     return None if limit is None else Rate(limit / span.total_seconds(), limit)
 
 
-def key_of(scope: str, scope_id: str) -> str:
+def get_quota_key(scope: str, scope_id: str) -> str:
     """Return the key of a tenant's or partner's bucket."""
     return f"{PREFIX}{scope}:{scope_id}"
 
@@ -36,8 +36,8 @@ def key_of(scope: str, scope_id: str) -> str:
 def get_owner_key(tenant_id: str | None, partner_id: str | None) -> str | None:
     """Return the key of the bucket that is charged for an endpoint, or None for a platform endpoint."""
     if tenant_id is not None:
-        return key_of("webhooks:tenant", tenant_id)
-    return None if partner_id is None else key_of("webhooks:partner", partner_id)
+        return get_quota_key("webhooks:tenant", tenant_id)
+    return None if partner_id is None else get_quota_key("webhooks:partner", partner_id)
 
 
 def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
@@ -47,7 +47,7 @@ def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
     """
     # `tx.skip` means that another transaction holds a lock for long. It could be one of these rows, so don't
     # wait.
-    if not costs or tx.skip or (rate := storage_rate()) is None:
+    if not costs or tx.skip or (rate := get_storage_rate()) is None:
         return ()
     buckets = lock_buckets(tx, dict.fromkeys(costs, rate), now)
     for key, bucket in buckets.items():
@@ -63,15 +63,15 @@ def charge_deliveries(tx: Tx, counts: Mapping[int, int], now: datetime) -> None:
     costs: Counter[str] = Counter()
     for endpoint_id, *owner in tx.rows():
         if key := get_owner_key(*owner):
-            costs[key] += ROW * counts[endpoint_id]
+            costs[key] += ROW_BYTES * counts[endpoint_id]
     charge(tx, costs, now)
 
 
-def read_left(tx: Tx, keys: Collection[str], now: datetime) -> dict[str, float]:
+def read_remaining(tx: Tx, keys: Collection[str], now: datetime) -> dict[str, float]:
     """Return the remaining bytes by key, without locking. Buckets that were not used recently are omitted."""
-    rate = storage_rate()
+    rate = get_storage_rate()
     if rate is None or not keys:
         return {}
     condition, values = tx.dialect.among("key", sorted(keys))
     tx.execute(f"SELECT key, tokens, updated_at FROM webhooks_app_ratebucket WHERE {condition}", values)
-    return {key: available(rate, tokens, tx.dialect.moment(at), now) for key, tokens, at in tx.rows()}
+    return {key: count_tokens(rate, tokens, tx.dialect.moment(at), now) for key, tokens, at in tx.rows()}

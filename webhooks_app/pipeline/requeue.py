@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from ..core.matching import lane_of
+from ..core.matching import get_ordering_group
 from ..core.ordering import ordering_owner
-from ..db.dialect import types_of
-from ..db.locks import next_positions
+from ..db.dialect import get_column_types
+from ..db.locks import reserve_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
 from ..models.delivery import KEEP_FAILURE_TIME
@@ -24,7 +24,7 @@ ORDERED: Final = int(Delivery.Priority.ORDERED)
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class QueueItem:
     """An event to queue at an endpoint, with its ordering group and its finished delivery, if it has one."""
 
     event_id: int
@@ -34,15 +34,15 @@ class Place:
     expires_at: datetime | None
 
     @classmethod
-    def of(cls, event: Event, ordering: str, delivery_id: int | None) -> "Place":
+    def of(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
         """Build the item for an event at an endpoint with this ordering mode."""
         kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
-        lane = lane_of(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
+        lane = get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
         return cls(event.pk, delivery_id, lane, event.occurred_at, event.expires_at)
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class PendingDelivery:
     """A pending delivery whose retry schedule is to be restarted."""
 
     delivery_id: int
@@ -52,7 +52,7 @@ class Waiting:
 def queue(
     tx: Tx,
     endpoint_id: int,
-    items: Sequence[Place],
+    items: Sequence[QueueItem],
     *,
     priority: int,
     now: datetime,
@@ -88,7 +88,7 @@ def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> N
     Call this last, because the counter stays locked until the commit and any fan-out may need it.
     """
     condition, ids = tx.dialect.among("event_id", sorted(event_ids))
-    first = next_positions(tx.cursor, len(event_ids))
+    first = reserve_positions(tx.cursor, len(event_ids))
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET position = position - %s
         WHERE endpoint_id = %s AND {condition} AND position >= %s""",
@@ -108,7 +108,7 @@ AND (lease_until IS NULL OR lease_until < %s)"""
 
 def _reopen(
     tx: Tx,
-    items: Sequence[Place],
+    items: Sequence[QueueItem],
     positions: Mapping[int, int],
     *,
     priority: int,
@@ -133,7 +133,7 @@ def _reopen(
     return int(tx.cursor.rowcount)
 
 
-_CREATED: Final = types_of(
+_CREATED: Final = get_column_types(
     Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at"
 )
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
@@ -146,7 +146,7 @@ SELECT endpoint_id, event_id, position, lane, priority, occurred_at, expires_at,
 def _create(
     tx: Tx,
     endpoint_id: int,
-    items: Sequence[Place],
+    items: Sequence[QueueItem],
     positions: Mapping[int, int],
     *,
     priority: int,
@@ -180,7 +180,12 @@ def _get_priority(lane: str | None, default: int) -> int:
 
 
 def restart(
-    tx: Tx, endpoint_id: int, waiting: Collection[Waiting], now: datetime, *, priority: int | None = None
+    tx: Tx,
+    endpoint_id: int,
+    waiting: Collection[PendingDelivery],
+    now: datetime,
+    *,
+    priority: int | None = None,
 ) -> int:
     """Restart the retry schedule of pending deliveries, and return how many were restarted.
 
@@ -204,7 +209,7 @@ def restart(
     return restarted
 
 
-def hasten(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: datetime) -> int:
+def make_due_now(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: datetime) -> int:
     """Make deliveries that are scheduled for later due now, and return how many were changed.
 
     Deliveries in flight are skipped, and parked deliveries stay parked.

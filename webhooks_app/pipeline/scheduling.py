@@ -24,7 +24,7 @@ BLOCKED_POLL_INTERVAL = timedelta(seconds=0.1)
 Claims = dict[str, tuple[float, int]]
 
 
-def live_claims(state: EndpointState, now: datetime) -> Claims:
+def get_active_claims(state: EndpointState, now: datetime) -> Claims:
     """Return the unexpired claims.
 
     Expired ones stay in the row until a lease has searched for their deliveries.

@@ -11,18 +11,18 @@ from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
 
 from ..conf import current
-from ..core.envelope import replayed
-from ..core.formats import marked
+from ..core.envelope import build_replay_envelope
+from ..core.formats import add_attributes
 from ..core.formats.traits import get_traits
 from ..core.ids import format_id
 from ..core.states import AttemptResult
 from ..db.transactions import close_if_broken, reading
 from ..destinations import batches, https
-from ..destinations.base import Message, Sent, Steps
+from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
-from ..models.event import ORIGINAL
+from ..models.event import REPLAY_COPY_ALIAS
 from ..net.request import Request
-from ..tenancy import days_of
+from ..tenancy import resolve_retention_days
 from . import tracing
 from .backoff import Backoff
 from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
@@ -57,7 +57,7 @@ def send_delivery(
     if stopping or not _can_send(lease, delivery, payload, started):
         return SendResult(delivery, payload, None, lease.now(started))
     prepared = _prepare_message(lease, delivery, config, payload, started=started)
-    if isinstance(prepared, Sent):
+    if isinstance(prepared, SentRequest):
         return SendResult(delivery, payload, prepared, lease.now(started))
     if current().TRACING:
         sent = yield from tracing.exchange(prepared.config, prepared.message, prepared.traceparent)
@@ -94,7 +94,7 @@ def send_batch(
             results.append(SendResult(delivery, payload, None, lease.now(started)))
             continue
         prepared = _prepare_message(lease, delivery, config, payload, started=started)
-        if isinstance(prepared, Sent):
+        if isinstance(prepared, SentRequest):
             results.append(SendResult(delivery, payload, prepared, lease.now(started)))
         else:
             ready.append((delivery, prepared))
@@ -137,26 +137,26 @@ def _prepare_message(
     payload: Payload | None,
     *,
     started: float,
-) -> _PreparedMessage | Sent:
+) -> _PreparedMessage | SentRequest:
     """Return the message to send, or the result for a delivery that must not be sent."""
     now, endpoint = lease.seconds(started), lease.endpoints[delivery.endpoint_id]
     if endpoint.partner_changed:
-        return Sent(AttemptResult(error="endpoint_disabled"))
+        return SentRequest(AttemptResult(error="endpoint_disabled"))
     if payload is None or payload.body is None:
-        return Sent(AttemptResult(error="event_unavailable"))
+        return SentRequest(AttemptResult(error="event_unavailable"))
     # The partner that chose this URL must not see events from before the tenant belonged to it.
     is_foreign = not delivery.is_ping and endpoint.chosen_by_partner not in (None, payload.partner_id)
     if is_foreign or now >= get_retention_deadline(delivery, endpoint, payload):
-        return Sent(AttemptResult(error="event_unavailable"))
+        return SentRequest(AttemptResult(error="event_unavailable"))
     if config is None:
-        return Sent(AttemptResult(error="endpoint_deleted"))
+        return SentRequest(AttemptResult(error="endpoint_deleted"))
     try:
         shape = config.shape_at(now if delivery.is_ping else delivery.created)
         content = payload.content(shape)
     except ValueError:  # Only a manual edit of the row can produce an invalid body.
-        return Sent(AttemptResult(error="event_unavailable"))
+        return SentRequest(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:
-        content = marked(content, loads(delivery.dead_letter))
+        content = add_attributes(content, loads(delivery.dead_letter))
     traits = get_traits(shape.format)
     message = Message(
         event_id=traits.get_message_id(payload.event_id, payload.type, config.public_id, delivery.id),
@@ -184,7 +184,7 @@ def _get_ordering_key(delivery: ClaimedDelivery, config: EndpointConfig, payload
 
 def build_lost_result(lease: Lease, delivery: ClaimedDelivery, payload: Payload | None) -> SendResult:
     """Return a `worker_lost` result, for a delivery that crashed workers or caused an internal error."""
-    return SendResult(delivery, payload, Sent(AttemptResult(error="worker_lost")), lease.claimed_at)
+    return SendResult(delivery, payload, SentRequest(AttemptResult(error="worker_lost")), lease.claimed_at)
 
 
 class ConfigCache:
@@ -277,7 +277,9 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
         rows = list(map(_PayloadRow._make, tx.rows()))
     payloads = {event_id: Payload("", "", None) for event_id in event_ids}
     stored_days = {row.tenant_id: row.retention_days for row in rows}
-    days = _retention_lookups.look_up(alias, stored_days, lambda tenant: days_of(tenant, stored_days[tenant]))
+    days = _retention_lookups.look_up(
+        alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
+    )
     by_outbox: dict[str, list[_PayloadRow]] = {}
     for row in rows:
         if row.tenant_id not in days:
@@ -291,7 +293,7 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     for outbox_alias, outbox_rows in by_outbox.items():
         bodies = (
             _build_replay_bodies(alias, outbox_rows)
-            if outbox_alias == ORIGINAL
+            if outbox_alias == REPLAY_COPY_ALIAS
             else _read_outbox_bodies(outbox_alias, outbox_rows)
         )
         for row in outbox_rows:
@@ -308,7 +310,7 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
     return {
         row.id: (
             original.body
-            and replayed(
+            and build_replay_envelope(
                 original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
             ),
             original.traceparent,

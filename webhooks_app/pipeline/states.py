@@ -11,12 +11,12 @@ from json import dumps, loads
 from typing import Any
 
 from ..db import transactions
-from ..db.dialect import types_of
+from ..db.dialect import get_column_types
 from ..db.transactions import Tx
 from ..models import EndpointState
 
 _NAMES = [field.attname for field in EndpointState._meta.concrete_fields]
-_TYPES = types_of(EndpointState, ", ".join(_NAMES))
+_TYPES = get_column_types(EndpointState, ", ".join(_NAMES))
 _QUOTED = dict(zip(_NAMES, _TYPES, strict=True))
 _JSON_INDEXES = [index for index, kind in enumerate(_TYPES.values()) if kind == "jsonb"]
 # The outer query reads the clock, because PostgreSQL evaluates the inner columns before it waits for a lock.
@@ -89,7 +89,7 @@ def _lock(tx: Tx, clause: str, values: Sequence[Any]) -> States:
     raw_rows = tx.rows()
     # Use the last row's time, which was read after the last wait for a lock.
     *_, locked_at = raw_rows[-1] if raw_rows else (None,)
-    now = transactions.read(locked_at)
+    now = transactions.parse_db_time(locked_at)
     if tx.dialect.at_once:
         rows = [EndpointState.from_db(tx.alias, _NAMES, _decode_json(columns)) for *columns, _now in raw_rows]
     else:

@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from ..core.histogram import step_of
-from ..db.dialect import types_of
+from ..core.histogram import get_bucket
+from ..db.dialect import get_column_types
 from ..db.transactions import Tx, db_now
 from ..models import Attempt, Statistic
 from .admission import EndpointOwner
-from .work import Ended
+from .work import FailedDelivery
 
 # The maximum number of distinct groups per hour and process. The limit per owner exists because an owner can
 # delete endpoints and create new ones.
@@ -23,8 +23,8 @@ MAX_GROUPS_PER_OWNER = 5_000
 DELIVERED, RETRIED, FAILED = Statistic.Outcome.values
 _KEY = "at, endpoint_id, event_type, outcome, error, http_status, latency"
 _STATE_COLUMNS = Statistic.STATE_COLUMNS
-_ATTEMPT_TYPES = types_of(Statistic, f"{_KEY}, count")
-_ALL_TYPES = types_of(Statistic, f"{_KEY}, count, {', '.join(_STATE_COLUMNS)}")
+_ATTEMPT_TYPES = get_column_types(Statistic, f"{_KEY}, count")
+_ALL_TYPES = get_column_types(Statistic, f"{_KEY}, count, {', '.join(_STATE_COLUMNS)}")
 ADD_ON_CONFLICT = f"ON CONFLICT ({_KEY}) DO UPDATE SET " + ", ".join(
     f"{column} = webhooks_app_statistic.{column} + excluded.{column}" for column in ("count", *_STATE_COLUMNS)
 )
@@ -80,13 +80,13 @@ limiter = GroupLimiter()
 
 def count_delivered(tx: Tx, attempt: Attempt, now: datetime) -> None:
     """Count an attempt as successful when its receipt arrives."""
-    status, latency = attempt.http_status or 0, step_of(attempt.duration_ms)
+    status, latency = attempt.http_status or 0, get_bucket(attempt.duration_ms)
     add_counts(
         tx, {Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency): 1}, {}, now
     )
 
 
-def count_finished_without_request(tx: Tx, deliveries: Sequence[Ended]) -> None:
+def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery]) -> None:
     """Count deliveries that finished unsuccessfully for a reason other than a failed attempt."""
     if not deliveries:
         return

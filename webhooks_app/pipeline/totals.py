@@ -12,11 +12,11 @@ from typing import Any
 
 from django.db.models import Min, Q, QuerySet
 
-from ..db.dialect import types_of
+from ..db.dialect import get_column_types
 from ..db.locks import try_lock
 from ..db.transactions import Tx, db_now, run_transaction
 from ..models import AuditEntry, Statistic, Total
-from ..models.access import DISABLED
+from ..models.access import DISABLE_ENTRIES
 from ..models.statistic import statistic_sums
 
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
@@ -28,7 +28,7 @@ SETTLE_DELAY = timedelta(minutes=1)
 # The longest period that one transaction adds when it catches up.
 _MAX_PERIOD = timedelta(hours=1)
 
-_TYPES = types_of(Total, "name, label, count")
+_TYPES = get_column_types(Total, "name, label, count")
 _COUNTERS = ("count", *Statistic.STATE_COLUMNS)
 _AGGREGATE_SQL = f"""INSERT INTO webhooks_app_statistic
 (endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
@@ -40,7 +40,7 @@ _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.cou
 Totals = Counter[tuple[str, str]]
 
 
-def totals(alias: str) -> Totals:
+def read_totals(alias: str) -> Totals:
     """Return the totals by name and label.
 
     ATTEMPTS is labelled by error ("" for a success), DURATIONS by step of `core.histogram`, DISABLES by
@@ -52,7 +52,7 @@ def totals(alias: str) -> Totals:
     return counts
 
 
-def add_up(alias: str) -> bool:
+def update_totals(alias: str) -> bool:
     """Add at most an hour of completed minutes to the totals, and return whether there were any."""
     until = (db_now(alias) - SETTLE_DELAY).replace(second=0, microsecond=0)
     if _read_stored(alias)[_UNTIL] >= until.timestamp():
@@ -76,7 +76,7 @@ def _add_period(tx: Tx, until: datetime) -> None:
         tx.execute(_AGGREGATE_SQL, [tx.dialect.time(since), tx.dialect.time(until)])
 
 
-def together(alias: str, since: datetime) -> QuerySet[Statistic]:
+def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:
     """Return the statistics of all endpoints from `since`, using the aggregated rows where they exist."""
     added = Q(endpoint_id=Statistic.TOGETHER, at__gte=since)
     until = max(since, _to_datetime(_read_stored(alias)[_UNTIL]))
@@ -102,7 +102,7 @@ def _count_period(alias: str, *, since: datetime, until: datetime | None = None)
             counts.update(
                 {(FINAL_STATES, state): group[f"total_{state}"] for state in Statistic.STATE_COLUMNS}
             )
-    entries = AuditEntry.objects.using(alias).filter(DISABLED, **_between("created_at", since, until))
+    entries = AuditEntry.objects.using(alias).filter(DISABLE_ENTRIES, **_between("created_at", since, until))
     for reason in entries.values_list("details__reason", flat=True):
         counts[DISABLES, str(reason)] += 1
     return +counts  # Unary plus drops the zero counts.

@@ -22,7 +22,7 @@ from ..conf import current
 from ..core.headers import TRACEPARENT
 from ..core.states import CANCELLED
 from ..destinations import batches, https
-from ..destinations.base import Message, Sent, Steps
+from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
 from ..models import Event, OutboxEntry
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from .emit import Draft
     from .fan_out.entries import Entry
-    from .work import Ended
+    from .work import FailedDelivery
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -40,7 +40,7 @@ Attributes = Mapping[str, str | int]
 
 
 @contextmanager
-def emitting(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
+def trace_emit(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
     """Open a span for an `emit()` call, and yield the drafts with its `traceparent`."""
     attributes: dict[str, str | int] = {"webhook.events": len(drafts)}
     if len({each.type for each in drafts}) == 1:
@@ -64,7 +64,7 @@ def trace_fan_out(entry: "Entry", *, deliveries: int = 0, began: int | None = No
     _Span("webhook.fan_out", "CONSUMER", attributes, parent=entry.traceparent, began=began).end(error)
 
 
-def exchange(config: EndpointConfig, message: Message, parent: str | None) -> Steps[Sent]:
+def exchange(config: EndpointConfig, message: Message, parent: str | None) -> Steps[SentRequest]:
     """Send an HTTP message within a span, and include the span's `traceparent` in the request."""
     span = _start_attempt_span(
         config, message, parent, kind="CLIENT", extra={"http.request.method": config.method}
@@ -83,7 +83,7 @@ def exchange(config: EndpointConfig, message: Message, parent: str | None) -> St
 
 def exchange_batch(
     config: EndpointConfig, messages: Sequence[Message], parents: Sequence[str | None], **limits: Any
-) -> Steps[list[Sent | None]]:
+) -> Steps[list[SentRequest | None]]:
     """Send a batch to a broker, with one span for each message."""
     spans = [
         _start_attempt_span(config, message, parent, kind="PRODUCER")
@@ -125,7 +125,7 @@ def _start_attempt_span(
 
 
 def trace_failures(
-    deliveries: Collection["Ended"], endpoints: Mapping[int, str], events: Mapping[int, str]
+    deliveries: Collection["FailedDelivery"], endpoints: Mapping[int, str], events: Mapping[int, str]
 ) -> None:
     """Record a span for each unsuccessful delivery, except canceled ones.
 

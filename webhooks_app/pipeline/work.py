@@ -9,13 +9,13 @@ from typing import Any, Final, TypeAlias
 from uuid import UUID
 
 from ..core.decide import Trigger
-from ..core.formats import ENVELOPE, Content, Event, Shape
+from ..core.formats import ENVELOPE, Content, Event, FormatOptions
 from ..core.ids import attempt_id, delivery_id
-from ..core.matching import OWN
+from ..core.matching import RESERVED_TYPE_PREFIX
 from ..core.payload import Rules
 from ..core.states import PENDING
-from ..destinations.base import Sent
-from ..destinations.payload import content_of, is_sent_as_stored
+from ..destinations.base import SentRequest
+from ..destinations.payload import is_sent_as_stored, render_content
 from ..models import Delivery
 from .admission import EndpointSnapshot
 from .scheduler_state import SchedulerState, inline_state
@@ -75,7 +75,7 @@ class ClaimedDelivery:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class FailedDelivery:
     """A delivery that finished without being delivered."""
 
     delivery_id: int
@@ -90,7 +90,7 @@ class Ended:
     @classmethod
     def from_claimed(
         cls, delivery: ClaimedDelivery, state: str, error: str, attempts: int | None = None
-    ) -> "Ended":
+    ) -> "FailedDelivery":
         """Build an instance from a claimed delivery or a candidate."""
         attempt_count = delivery.attempts if attempts is None else attempts
         keys = delivery.id, delivery.endpoint_id, delivery.event_id
@@ -149,7 +149,7 @@ class Lease:
     mark: float
     groups: tuple[SendGroup, ...] = ()
     lost: tuple[ClaimedDelivery, ...] = ()
-    ended: tuple[Ended, ...] = ()
+    ended: tuple[FailedDelivery, ...] = ()
     endpoints: Mapping[int, EndpointSnapshot] = field(default_factory=dict)
     more: bool = False
     changes: tuple[HealthChange, ...] = ()
@@ -212,10 +212,10 @@ class Payload:
     subject: str | None = None
     environment: str = ""
     replay: str | None = None
-    _contents: dict[Shape, Content] = field(default_factory=dict, repr=False, compare=False)
+    _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 
-    def content(self, shape: Shape) -> Content:
+    def content(self, shape: FormatOptions) -> Content:
         """Return the event in the requested format.
 
         The result is cached for the other endpoints of the lease.
@@ -229,7 +229,7 @@ class Payload:
             return Content(self.body)
         if shape not in self._contents:
             event = Event(self.body, self.subject, self.environment, self.traceparent, self.replay)
-            self._contents[shape] = content_of(self.type, event, shape, self._filtered)
+            self._contents[shape] = render_content(self.type, event, shape, self._filtered)
         return self._contents[shape]
 
 
@@ -243,14 +243,14 @@ class SendResult:
 
     delivery: ClaimedDelivery
     payload: Payload | None
-    sent: Sent | None
+    sent: SentRequest | None
     finished_at: datetime
     url: str = ""
 
     @property
     def is_operational(self) -> bool:
         """Whether the event is an operational event."""
-        return self.payload is not None and self.payload.type.startswith(OWN)
+        return self.payload is not None and self.payload.type.startswith(RESERVED_TYPE_PREFIX)
 
 
 def get_retention_deadline(

@@ -14,29 +14,37 @@ from django.utils.http import urlencode
 from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import (
-    MERGED,
+    MAX_MERGED_OWNERS,
+    find_hidden_responses,
     get_delivery,
     get_endpoint,
+    get_forbidden_types,
     visible_deliveries,
     visible_endpoints,
     visible_events,
-    withheld,
-    withheld_replies,
 )
 from ..actions.deliveries.attempt import resend
-from ..actions.deliveries.newest import newest_of
+from ..actions.deliveries.newest import limit_delivery_scan
 from ..actions.deliveries.replay import replay
 from ..actions.endpoints.change import check_enabled
-from ..core.causes import cause_of
+from ..core.causes import explain_failure
 from ..core.ids import parse_delivery_id
 from ..core.states import DELIVERED, PENDING, AttemptResult
 from ..core.texts import say
-from ..db.keyset import between
+from ..db.keyset import build_range_filter
 from ..exceptions import Conflict, InvalidRequest
 from ..models import Attempt, Delivery, Endpoint, Event
 from ..pages import texts
-from ..pages.deliveries import LOOKS, STATES, answer_of, condition_of, last_attempts, state_of, why_held
-from ..pages.tries import request_of, try_of
+from ..pages.attempts import describe_attempt, preview_request
+from ..pages.deliveries import (
+    STATUS_LABELS,
+    STATUS_STYLES,
+    build_status_filter,
+    fetch_last_attempts,
+    get_display_status,
+    get_hold_reason,
+    summarize_response,
+)
 from ..routing import reverse_url
 from .idempotency import submit_once
 from .page import customer_view, render
@@ -59,33 +67,35 @@ class DeliveryRow:
     @property
     def look(self) -> str:
         """The CSS style of the status pill."""
-        return LOOKS[self.state]
+        return STATUS_STYLES[self.state]
 
     @property
     def state_name(self) -> str:
         """The translated status label."""
-        return str(STATES[self.state])
+        return str(STATUS_LABELS[self.state])
 
 
 def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
     """Build the rows of a delivery list, hiding the subjects of events that the actor may not read."""
     prefetch_related_objects(deliveries, "endpoint__state", "event")
-    last, results = last_attempts(deliveries), []
+    last, results = fetch_last_attempts(deliveries), []
     readable = get_readable_event_ids(actor, [row.event for row in deliveries])
     for row in deliveries:
-        state, event = state_of(row), row.event
-        held = why_held(row.endpoint.state) if state == "held" else ""
+        state, event = get_display_status(row), row.event
+        held = get_hold_reason(row.endpoint.state) if state == "held" else ""
         about = (event.subject or "") if event.pk in readable else ""
-        answer = held or answer_of(row, last.get(row.pk), whose="Your")
+        answer = held or summarize_response(row, last.get(row.pk), whose="Your")
         results.append(
-            DeliveryRow(row, texts.names(row.endpoint).label, about or event.public_id, state, answer)
+            DeliveryRow(
+                row, texts.get_endpoint_names(row.endpoint).label, about or event.public_id, state, answer
+            )
         )
     return results
 
 
 def get_readable_event_ids(actor: Actor, events: Iterable[Event]) -> set[int]:
     """Return the primary keys of the events that are in the actor's scope and not of a restricted type."""
-    hidden = set(withheld(actor))
+    hidden = set(get_forbidden_types(actor))
     keys = {event.pk for event in events if event.type not in hidden}
     return set(visible_events(actor).filter(pk__in=keys).values_list("pk", flat=True)) if keys else set()
 
@@ -96,7 +106,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     if request.method == "POST":
         return _replay_selected(request, actor)
     state, selected = request.GET.get("state", ""), request.GET.get("webhook", "")
-    state = state if state in LOOKS else ""
+    state = state if state in STATUS_STYLES else ""
     endpoints = visible_endpoints(actor).order_by("-pk")
     filtered = endpoints.filter(pk=get_endpoint(actor, selected).pk) if selected else endpoints
     results, next_cursor = _fetch_page(filtered, state, request.GET.get("before", ""))
@@ -105,9 +115,11 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         request,
         "deliveries",
         rows=build_delivery_rows(actor, results),
-        states=STATES,
+        states=STATUS_LABELS,
         state=state,
-        webhooks=[(each.public_id, texts.names(each).label) for each in endpoints[:MERGED]],
+        webhooks=[
+            (each.public_id, texts.get_endpoint_names(each).label) for each in endpoints[:MAX_MERGED_OWNERS]
+        ],
         chosen=selected,
         now=timezone.now(),
         older=next_cursor and urlencode({**query, "before": next_cursor}),
@@ -122,12 +134,15 @@ def _fetch_page(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple
     """
     keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
     last = [int(part) for part in cursor.groups()] if cursor else None
-    candidates, lowest = newest_of(endpoints, is_dead=state == "failed", is_filtered=bool(state))(
+    candidates, lowest = limit_delivery_scan(endpoints, is_dead=state == "failed", is_filtered=bool(state))(
         last, PAGE_SIZE
     )
     rows = Delivery.objects.using(conf.current().DATABASE)
     rows = rows.filter(
-        candidates, between(keys, last, lowest), condition_of(state), endpoint__in=endpoints.order_by()
+        candidates,
+        build_range_filter(keys, last, lowest),
+        build_status_filter(state),
+        endpoint__in=endpoints.order_by(),
     )
     results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
     if len(results) > PAGE_SIZE:
@@ -162,12 +177,14 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     delivery, alias = get_delivery(actor, id), conf.current().DATABASE
     rows = Attempt.objects.using(alias).filter(delivery=delivery).prefetch_related("endpoint")
     attempts = list(rows.order_by("-number")[:MAX_ATTEMPTS_SHOWN])
-    hidden = withheld_replies(actor, attempts)
-    attempt_details = [try_of(each, "Your", may_read=each.pk not in hidden) for each in attempts]
-    fallback_cause = cause_of(AttemptResult(error=delivery.last_error), whose="Your")
+    hidden = find_hidden_responses(actor, attempts)
+    attempt_details = [describe_attempt(each, "Your", may_read=each.pk not in hidden) for each in attempts]
+    fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), whose="Your")
     (row,) = build_delivery_rows(actor, [delivery])
     preview = (
-        request_of(alias, delivery, attempts) if get_readable_event_ids(actor, [delivery.event]) else None
+        preview_request(alias, delivery, attempts)
+        if get_readable_event_ids(actor, [delivery.event])
+        else None
     )
     return render(
         request,
@@ -176,7 +193,10 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         delivery=delivery,
         tries=attempt_details,
         cause=next((each.cause for each in attempt_details if each.cause), fallback_cause),
-        said=next((texts.said(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""),
+        said=next(
+            (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden),
+            "",
+        ),
         shown=preview,
         is_open=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,

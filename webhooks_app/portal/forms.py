@@ -8,15 +8,15 @@ from django.http import HttpRequest
 from django.utils.translation import gettext
 
 from ..actions.access.actor import Actor
-from ..actions.access.visible import withheld
-from ..actions.endpoints.authentication import MAX_KEY, MAX_TEXT, readable
+from ..actions.access.visible import get_forbidden_types
+from ..actions.endpoints.authentication import MAX_KEY_LENGTH, MAX_TEXT_LENGTH, redact_authentication
 from ..conf import current
 from ..core.matching import EVERYTHING
 from ..core.trimming import trim
 from ..core.type_names import group_title
 from ..event_types import event_types
 from ..models import Endpoint
-from ..pages.forms import MomentField, TrimMixin
+from ..pages.forms import TimestampField, TrimMixin
 from .drafts import pop_draft
 
 MIN_TYPES_FOR_SEARCH: Final = 15
@@ -57,11 +57,11 @@ class AddForm(TrimMixin, forms.Form):
     url = forms.CharField(max_length=2048)
     description = forms.CharField(required=False, max_length=500)
     events = EventsField(widget=_EventsWidget, required=False)
-    username = forms.CharField(required=False, max_length=MAX_TEXT)
-    password = forms.CharField(required=False, max_length=MAX_KEY, strip=False)
+    username = forms.CharField(required=False, max_length=MAX_TEXT_LENGTH)
+    password = forms.CharField(required=False, max_length=MAX_KEY_LENGTH, strip=False)
 
     def __init__(self, request: HttpRequest, *, actor: Actor, **initial: Any) -> None:
-        self.hidden, draft = withheld(actor), pop_draft(request)
+        self.hidden, draft = get_forbidden_types(actor), pop_draft(request)
         if draft is not None:
             fields = {name: field for name, field in self.base_fields.items() if name in (*draft, "events")}
             initial |= {
@@ -106,7 +106,9 @@ class SettingsForm(AddForm):
     def __init__(self, request: HttpRequest, *, actor: Actor, endpoint: Endpoint) -> None:
         self._original = {name: getattr(endpoint, name) for name in ("url", "description", "events")}
         self._authentication = {
-            name: value for name, value in (readable(endpoint.authentication) or {}).items() if value
+            name: value
+            for name, value in (redact_authentication(endpoint.authentication) or {}).items()
+            if value
         }
         login = self._authentication.get("login", {})
         super().__init__(request, actor=actor, username=login.get("username", ""), **self._original)
@@ -125,4 +127,4 @@ class SettingsForm(AddForm):
 class SinceForm(TrimMixin, forms.Form):
     """The start time of a recovery."""
 
-    since = MomentField()
+    since = TimestampField()

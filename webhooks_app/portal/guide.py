@@ -9,10 +9,10 @@ from django.shortcuts import redirect
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.visible import get_endpoint, visible_endpoints, withheld
+from ..actions.access.visible import get_endpoint, get_forbidden_types, visible_endpoints
 from ..actions.deliveries.attempt import send_test
 from ..core.trimming import trim
-from ..event_types import event_types, subscribed
+from ..event_types import event_types, match_event_types
 from ..pages import texts
 from ..pages.event_catalog import group_event_types
 from ..routing import reverse_url
@@ -27,13 +27,17 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     """List the event types with their fields, an example and the subscribed endpoints."""
     term = trim(request.GET.get("q", "")).lower()
     selected = request.GET.get("type", "")
-    hidden = withheld(actor)
+    hidden = get_forbidden_types(actor)
     types = tuple(each for each in event_types() if each.name not in hidden)
     matches = tuple(each for each in types if term in f"{each.name} {each.title} {each.description}".lower())
     if selected:
         matches = tuple(each for each in types if each.name == selected)
     webhooks = [
-        (row.public_id, texts.names(row).label, {each.name for each in subscribed(row.events)})
+        (
+            row.public_id,
+            texts.get_endpoint_names(row).label,
+            {each.name for each in match_event_types(row.events)},
+        )
         for row in visible_endpoints(actor).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
     ]
     groups: list[Mapping[str, Any]] = list(group_event_types(matches))
@@ -69,7 +73,7 @@ def security(request: HttpRequest, actor: Actor) -> HttpResponse:
         request,
         "security",
         addresses=conf.current().SOURCE_ADDRESSES,
-        keys=[(texts.names(row).label, row.key) for row in keys],
+        keys=[(texts.get_endpoint_names(row).label, row.key) for row in keys],
     )
 
 

@@ -10,7 +10,7 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.access.actor import Actor
-from ..actions.access.callers import caller_mark
+from ..actions.access.callers import hash_caller
 from ..db import transactions
 from ..exceptions import ActionError, Conflict
 from ..models import IdempotencyRecord
@@ -31,7 +31,7 @@ def submit_once(request: HttpRequest, actor: Actor) -> Iterator[None]:
         return
     now = transactions.db_now(alias)
     row = IdempotencyRecord(
-        caller=caller_mark(actor),
+        caller=hash_caller(actor),
         key=f"portal:{token}",
         method="POST",
         path=request.path[:512],

@@ -5,7 +5,7 @@ from django.shortcuts import redirect
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_GET
 
-from ..actions.access.portal_links import LONGEST, enter
+from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, redeem_link
 from ..exceptions import PermissionDenied
 from ..routing import reverse_url
 from .embedding import COOKIE, match_language
@@ -17,7 +17,7 @@ from .page import add_security_headers, portal_view, render_error
 @never_cache
 def use_link(request: HttpRequest, token: str) -> HttpResponse:
     """Exchange a link for a session."""
-    secret = enter(token[:100])
+    secret = redeem_link(token[:100])
     if secret is None:
         return add_security_headers(
             render_error(request, PermissionDenied("the link was used", code="link_used"))
@@ -29,7 +29,7 @@ def use_link(request: HttpRequest, token: str) -> HttpResponse:
     response.set_cookie(
         COOKIE,
         secret,
-        max_age=LONGEST,
+        max_age=MAX_LIFETIME_SECONDS,
         path=reverse_url("webhooks_portal:webhooks", request=request),
         secure=is_secure,
         httponly=True,

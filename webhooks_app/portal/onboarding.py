@@ -5,17 +5,17 @@ from typing import Any, Final
 from django.http import HttpRequest, HttpResponse
 
 from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_SECRETS, Actor, require
-from ..actions.access.quotas import checked_url
-from ..actions.access.visible import get_attempt, get_endpoint, withheld_replies
-from ..actions.deliveries.attempt import EVENT_TYPE
+from ..actions.access.quotas import validate_url
+from ..actions.access.visible import find_hidden_responses, get_attempt, get_endpoint
+from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint
 from ..pages import texts
-from ..pages.forms import refuse
-from ..pages.tries import try_of
+from ..pages.attempts import describe_attempt
+from ..pages.forms import add_action_errors
 from .errors import describe_error
 from .forms import AddForm
 from .idempotency import submit_once
@@ -35,7 +35,7 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
     if request.method == "POST" and form.is_valid():
         try:
             if "check" in request.POST:
-                checked_url(actor, form.cleaned_data["url"])
+                validate_url(actor, form.cleaned_data["url"])
                 is_url_valid = True
             else:
                 with submit_once(request, actor):
@@ -44,7 +44,7 @@ def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
                     request, created.endpoint, created.keys, warnings=created.warnings, is_new=True
                 )
         except ActionError as error:
-            refuse(form, error, summary=" ".join(describe_error(error)))
+            add_action_errors(form, error, summary=" ".join(describe_error(error)))
     return render(request, "add", form=form, is_good=is_url_valid)
 
 
@@ -58,7 +58,7 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
         with submit_once(request, actor):
             keys = rotate_secret(actor, endpoint, overlap_hours=hours).keys
         return _show_keys(request, endpoint, keys)
-    return render(request, "renew", endpoint=endpoint, name=texts.names(endpoint).label)
+    return render(request, "renew", endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label)
 
 
 def _show_keys(
@@ -70,7 +70,7 @@ def _show_keys(
     is_new: bool = False,
 ) -> HttpResponse:
     """Render new keys directly in the POST response, so that they are never stored for a redirect."""
-    name = texts.names(endpoint).label
+    name = texts.get_endpoint_names(endpoint).label
     context: dict[str, Any] = {"endpoint": endpoint, "name": name, "keys": keys, "warnings": warnings}
     return render(request, "secret", **context, is_new=is_new)
 
@@ -79,18 +79,18 @@ def _show_keys(
 def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show the result of a test event, an example event or a signature verification test."""
     attempt = get_attempt(actor, id)
-    may_read = attempt.pk not in withheld_replies(actor, [attempt])
+    may_read = attempt.pk not in find_hidden_responses(actor, [attempt])
     endpoint = get_endpoint(actor, attempt.endpoint.public_id)
     is_forged, status = attempt.trigger == Attempt.Trigger.FORGED, attempt.http_status or 0
     return render(
         request,
         "forged" if is_forged else "tested",
         attempt=attempt,
-        shown=try_of(attempt, "Your", may_read=may_read),
-        said=texts.said(attempt.reply_body) if may_read else "",
+        shown=describe_attempt(attempt, "Your", may_read=may_read),
+        said=texts.extract_error_message(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
-        name=texts.names(endpoint).label,
-        is_example=attempt.event_type != EVENT_TYPE,
+        name=texts.get_endpoint_names(endpoint).label,
+        is_example=attempt.event_type != TEST_EVENT_TYPE,
         is_refused=status in REJECTION_STATUSES,
         is_taken=not attempt.error,
     )

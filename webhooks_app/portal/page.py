@@ -29,7 +29,7 @@ from ..actions.access.actor import (
     Actor,
     require,
 )
-from ..actions.access.callers import count_requests, resolved_actor
+from ..actions.access.callers import count_requests, resolve_actor
 from ..exceptions import ActionError, Conflict, InvalidRequest, NotFound, PermissionDenied, TooManyRequests
 from ..ops.doctor.finding import Level
 from ..ops.doctor.flow import check_tick
@@ -112,7 +112,7 @@ def customer_view(view: View) -> View:
     @wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         # A login takes precedence, so that an attacker's link cannot switch a user to another account.
-        actor, user = resolved_actor(request), getattr(request, "user", None)
+        actor, user = resolve_actor(request), getattr(request, "user", None)
         if actor is None and (link_actor := embedding.get_link_actor(request)):
             with embedding.override_language(request):
                 if request.method != "POST" or embedding.has_valid_csrf_token(request):

@@ -10,15 +10,15 @@ from django.utils.translation import gettext
 from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..actions.access.visible import get_endpoint, get_job
-from ..actions.deliveries.missed import missed
+from ..actions.deliveries.missed import list_missed_events
 from ..actions.jobs.job import cancel_job
-from ..actions.jobs.recover import recover, recoverable, recoverable_since
+from ..actions.jobs.recover import count_recoverable, count_recoverable_since, recover
 from ..exceptions import ActionError
 from ..models import Endpoint
-from ..ops.recovered import recovered
+from ..ops.recovered import count_recovery_outcomes
 from ..pages import texts
-from ..pages.deliveries import answer_of, last_attempts
-from ..pages.forms import refuse
+from ..pages.deliveries import fetch_last_attempts, summarize_response
+from ..pages.forms import add_action_errors
 from ..routing import reverse_url
 from .deliveries import get_readable_event_ids
 from .drafts import pop_draft
@@ -41,11 +41,11 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
                 with submit_once(request, actor):
                     job = recover(actor, endpoint, since=since)
                 return redirect(reverse_url("webhooks_portal:recovery", [job.public_id], request=request))
-            total = recoverable(actor, endpoint, since=since)
+            total = count_recoverable(actor, endpoint, since=since)
         except ActionError as error:
-            refuse(form, error, summary=" ".join(describe_error(error)))
+            add_action_errors(form, error, summary=" ".join(describe_error(error)))
     presets = [] if request.method == "POST" else _list_presets(actor, endpoint)
-    name = texts.names(endpoint).label
+    name = texts.get_endpoint_names(endpoint).label
     return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=presets)
 
 
@@ -63,7 +63,7 @@ def _list_presets(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime,
         if since is not None:
             labels.setdefault(max(since, endpoint.created_at).replace(microsecond=0), name)
     try:
-        counts = recoverable_since(actor, endpoint, labels)
+        counts = count_recoverable_since(actor, endpoint, labels)
     except ActionError:  # The error is shown if the user submits the form.
         return []
     return [(labels[since], since, count) for since, count in counts.items()]
@@ -73,15 +73,15 @@ def _list_presets(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime,
 def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a page of the subscribed events that an endpoint has not received."""
     endpoint = get_endpoint(actor, id)
-    result = missed(actor, endpoint, cursor=request.GET.get("before") or None)
+    result = list_missed_events(actor, endpoint, cursor=request.GET.get("before") or None)
     readable = get_readable_event_ids(actor, [each.event for each in result.rows])
-    last = last_attempts([each.delivery for each in result.rows if each.delivery])
+    last = fetch_last_attempts([each.delivery for each in result.rows if each.delivery])
     rows = [
         (
             each.event,
             (each.event.subject or "") if each.event.pk in readable else "",
             each.delivery,
-            each.delivery and answer_of(each.delivery, last.get(each.delivery.pk), whose="Your"),
+            each.delivery and summarize_response(each.delivery, last.get(each.delivery.pk), whose="Your"),
         )
         for each in result.rows
     ]
@@ -89,7 +89,7 @@ def missed_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
         request,
         "missed",
         endpoint=endpoint,
-        name=texts.names(endpoint).label,
+        name=texts.get_endpoint_names(endpoint).label,
         rows=rows,
         older=result.cursor,
         now=timezone.now(),
@@ -103,6 +103,6 @@ def progress(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     if request.method == "POST":
         cancel_job(actor, job)
         return redirect(reverse_url("webhooks_portal:recovery", [id], request=request))
-    name = texts.names(job.endpoint).label if job.endpoint else ""
-    result = recovered(conf.current().DATABASE, job)
+    name = texts.get_endpoint_names(job.endpoint).label if job.endpoint else ""
+    result = count_recovery_outcomes(conf.current().DATABASE, job)
     return render(request, "recovery", job=job, name=name, recovered=result)

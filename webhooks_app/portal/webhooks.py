@@ -13,19 +13,26 @@ from .. import conf
 from ..actions.access.actor import Actor
 from ..actions.access.visible import get_endpoint, visible_endpoints
 from ..actions.deliveries.attempt import send_test
-from ..actions.endpoints.advice import about_events
+from ..actions.endpoints.advice import get_event_warnings
 from ..actions.endpoints.lifecycle import delete_endpoint, disable, enable, pause, resume
-from ..actions.endpoints.proof import is_unproven
+from ..actions.endpoints.proof import is_unverified
 from ..actions.endpoints.update import update_endpoint
 from ..exceptions import ActionError, Conflict, NotFound
 from ..models import Endpoint
 from ..models.endpoint import FAILING
-from ..ops.health import situation_of, why_it_fails
+from ..ops.health import get_endpoint_status, get_failure_cause
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
-from ..ops.report import PERIODS, report
+from ..ops.report import PERIODS, build_report
 from ..pages import texts
-from ..pages.forms import refuse
-from ..pages.webhook import WHY_OFF, about, answers, figures, rows_of, why_waiting
+from ..pages.forms import add_action_errors
+from ..pages.webhook import (
+    DISABLED_REASONS,
+    build_endpoint_rows,
+    build_metrics_context,
+    count_responses,
+    get_waiting_reason,
+    summarize_configuration,
+)
 from ..routing import reverse_url
 from ..tenancy import name_owners
 from .deliveries import build_delivery_rows
@@ -45,7 +52,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
     number = _parse_page_number(request.GET.get("page"))
     results = list(rows[(number - 1) * PAGE_SIZE : number * PAGE_SIZE + 1])
     now = timezone.now()
-    page_rows = rows_of(results[:PAGE_SIZE], now, whose="Your", include_ignored=True)
+    page_rows = build_endpoint_rows(results[:PAGE_SIZE], now, whose="Your", include_ignored=True)
     worst = next((row.glance for row in page_rows if row.glance.cause), None)
     return render(
         request,
@@ -54,7 +61,7 @@ def index(request: HttpRequest, actor: Actor) -> HttpResponse:
         now=now,
         worst=worst,
         disabled=next((row.glance for row in page_rows if is_auto_disabled(row.glance.endpoint)), None),
-        cause=worst and why_it_fails(alias, worst.endpoint, "Your"),
+        cause=worst and get_failure_cause(alias, worst.endpoint, "Your"),
         following=number + 1 if len(results) > PAGE_SIZE else None,
         is_first=number == 1,
         has_tenants=actor.scope == "partner",
@@ -69,12 +76,12 @@ def _parse_page_number(text: str | None) -> int:
 def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the template context for the header of an endpoint's pages."""
     name_owners([endpoint])
-    owner, name = texts.names(endpoint)
+    owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,
         "name": name,
         "owner": owner,
-        "situation": situation_of(endpoint).value,
+        "situation": get_endpoint_status(endpoint).value,
         "tab": tab,
     }
 
@@ -84,22 +91,22 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show an endpoint's health and metrics."""
     endpoint = get_endpoint(actor, id)
     period = PERIODS.get(request.GET.get("period", ""), PERIODS["24h"])
-    results = report(conf.current().DATABASE, endpoint, period, include_ignored=True)
+    results = build_report(conf.current().DATABASE, endpoint, period, include_ignored=True)
     return render(
         request,
         "webhook",
         **get_header_context(endpoint, "Overview"),
-        **figures(results, period),
+        **build_metrics_context(results, period),
         report=results,
         now=results.now,
         state=endpoint.state,
-        needs_test=is_unproven(endpoint.state),
-        why_off=WHY_OFF.get(endpoint.state.disabled_reason or "", ""),
-        why_waiting=why_waiting(endpoint, results),
+        needs_test=is_unverified(endpoint.state),
+        why_off=DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
+        why_waiting=get_waiting_reason(endpoint, results),
         periods=PERIODS,
         period=period,
-        answers=answers(results.answers, whose="Your"),
-        about=about(endpoint, results.now),
+        answers=count_responses(results.answers, whose="Your"),
+        about=summarize_configuration(endpoint, results.now),
         undelivered=build_delivery_rows(actor, results.undelivered),
     )
 
@@ -120,12 +127,12 @@ def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             if error.code == "deliveries_pending":
                 form.add_error("url", _PENDING_DELIVERIES_MESSAGE)
             else:
-                refuse(form, error, summary=" ".join(describe_error(error)))
+                add_action_errors(form, error, summary=" ".join(describe_error(error)))
         else:
             return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
     context = {
         **get_header_context(endpoint, "Settings"),
-        "advice": about_events(endpoint.events),
+        "advice": get_event_warnings(endpoint.events),
         "seen": get_revision(endpoint),
     }
     return render(request, "settings", form=form, **context)

@@ -14,9 +14,9 @@ from django.utils.safestring import SafeString
 from django.utils.timezone import localtime
 from django.utils.translation import gettext
 
-from ..core.causes import cause_of
+from ..core.causes import explain_failure
 from ..core.states import AttemptResult
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
 from ..models import Delivery, Endpoint
 from ..routing import reverse_url
 
@@ -58,25 +58,25 @@ def delivery_report(context: RequestContext, delivery: Delivery) -> dict[str, An
 @register.filter
 def count(number: int) -> str:
     """Format a number with thousands separators."""
-    from ..pages.texts import amount
+    from ..pages.texts import format_number
 
-    return amount(number)
+    return format_number(number)
 
 
 @register.filter
 def capped_count(number: int) -> str:
     """Format a number of failed or pending deliveries, with "+" if counting stopped at the limit."""
-    from ..ops.overview import MOST_COUNTED
+    from ..ops.overview import MAX_COUNTED_DELIVERIES
 
-    return f"{count(number)}+" if number >= MOST_COUNTED else count(number)
+    return f"{count(number)}+" if number >= MAX_COUNTED_DELIVERIES else count(number)
 
 
 @register.filter
 def disabled_reason(endpoint: Endpoint) -> str:
     """Return the phrase that completes "Disabled", or "" if the endpoint was disabled manually."""
-    from ..pages.webhook import WHY_OFF
+    from ..pages.webhook import DISABLED_REASONS
 
-    return str(WHY_OFF.get(endpoint.state.disabled_reason or "", ""))
+    return str(DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""))
 
 
 @register.filter
@@ -88,7 +88,7 @@ def unlocalized(number: float) -> str:
 @register.filter
 def shown(text: str) -> str:
     """Escape unprintable characters and bidirectional overrides in untrusted text."""
-    return printable(text)
+    return escape_unprintable(text)
 
 
 @register.filter
@@ -96,7 +96,7 @@ def called(endpoint: Any) -> str:
     """Return an endpoint's display name, or the ID of any other object."""
     from ..pages import texts
 
-    return texts.called(endpoint)
+    return texts.get_display_name(endpoint)
 
 
 @register.filter
@@ -104,7 +104,7 @@ def label(endpoint: Endpoint) -> str:
     """Return an endpoint's description, or its host if it has none."""
     from ..pages import texts
 
-    return texts.names(endpoint)[1]
+    return texts.get_endpoint_names(endpoint)[1]
 
 
 @register.filter
@@ -112,7 +112,7 @@ def owner(endpoint: Endpoint) -> str:
     """Return the name of an endpoint's owner."""
     from ..pages import texts
 
-    return texts.names(endpoint)[0]
+    return texts.get_endpoint_names(endpoint)[0]
 
 
 @register.filter
@@ -156,7 +156,7 @@ def recover_url(context: RequestContext, endpoint: Endpoint, now: datetime) -> s
 @register.filter
 def why(code: str) -> str:
     """Return a readable description of an error code."""
-    cause = cause_of(AttemptResult(error=code), whose="Their")
+    cause = explain_failure(AttemptResult(error=code), whose="Their")
     return cause.message if cause else ""
 
 
@@ -165,7 +165,7 @@ def host(endpoint: Endpoint) -> str:
     """Return the scheme and host of an endpoint's URL. The path is omitted because it can be secret."""
     from ..pages.texts import host
 
-    return printable(host(endpoint.url))
+    return escape_unprintable(host(endpoint.url))
 
 
 @register.filter

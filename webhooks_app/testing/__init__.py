@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 from .. import events
 from ..conf import Settings
 from ..models import OutboxEntry
-from ..pipeline.emit import Draft, EventRef, append
+from ..pipeline.emit import Draft, EventRef, append_to_outbox
 
 __all__ = ["CapturedEvent", "CapturedEvents", "captured_events"]
 
@@ -108,10 +108,13 @@ def captured_events() -> Iterator[CapturedEvents]:
     captured = CapturedEvents()
 
     def append_and_capture(alias: str, drafts: Sequence[Draft], settings: Settings) -> list[EventRef]:
-        refs = append(alias, drafts, settings)
+        refs = append_to_outbox(alias, drafts, settings)
         captured.note(alias, refs)
         return refs
 
-    with mock.patch.object(events, "append", append_and_capture), mock.patch.object(events, "publisher"):
+    with (
+        mock.patch.object(events, "append_to_outbox", append_and_capture),
+        mock.patch.object(events, "publisher"),
+    ):
         yield captured
     captured.finish()

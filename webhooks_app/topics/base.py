@@ -120,7 +120,7 @@ class Source:
     most_read: ClassVar[int] = 32_000_000
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Validate the URL's path and query, and the start position. Raises Fault."""
+        """Validate the URL's path and query, and the start position. Raises InvalidValue."""
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> Reader:
         """Connect within the budget and return a reader.

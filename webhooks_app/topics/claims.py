@@ -25,7 +25,7 @@ class ClaimLostError(Exception):
     """Another worker has claimed the subscription, or it has been changed or paused."""
 
 
-def claim(alias: str) -> TopicSubscription | None:
+def claim_subscription(alias: str) -> TopicSubscription | None:
     """Claim and return an available subscription, or return None."""
     now = db_now(alias)
     claimable = _filter_claimable(alias, now)
@@ -37,7 +37,7 @@ def claim(alias: str) -> TopicSubscription | None:
     return None
 
 
-def is_any_free(alias: str) -> bool:
+def has_claimable_subscription(alias: str) -> bool:
     """Return whether any subscription is available to claim."""
     return _filter_claimable(alias, db_now(alias)).exists()
 

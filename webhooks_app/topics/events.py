@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from ..conf import current
 from ..core.envelope import max_input_bytes
-from ..core.faults import Fault
 from ..core.formats.cloudevents import STRUCTURED
 from ..core.ids import topic_event_id
 from ..core.strict_json import loads
 from ..core.times import parse_time
+from ..core.validation import InvalidValue
 from ..models import TopicSubscription
 from .base import Record
 
@@ -26,24 +26,27 @@ _TIME_ATTRIBUTES: Final = {"occurred_at": "time", "expires_at": "expirytime"}
 
 
 def build_emit_arguments(subscription: TopicSubscription, record: Record) -> dict[str, Any]:
-    """Return the arguments for `emit()`, which validates their values. Raises Fault for an invalid record."""
+    """Return the arguments for `emit()`, which validates their values.
+
+    Raises InvalidValue for an invalid record.
+    """
     if record.fault:
-        raise Fault("", record.fault)
+        raise InvalidValue("", record.fault)
     if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
-        raise Fault("", "is too large")
+        raise InvalidValue("", "is too large")
     media_type = record.media_type.partition(";")[0].strip().lower()
     if media_type == STRUCTURED:
         event = loads(record.body)
         if not isinstance(event, dict):
-            raise Fault("", "is not a JSON object")
+            raise InvalidValue("", "is not a JSON object")
         return _convert_cloudevent(subscription, event)
     if media_type.startswith(_CLOUDEVENTS):
-        raise Fault("", "must be a single CloudEvent in JSON format")
+        raise InvalidValue("", "must be a single CloudEvent in JSON format")
     if record.attributes:
         data = {"data": loads(record.body)} if record.body else {}
         return _convert_cloudevent(subscription, {**record.attributes, **data})
     if subscription.event_type is None:
-        raise Fault(
+        raise InvalidValue(
             "type", "is missing: the record is not a CloudEvent, and the subscription has no event_type"
         )
     return {
@@ -59,11 +62,11 @@ def _convert_cloudevent(subscription: TopicSubscription, event: Mapping[str, Any
     attributes = {name: value for name, value in event.items() if value is not None}
     for name in _REQUIRED_ATTRIBUTES:
         if not isinstance(attributes.get(name), str) or not attributes[name]:
-            raise Fault(name, "is missing or is not a string")
+            raise InvalidValue(name, "is missing or is not a string")
     if attributes["specversion"] != "1.0":
-        raise Fault("specversion", "must be 1.0")
+        raise InvalidValue("specversion", "must be 1.0")
     if "data_base64" in attributes:
-        raise Fault("data_base64", "is not supported; the data must be JSON")
+        raise InvalidValue("data_base64", "is not supported; the data must be JSON")
     owner = attributes.get("ownerkind"), attributes.get("ownerid")
     return {
         "type": attributes["type"],
@@ -89,7 +92,7 @@ def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> An
     if name is None:
         return subscription.tenant_id
     if not event.get(name):
-        raise Fault(name, "is missing; it is required to identify the tenant")
+        raise InvalidValue(name, "is missing; it is required to identify the tenant")
     return event[name]
 
 
@@ -97,8 +100,8 @@ def _parse_timestamp(name: str, value: object) -> datetime | None:
     if value is None:
         return None
     if not isinstance(value, str):
-        raise Fault(name, "must be a timestamp with a time zone, such as 2026-10-01T12:00:00Z")
+        raise InvalidValue(name, "must be a timestamp with a time zone, such as 2026-10-01T12:00:00Z")
     try:
         return parse_time(value)
-    except Fault as fault:
-        raise Fault(name, fault.message) from None
+    except InvalidValue as fault:
+        raise InvalidValue(name, fault.message) from None

@@ -13,8 +13,8 @@ from kafka import errors
 from kafka.protocol.consumer import FetchRequest, ListOffsetsRequest
 from kafka.record import MemoryRecords
 
-from ..core.faults import Fault
 from ..core.ssrf import Target
+from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.kafka import Kafka as Destination
 from ..destinations.kafka_cluster import Cluster, Connection
@@ -37,10 +37,10 @@ class KafkaTopics(Source):
     options = broker.options
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Check that the URL specifies exactly one topic. Raises Fault."""
+        """Check that the URL specifies exactly one topic. Raises InvalidValue."""
         self.broker.check(path, options)
         if "$" in path:
-            raise Fault("url", "must name one topic, without $")
+            raise InvalidValue("url", "must name one topic, without $")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and find the starting offset of each partition."""

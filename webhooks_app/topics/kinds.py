@@ -8,14 +8,14 @@ from functools import lru_cache
 from typing import Final
 
 from ..conf import current
-from ..core.faults import Fault
 from ..core.ssrf import Refused
+from ..core.validation import InvalidValue
 from ..destinations.broker import Place, query_of
 from ..destinations.config import Login, decrypt_authentication
 from ..destinations.kinds import get_broker_options, instantiate_classes
-from ..destinations.network import net_options
+from ..destinations.network import get_net_options
 from ..models import TopicSubscription
-from ..net.guard import ResolutionError, check_registration, target_of
+from ..net.guard import ResolutionError, check_registration, validate_url
 from .base import Source
 
 _PACKAGE: Final = "webhooks_app.topics"
@@ -28,7 +28,7 @@ KINDS: Final[Mapping[str, str]] = {
 
 
 def get_source(url: str) -> Source:
-    """Return the source for a URL. Raises Fault."""
+    """Return the source for a URL. Raises InvalidValue."""
     enabled = load_sources(current().TOPIC_SOURCES)
     try:
         return enabled[url.partition("://")[0].lower()]
@@ -37,7 +37,7 @@ def get_source(url: str) -> Source:
             " or ".join(f"{scheme}://" for scheme in enabled)
             or "an enabled scheme, but TOPIC_SOURCES is empty"
         )
-        raise Fault("url", f"must start with {schemes}") from None
+        raise InvalidValue("url", f"must start with {schemes}") from None
 
 
 @lru_cache(maxsize=4)
@@ -47,23 +47,26 @@ def load_sources(names: tuple[str, ...]) -> Mapping[str, Source]:
 
 
 def check_topic(url: str, start: str) -> None:
-    """Validate a topic URL and the addresses of its host. This waits for DNS. Raises Fault."""
+    """Validate a topic URL and the addresses of its host. This waits for DNS. Raises InvalidValue."""
     source = get_source(url)
-    options = get_broker_options(source.broker, net_options())
+    options = get_broker_options(source.broker, get_net_options())
     try:
-        source.check(*query_of(target_of(url, options), source.options), start)
+        source.check(*query_of(validate_url(url, options), source.options), start)
         check_registration(url, options)
     except Refused as error:
         hint = f"; see the {error.setting} setting" if error.setting else ""
-        raise Fault("url", f"{error.message}{hint}") from None
+        raise InvalidValue("url", f"{error.message}{hint}") from None
     except ResolutionError:
-        raise Fault("url", "has a host name that cannot be resolved") from None
+        raise InvalidValue("url", "has a host name that cannot be resolved") from None
 
 
 def build_place(subscription: TopicSubscription, source: Source) -> Place:
-    """Return a subscription's broker address and credentials. Raises Fault, Refused or SealingError."""
-    options = get_broker_options(source.broker, net_options())
-    target = target_of(subscription.url, options)
+    """Return a subscription's broker address and credentials.
+
+    Raises InvalidValue, Refused or EncryptionError.
+    """
+    options = get_broker_options(source.broker, get_net_options())
+    target = validate_url(subscription.url, options)
     path, query = query_of(target, source.options)
     credentials = decrypt_authentication(subscription.public_id, subscription.authentication or {})
     return Place(

@@ -13,7 +13,7 @@ from time import monotonic, sleep
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
-from ..core.faults import Fault
+from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.nats import NATS
 from ..destinations.nats_client import Client, InboxMessage, NATSError
@@ -52,9 +52,9 @@ class JetStream(Source):
     broker = NATS()
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Validate the subject. Raises Fault."""
+        """Validate the subject. Raises InvalidValue."""
         if not _SUBJECT(path):
-            raise Fault("url", "must name a subject: …/orders")
+            raise InvalidValue("url", "must name a subject: …/orders")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and create the missing consumers."""

@@ -11,7 +11,7 @@ from uuid import uuid4
 from amqp import Message
 from amqp.exceptions import AccessRefused, NotFound
 
-from ..core.faults import Fault
+from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.rabbitmq import Client
 from ..destinations.rabbitmq import RabbitMQ as Destination
@@ -49,9 +49,9 @@ class RabbitMQQueues(Source):
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
         """Check that the URL specifies one queue or stream, and that a queue starts at `earliest`."""
         if len(options) != 1 or "$" in "".join(options.values()):
-            raise Fault("url", "must name a queue or a stream: …/vhost?queue=orders")
+            raise InvalidValue("url", "must name a queue or a stream: …/vhost?queue=orders")
         if "queue" in options and start != EARLIEST:
-            raise Fault("from", "must be earliest, because a queue delivers all of its messages")
+            raise InvalidValue("from", "must be earliest, because a queue delivers all of its messages")
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and check that the queue exists and has no other consumer."""

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 from django.db import DatabaseError, InterfaceError
 
-from ..core.faults import Fault
-from ..core.sealing import SealingError
+from ..core.encryption import EncryptionError
 from ..core.ssrf import Refused
+from ..core.validation import InvalidValue
 from ..db.transactions import close_if_broken
 from ..destinations.batches import classify_broker_error
 from ..destinations.broker import Place
@@ -24,7 +24,7 @@ from ..net.streams import budget_for
 from .base import IN_USE, Beginning, Reader, Record, Source, TopicError
 from .claims import CLAIM_DURATION, ClaimLostError, extend_claim, release_claim
 from .kinds import build_place, get_source
-from .store import store
+from .store import store_records
 
 logger = logging.getLogger("webhooks_app.topics")
 
@@ -65,9 +65,9 @@ def read_topic(
     except (DatabaseError, InterfaceError) as exception:
         close_if_broken(alias, exception)
         error = "database"
-    except SealingError:
+    except EncryptionError:
         error = "secret_unavailable"
-    except (Fault, Refused):
+    except (InvalidValue, Refused):
         error = "invalid_url"
     except Exception:
         logger.exception("Reading subscription %s failed unexpectedly.", subscription)
@@ -130,7 +130,7 @@ class _Consumer:
         delivery, and brokers discard a message after too many of those.
         """
         try:
-            store(self._alias, self._subscription, records)
+            store_records(self._alias, self._subscription, records)
         except ClaimLostError:
             raise
         except (DatabaseError, InterfaceError) as error:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from redis.exceptions import ResponseError
 
-from ..core.faults import Fault
+from ..core.validation import InvalidValue
 from ..destinations.broker import Place
 from ..destinations.redis_streams import RedisConnection
 from ..destinations.redis_streams import RedisStreams as Destination
@@ -31,10 +31,10 @@ class RedisStreams(Source):
     options = ("db",)
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Check that the URL specifies exactly one stream. Raises Fault."""
+        """Check that the URL specifies exactly one stream. Raises InvalidValue."""
         self.broker.check(path, options)
         if "$" in path:
-            raise Fault("url", "must name one stream, without $")
+            raise InvalidValue("url", "must name one stream, without $")
 
     def open(self, entry_id: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and create the consumer group if it does not exist."""

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 
-from ..core.faults import Fault
 from ..core.ids import parse_id, topic_event_id
 from ..core.strict_json import loads
-from ..core.untrusted import printable
+from ..core.untrusted import escape_unprintable
+from ..core.validation import InvalidValue
 from ..db.drivers import sqlstate
 from ..db.transactions import db_now, reading
 from ..events import emit_many
@@ -31,7 +31,7 @@ _UPDATED_FIELDS: Final = ("positions", "events", "refused", "repeats", "last_eve
 Reasons = dict[int, str]
 
 
-def store(alias: str, subscription: TopicSubscription, records: Sequence[Record]) -> None:
+def store_records(alias: str, subscription: TopicSubscription, records: Sequence[Record]) -> None:
     """Store each record once and in order, as an event or as a rejected record.
 
     Raises:
@@ -46,8 +46,8 @@ def store(alias: str, subscription: TopicSubscription, records: Sequence[Record]
         if len(records) > 1:
             # Bisect the batch. Storing records individually could exceed the broker's timeout.
             middle = len(records) // 2
-            store(alias, subscription, records[:middle])
-            store(alias, subscription, records[middle:])
+            store_records(alias, subscription, records[:middle])
+            store_records(alias, subscription, records[middle:])
             return
         # Log only the exception type, because the message can contain the record's data.
         logger.error(
@@ -72,7 +72,7 @@ def _write_batch(
         if index not in rejected:
             try:
                 events[index] = build_emit_arguments(subscription, record)
-            except Fault as fault:
+            except InvalidValue as fault:
                 rejected[index] = str(fault)
             except Exception as error:
                 logger.exception("Could not convert a record of subscription %s.", subscription)
@@ -162,7 +162,7 @@ def _store_rejected(
         RefusedRecord(
             subscription=row,
             record_id=_get_storage_id(record),
-            reason=printable(reason)[:200],
+            reason=escape_unprintable(reason)[:200],
             body=record.body[:MAX_STORED_BODY_BYTES],
             size=len(record.body),
             refused_at=now,
@@ -176,7 +176,7 @@ def _store_rejected(
 
 
 def _get_storage_id(record: Record) -> str:
-    text = printable(record.id)
+    text = escape_unprintable(record.id)
     return (
         text
         if len(text) <= MAX_ID_LENGTH

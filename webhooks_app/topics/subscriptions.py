@@ -9,15 +9,15 @@ from django.db.models import QuerySet
 
 from .. import conf
 from ..actions.access import audit
-from ..actions.access.actor import WEBHOOKS_MANAGE, Actor, require, require_django
-from ..actions.access.loops import check_not_written
+from ..actions.access.actor import WEBHOOKS_MANAGE, Actor, require, require_django_permissions
+from ..actions.access.loops import check_topic_not_published
 from ..actions.access.visible import not_found
-from ..actions.endpoints.authentication import authentication
-from ..actions.endpoints.fields import ENVIRONMENTS, Faults
-from ..core import faults as rules
-from ..core.faults import Fault
+from ..actions.endpoints.authentication import clean_authentication
+from ..actions.endpoints.fields import ENVIRONMENTS, ErrorCollector
+from ..core import validation as rules
 from ..core.ids import parse_id
-from ..core.matching import EVENT_TYPE, OWN
+from ..core.matching import EVENT_TYPE, RESERVED_TYPE_PREFIX
+from ..core.validation import InvalidValue
 from ..db import transactions
 from ..exceptions import PermissionDenied
 from ..ids import new_id
@@ -25,7 +25,7 @@ from ..models import TopicSubscription
 from .base import EARLIEST, LATEST
 from .kinds import check_topic
 
-MAX_TYPE_LENGTH, MAX_TENANT_LENGTH, MAX_ATTRIBUTE = 128, 128, 20
+MAX_TYPE_LENGTH, MAX_TENANT_LENGTH, MAX_ATTRIBUTE_LENGTH = 128, 128, 20
 EDITABLE_FIELDS: Final = frozenset(
     {"event_type", "tenant_id", "tenant_attribute", "authentication", "enabled"}
 )
@@ -84,12 +84,12 @@ def create_subscription(
         "authentication": authentication,
         "enabled": enabled,
     }
-    faults = Faults()
-    faults.check(rules.choice, "from", start, (EARLIEST, LATEST))
+    faults = ErrorCollector()
+    faults.check(rules.check_choice, "from", start, (EARLIEST, LATEST))
     subscription.environment = faults.check(_validate_environment, actor, environment) or ""
     _apply_changes(subscription, values, faults)
     faults.check(check_topic, url, start)
-    faults.check(check_not_written, url)
+    faults.check(check_topic_not_published, url)
     faults.finish()
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
@@ -112,7 +112,7 @@ def update_subscription(
     Raises the same errors as `create_subscription()`, or NotFound if the subscription has been deleted.
     """
     _require_permission(actor)
-    faults = Faults()
+    faults = ErrorCollector()
     for name in changes.keys() - EDITABLE_FIELDS:
         faults.add(str(name), "cannot be changed; create another subscription")
     if not changes:
@@ -166,7 +166,9 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
             transaction.on_commit(lambda: remove_from_broker(locked), using=alias)
 
 
-def _apply_changes(subscription: TopicSubscription, values: Mapping[str, Any], faults: Faults) -> None:
+def _apply_changes(
+    subscription: TopicSubscription, values: Mapping[str, Any], faults: ErrorCollector
+) -> None:
     """Validate the values and set them on the subscription."""
     validators = {
         "event_type": _validate_event_type,
@@ -187,9 +189,9 @@ def _apply_changes(subscription: TopicSubscription, values: Mapping[str, Any], f
 def _validate_environment(actor: Actor, value: str | None) -> str:
     if value is None:
         return actor.environment or "live"
-    rules.choice("environment", value, ENVIRONMENTS)
+    rules.check_choice("environment", value, ENVIRONMENTS)
     if actor.environment not in (None, value):
-        raise Fault("environment", f"must be {actor.environment} to match the API key")
+        raise InvalidValue("environment", f"must be {actor.environment} to match the API key")
     return value
 
 
@@ -197,42 +199,48 @@ def _validate_event_type(value: object) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str) or len(value) > MAX_TYPE_LENGTH or not EVENT_TYPE.fullmatch(value):
-        raise Fault("event_type", "must be an event type such as order.created")
-    if value.startswith(OWN):
-        raise Fault("event_type", "must not start with 'webhook.', which is reserved for operational events")
+        raise InvalidValue("event_type", "must be an event type such as order.created")
+    if value.startswith(RESERVED_TYPE_PREFIX):
+        raise InvalidValue(
+            "event_type", "must not start with 'webhook.', which is reserved for operational events"
+        )
     return value
 
 
 def _validate_tenant_id(value: object) -> str | None:
     if value is not None and not (isinstance(value, str) and 0 < len(value) <= MAX_TENANT_LENGTH):
-        raise Fault("tenant_id", f"must be a string of 1 to {MAX_TENANT_LENGTH} characters")
+        raise InvalidValue("tenant_id", f"must be a string of 1 to {MAX_TENANT_LENGTH} characters")
     return value
 
 
 def _validate_tenant_attribute(value: object) -> str | None:
     if value is None:
         return None
-    if not isinstance(value, str) or len(value) > MAX_ATTRIBUTE or not (value.isascii() and value.isalnum()):
-        raise Fault("tenant_attribute", "must be the name of an attribute, such as tenantid")
+    if (
+        not isinstance(value, str)
+        or len(value) > MAX_ATTRIBUTE_LENGTH
+        or not (value.isascii() and value.isalnum())
+    ):
+        raise InvalidValue("tenant_attribute", "must be the name of an attribute, such as tenantid")
     return value.lower()
 
 
 def _validate_enabled(value: object) -> bool:
     if not isinstance(value, bool):
-        raise Fault("enabled", "must be true or false")
+        raise InvalidValue("enabled", "must be true or false")
     return value
 
 
 def _validate_authentication(subscription: TopicSubscription, value: object) -> dict[str, Any] | None:
-    result = authentication(subscription.public_id, value, subscription.authentication)
+    result = clean_authentication(subscription.public_id, value, subscription.authentication)
     if result and "oauth" in result:
-        raise Fault("authentication/oauth", "is not supported for brokers; use login instead")
+        raise InvalidValue("authentication/oauth", "is not supported for brokers; use login instead")
     return result
 
 
 def _require_permission(actor: Actor) -> None:
     require(actor, WEBHOOKS_MANAGE)
-    require_django(actor, {"change_endpoint"})
+    require_django_permissions(actor, {"change_endpoint"})
     if actor.scope != "platform":
         raise PermissionDenied(
             "only the platform may read topics", fix="Use an API key with the platform scope."

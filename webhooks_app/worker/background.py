@@ -73,7 +73,7 @@ class _Runnable(Protocol):
 T = TypeVar("T", bound=_Runnable)
 
 
-class OfProcess(Generic[T]):
+class PerProcess(Generic[T]):
     """Holds one instance per process.
 
     It is created on first use, and again after a fork or if its thread dies.

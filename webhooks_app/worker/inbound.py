@@ -8,18 +8,18 @@ from django.db import connections
 
 from ..conf import current
 from ..db.drivers import bypass_pools
-from ..inbound.processing import CLAIM, claim, keep, process
+from ..inbound.processing import CLAIM_DURATION, claim_events, extend_claims, process_event
 from ..models import InboundEvent
-from .background import BackgroundThread, OfProcess
+from .background import BackgroundThread, PerProcess
 
 logger = logging.getLogger("webhooks_app.inbound")
 
 # The maximum number of concurrent handlers per process.
-PLACES = 4
+MAX_HANDLER_THREADS = 4
 # The interval between polls for events that are due for a retry.
 POLL_SECONDS = 5.0
 # After this time, a handler is considered hung. Its thread cannot be killed.
-LONGEST = 3_600.0
+HANDLER_TIMEOUT_SECONDS = 3_600.0
 
 
 class InboundThreads(BackgroundThread):
@@ -33,7 +33,7 @@ class InboundThreads(BackgroundThread):
     def __init__(self, *, every: float = POLL_SECONDS) -> None:
         # The event and start time of each handler thread.
         self._running: dict[threading.Thread, tuple[InboundEvent, float]] = {}
-        super().__init__(every=min(every, CLAIM.total_seconds() / 4))
+        super().__init__(every=min(every, CLAIM_DURATION.total_seconds() / 4))
 
     def _is_busy(self) -> bool:
         return bool(self._running)
@@ -42,15 +42,15 @@ class InboundThreads(BackgroundThread):
         alias = current().DATABASE
         self._abandon_hung_handlers()
         if running := [event for event, _ in tuple(self._running.values())]:
-            keep(alias, running)
-        free = 0 if self._stopping.is_set() else PLACES - len(self._running)
-        for event in claim(alias, free) if free else ():
+            extend_claims(alias, running)
+        free = 0 if self._stopping.is_set() else MAX_HANDLER_THREADS - len(self._running)
+        for event in claim_events(alias, free) if free else ():
             self._start(event)
 
     def _abandon_hung_handlers(self) -> None:
         """Free the slots of hung handlers. Their claims expire, and the events are retried."""
         for thread, (event, since) in tuple(self._running.items()):
-            if time.monotonic() - since > LONGEST:
+            if time.monotonic() - since > HANDLER_TIMEOUT_SECONDS:
                 logger.error("A handler of inbound event %s hangs. The event will be retried.", event.pk)
                 self._running.pop(thread, None)
 
@@ -68,7 +68,7 @@ class InboundThreads(BackgroundThread):
     def _run_handlers(self, event: InboundEvent) -> None:
         try:
             bypass_pools()
-            process(current().DATABASE, event)
+            process_event(current().DATABASE, event)
         except BaseException:  # The claim will expire, and the event will be retried.
             logger.exception("Could not record the result of inbound event %s.", event.pk)
         finally:
@@ -77,4 +77,4 @@ class InboundThreads(BackgroundThread):
             self._wakeup.set()
 
 
-threads = OfProcess(InboundThreads)
+threads = PerProcess(InboundThreads)

@@ -5,11 +5,11 @@ from collections.abc import Collection
 
 from ..conf import current
 from ..db.transactions import db_now
-from ..destinations.base import carry_out
+from ..destinations.base import run_steps
 from ..inbound.processing import process_due
 from ..pipeline import announce, backoff, listeners, publisher
 from ..pipeline.admission import Capacity
-from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
+from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.in_flight import prepare_sending
 from ..pipeline.lease.claim import claim_deliveries
 from ..pipeline.operational_events import resolve_partners
@@ -63,7 +63,7 @@ def fan_out() -> int:
         resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):
         while True:
-            result = fan_out_own(alias) if source is None else fan_out_batch(alias, source)
+            result = fan_out_operational(alias) if source is None else fan_out_batch(alias, source)
             events += result.events
             if not result.more:
                 break
@@ -86,7 +86,7 @@ def deliver(endpoint_ids: Collection[int] | None = None) -> int:
 def _send(alias: str, lease: Lease, configs: ConfigCache) -> int:
     sending = prepare_sending(alias, lease, configs)
     for steps in sending.iter_send_steps(configs, lambda: False):
-        carry_out(steps, post)
+        run_steps(steps, post)
     return len(sending.record(alias).attempts)
 
 

@@ -11,9 +11,16 @@ from django.db.models.functions import Coalesce
 
 from ..actions.jobs.bulk_retry import RetrySteps
 from ..actions.jobs.hasten import HastenSteps
-from ..actions.jobs.job import OPEN, Portion, Steps, Written, forget_labels, unclaimed
+from ..actions.jobs.job import (
+    ACTIVE_STATES,
+    BatchResult,
+    JobBatch,
+    JobSteps,
+    build_unclaimed_filter,
+    clear_erasure_criteria,
+)
 from ..actions.jobs.recover import RecoverSteps
-from ..actions.jobs.rows import ClaimLostError, finish, hold, move_on
+from ..actions.jobs.rows import ClaimLostError, finish_job, lock_job, save_progress
 from ..actions.retention.erase import EraseSteps
 from ..conf import current
 from ..core.retry import backoff
@@ -23,18 +30,18 @@ from ..db.transactions import Tx, close_if_broken, is_transient_error, run_trans
 from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
 from ..tenancy import is_host_error
-from .background import BackgroundThread, OfProcess
-from .throttle import pace
+from .background import BackgroundThread, PerProcess
+from .throttle import bulk_throttle
 
 logger = logging.getLogger("webhooks_app.jobs")
 
 # This must exceed the longest batch. If a worker dies, its job waits this long.
 CLAIM_SECONDS = 60.0
-AT_ONCE = 1_000
+MAX_JOBS_PER_ROUND = 1_000
 # How long after its creation a job is retried after temporary errors.
 RETRY_PERIOD = timedelta(days=3)
 
-STEPS: Mapping[str, Steps] = {
+STEPS: Mapping[str, JobSteps] = {
     Job.Kind.RECOVER: RecoverSteps(),
     Job.Kind.BULK_RETRY: RetrySteps(),
     Job.Kind.ERASE: EraseSteps(),
@@ -55,30 +62,32 @@ def run_jobs(
         rest: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
     alias, worked = current().DATABASE, False
-    while job_ids := _turns(alias):
+    while job_ids := _get_next_jobs(alias):
         for job_id in job_ids:
             if stopping():
                 return worked
             began = time.monotonic()
-            worked = take_turn(alias, job_id) or worked
-            rest(pace.get_delay(time.monotonic() - began))
+            worked = run_batch(alias, job_id) or worked
+            rest(bulk_throttle.get_delay(time.monotonic() - began))
     return worked
 
 
-def _turns(alias: str) -> list[int]:
+def _get_next_jobs(alias: str) -> list[int]:
     """Return the oldest unclaimed job of each owner, least recently run first."""
     first = _get_unclaimed_jobs(alias).order_by().values("tenant_id", "partner_id").annotate(first=Min("pk"))
-    keys = list(first.values_list("first", flat=True)[:AT_ONCE])
+    keys = list(first.values_list("first", flat=True)[:MAX_JOBS_PER_ROUND])
     # For an unclaimed job, `claimed_until` is when its last batch ended.
     rows = Job.objects.using(alias).filter(pk__in=keys).values_list("claimed_until", "pk")
     return [pk for _, pk in sorted((until.timestamp() if until else 0.0, pk) for until, pk in rows)]
 
 
 def _get_unclaimed_jobs(alias: str) -> QuerySet[Job]:
-    return Job.objects.using(alias).filter(unclaimed(transactions.db_now(alias)), state__in=OPEN)
+    return Job.objects.using(alias).filter(
+        build_unclaimed_filter(transactions.db_now(alias)), state__in=ACTIVE_STATES
+    )
 
 
-def take_turn(alias: str, job_id: int) -> bool:
+def run_batch(alias: str, job_id: int) -> bool:
     """Claim a job and run one batch. Return False if the job is finished or already claimed."""
     job = _claim_job(alias, job_id)
     if job is None:
@@ -87,11 +96,11 @@ def take_turn(alias: str, job_id: int) -> bool:
         steps = STEPS[job.kind]
         # A canceled job needs no further batch.
         cancelled = job.cancel_requested_at is not None
-        portion = Portion((), job.cursor, is_last=False) if cancelled else steps.look(alias, job)
+        portion = JobBatch((), job.cursor, is_last=False) if cancelled else steps.look(alias, job)
         written = run_transaction(alias, lambda tx: _write(tx, steps, job, portion), durable=False)
         publisher.wake()
         if written.at is not None:
-            announce.ended(written.ended, written.at)
+            announce.report_failed_deliveries(written.ended, written.at)
     except ClaimLostError:
         logger.info("Job %s was finished or claimed by another worker.", job.public_id)
     except Exception as error:  # An error in one job must not stop the others.
@@ -112,7 +121,7 @@ def take_turn(alias: str, job_id: int) -> bool:
 
 def _claim_job(alias: str, job_id: int) -> Job | None:
     now = transactions.db_now(alias)
-    rows = Job.objects.using(alias).filter(unclaimed(now), pk=job_id, state__in=OPEN)
+    rows = Job.objects.using(alias).filter(build_unclaimed_filter(now), pk=job_id, state__in=ACTIVE_STATES)
     job = rows.first()
     if job is None:
         return None
@@ -125,23 +134,23 @@ def _claim_job(alias: str, job_id: int) -> Job | None:
     return job if claimed else None
 
 
-def _write(tx: Tx, steps: Steps, job: Job, portion: Portion) -> Written:
+def _write(tx: Tx, steps: JobSteps, job: Job, portion: JobBatch) -> BatchResult:
     if job.claimed_until is None:
         raise ClaimLostError
-    held = hold(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
+    held = lock_job(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
     if held.is_cancelled:
-        finish(tx, held, Job.State.CANCELLED, done=0, skipped=0)
-        return Written(is_over=True)
+        finish_job(tx, held, Job.State.CANCELLED, done=0, skipped=0)
+        return BatchResult(is_over=True)
     written = steps.write(tx, job, portion, held.now)
     written.at = held.now
     done, skipped = written.done, written.skipped
     written.is_over = bool(written.stop) or (portion.is_last and written.rest is None)
     if written.is_over:
         state = Job.State.FAILED if written.stop else Job.State.SUCCEEDED
-        finish(tx, held, state, done=done, skipped=skipped, error=written.stop)
+        finish_job(tx, held, state, done=done, skipped=skipped, error=written.stop)
     else:
         rest = timedelta(seconds=written.rest or 0.0)
-        move_on(tx, held, cursor=portion.reached, done=done, skipped=skipped, rest=rest)
+        save_progress(tx, held, cursor=portion.reached, done=done, skipped=skipped, rest=rest)
     return written
 
 
@@ -157,14 +166,18 @@ def _postpone(alias: str, job: Job, error: Exception) -> bool:
     logger.error(
         "A batch of job %s failed. The worker retries in %.0f s.", job.public_id, delay, exc_info=error
     )
-    claimed = Job.objects.using(alias).filter(pk=job.pk, claimed_until=job.claimed_until, state__in=OPEN)
+    claimed = Job.objects.using(alias).filter(
+        pk=job.pk, claimed_until=job.claimed_until, state__in=ACTIVE_STATES
+    )
     claimed.update(claimed_until=now + timedelta(seconds=delay))
     return True
 
 
 def _fail(alias: str, job: Job, error: str) -> None:
-    owned = Job.objects.using(alias).filter(pk=job.pk, claimed_until=job.claimed_until, state__in=OPEN)
-    forget_labels(owned)
+    owned = Job.objects.using(alias).filter(
+        pk=job.pk, claimed_until=job.claimed_until, state__in=ACTIVE_STATES
+    )
+    clear_erasure_criteria(owned)
     owned.update(
         state=Job.State.FAILED, error=error, finished_at=transactions.db_now(alias), claimed_until=None
     )
@@ -211,4 +224,4 @@ class JobThread(BackgroundThread):
         return bool(owned)
 
 
-thread = OfProcess(JobThread)
+thread = PerProcess(JobThread)

@@ -21,12 +21,12 @@ from django.db import (
 
 from ..conf import current
 from ..db.transactions import Tx, close_if_broken, run_transaction
-from ..destinations.network import net_options
+from ..destinations.network import get_net_options
 from ..net.transport import build_loop
 from ..pipeline import announce, listeners
 from ..pipeline.admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity
-from ..pipeline.fan_out.batch import fan_out_batch, fan_out_own
-from ..pipeline.in_flight import InFlight, OutcomesKeptError, prepare_sending
+from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
+from ..pipeline.in_flight import InFlight, ResultsNotRecordedError, prepare_sending
 from ..pipeline.lease.choice import BULK
 from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.scheduler_state import SchedulerState
@@ -34,11 +34,11 @@ from ..pipeline.scheduling import mark_endpoints_due
 from ..pipeline.send import ConfigCache
 from ..pipeline.states import EPOCH, States
 from ..pipeline.work import Lease
-from .background import OfProcess
+from .background import PerProcess
 from .polling import IDLE_POLL_SECONDS, Poller
 from .process import dedicate_connections, discard_plans, raise_file_limit
 from .senders import CurlSenders, SenderPool, Senders
-from .throttle import pace
+from .throttle import bulk_throttle
 from .tick import tick
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -208,7 +208,7 @@ class Worker:
         # This is removed below on success.
         self._fan_out_retry_at[source] = time.monotonic() + FAN_OUT_RETRY_SECONDS
         if source is None:
-            result = fan_out_own(self.alias)
+            result = fan_out_operational(self.alias)
         else:
             result = fan_out_batch(
                 self.alias, source, self._claim if self._has_capacity() else None, self._scheduler
@@ -216,7 +216,7 @@ class Worker:
         del self._fan_out_retry_at[source]
         self._unscheduled |= result.unscheduled
         if result.endpoint_ids:
-            pace.record_live_traffic()
+            bulk_throttle.record_live_traffic()
         if result.lease is not None:
             self._send(result.lease)
         else:
@@ -231,7 +231,7 @@ class Worker:
 
     def get_capacity(self) -> Capacity:
         """Return the process's free capacity, with the current limit for bulk deliveries."""
-        return replace(self._capacity, bulk=max(0, pace.bulk_limit - self._bulk_in_flight))
+        return replace(self._capacity, bulk=max(0, bulk_throttle.bulk_limit - self._bulk_in_flight))
 
     def _claim_and_send(self) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
@@ -262,7 +262,7 @@ class Worker:
         if lease.groups or lease.lost:
             self._poller.record_activity()
             if lease.is_live:
-                pace.record_live_traffic()
+                bulk_throttle.record_live_traffic()
             in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.put)
             self._in_flight.append(in_flight)
             for group in lease.groups:
@@ -306,7 +306,7 @@ class Worker:
             self._has_due_endpoints = self._has_due_endpoints or recorded.more
             # A retry or an operational event may be due next.
             self._poll_soon()
-        except OutcomesKeptError:
+        except ResultsNotRecordedError:
             raise
         # The database is unavailable or temporarily read-only.
         except (OperationalError, InterfaceError, InternalError) as error:
@@ -322,13 +322,13 @@ class Worker:
 
 def make_senders() -> Senders[InFlight | None]:
     """Return the libcurl-based sender if it is available, and otherwise a thread pool."""
-    settings, loop = current(), build_loop(net_options())
+    settings, loop = current(), build_loop(get_net_options())
     if loop is not None:
         return CurlSenders(loop, settings.MAX_OPEN_REQUESTS)
     return SenderPool(settings.SENDER_THREADS, settings.MAX_SENDER_THREADS)
 
 
-running = OfProcess(Worker)
+running = PerProcess(Worker)
 
 
 def worker(pool_index: int | None = None) -> Worker:

@@ -11,7 +11,7 @@ from ..conf import current
 from ..db import transactions
 from ..db.transactions import reading
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
-from ..pipeline.fan_out.faults import postponed_tenants
+from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
 from ..pipeline.states import EPOCH
 
@@ -75,7 +75,9 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
         )
         has_pending, has_operational, next_at, database_time, query_seconds = tx.row()
         result = PollResult(
-            transactions.read(database_time), float(query_seconds), next_at=tx.dialect.moment(next_at)
+            transactions.parse_db_time(database_time),
+            float(query_seconds),
+            next_at=tx.dialect.moment(next_at),
         )
     if has_pending and (postponed := postponed_tenants()):
         has_pending = has_pending_entries(alias, postponed)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
-from ..destinations.base import Steps, Waiting, carry_out
+from ..destinations.base import BlockingCall, Steps, run_steps
 from ..pipeline.send import post
 from .threads import FairThreads
 
@@ -76,14 +76,14 @@ class CurlSenders(Generic[T]):
             logger.exception("Internal error while sending a request")
             return
         try:
-            if isinstance(request, Waiting):
+            if isinstance(request, BlockingCall):
                 self._threads.submit(request.owner, partial(self._run_blocking, request, steps))
             else:
                 self._loop.start(request, partial(self._resume, steps))
         except Exception as error:  # Raise the error inside the generator.
             self._resume(steps, error)
 
-    def _run_blocking(self, work: Waiting, steps: Steps[None]) -> None:
+    def _run_blocking(self, work: BlockingCall, steps: Steps[None]) -> None:
         """Run a blocking broker call in this thread, then resume its generator in the worker's thread."""
         response: Any
         try:
@@ -191,7 +191,7 @@ class SenderPool(Generic[T]):
                 if task is None:
                     return
                 self._busy_since[thread_id] = time.monotonic()
-                carry_out(task, post)
+                run_steps(task, post)
                 del self._busy_since[thread_id]
         finally:
             self._busy_since.pop(thread_id, None)

@@ -9,7 +9,7 @@ LIVE_PERIOD_SECONDS = 10.0
 # The maximum number of bulk requests in flight while throttled.
 THROTTLED_BULK_LIMIT = 10
 # After each batch, a throttled job sleeps for this multiple of the batch's duration, up to the maximum.
-DELAY_FACTOR, LONGEST_REST = 2.5, 0.2
+DELAY_FACTOR, MAX_DELAY_SECONDS = 2.5, 0.2
 
 
 class BulkThrottle:
@@ -34,7 +34,7 @@ class BulkThrottle:
 
     def get_delay(self, batch_seconds: float) -> float:
         """Return the seconds to sleep after a job batch that ran for `batch_seconds`."""
-        return min(LONGEST_REST, DELAY_FACTOR * batch_seconds) if self.has_live_traffic else 0.0
+        return min(MAX_DELAY_SECONDS, DELAY_FACTOR * batch_seconds) if self.has_live_traffic else 0.0
 
 
-pace = BulkThrottle()
+bulk_throttle = BulkThrottle()

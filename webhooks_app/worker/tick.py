@@ -3,16 +3,16 @@
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from ..core.health import next_warning, warnings_due
+from ..core.health import count_due_warnings, get_next_warning_time
 from ..core.policies import Policy
-from ..db.locks import TICK, touch, try_lock
+from ..db.locks import SWEEP_LOCK, set_lock_value, try_lock
 from ..db.transactions import Tx, run_transaction
 from ..models import Delivery, EndpointState
 from ..pipeline import announce
 from ..pipeline.lease.claim import read_endpoints
 from ..pipeline.operational_events import resolve_partners, write_changes
 from ..pipeline.states import EPOCH, lock_states
-from ..pipeline.totals import add_up
+from ..pipeline.totals import update_totals
 from ..pipeline.work import HealthChange
 
 SWEEP = "sweep"
@@ -30,16 +30,16 @@ def tick(alias: str) -> None:
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
     issues due health warnings and updates the totals.
     """
-    announce.changed(run_transaction(alias, _tick, durable=False))
+    announce.report_health_changes(run_transaction(alias, _tick, durable=False))
     resolve_partners(alias)
-    add_up(alias)
+    update_totals(alias)
 
 
 def _tick(tx: Tx) -> list[HealthChange]:
-    now = try_lock(tx, TICK)
+    now = try_lock(tx, SWEEP_LOCK)
     if now is None:
         return []
-    touch(tx.cursor, TICK, int(now.timestamp()))
+    set_lock_value(tx.cursor, SWEEP_LOCK, int(now.timestamp()))
     _repair_poll_times(tx, now)
     return [*_disable_expired(tx, now), *_issue_warnings(tx, now)]
 
@@ -111,7 +111,7 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
         ],
     )
     rows = tx.rows()
-    touch(
+    set_lock_value(
         tx.cursor,
         SWEEP,
         max((endpoint_id for endpoint_id, _ in rows), default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0,
@@ -144,7 +144,7 @@ def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
 
 def _update_warnings(state: EndpointState, policy: Policy, now: datetime) -> list[HealthChange]:
     changes = []
-    due, rule = warnings_due(policy, state.health, now), policy.auto_disable
+    due, rule = count_due_warnings(policy, state.health, now), policy.auto_disable
     if due > state.warnings and rule is not None:
         since = state.failing_from or state.first_failure_at or now
         data = {
@@ -157,5 +157,5 @@ def _update_warnings(state: EndpointState, policy: Policy, now: datetime) -> lis
             HealthChange("webhook.warned", state.endpoint_id, "failing", data, cause=cause, at=now)
         )
         state.warnings = due
-    state.warn_at = next_warning(policy, state.health, state.warnings)
+    state.warn_at = get_next_warning_time(policy, state.health, state.warnings)
     return changes

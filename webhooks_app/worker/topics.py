@@ -9,16 +9,16 @@ from django.db import connections
 from ..conf import current
 from ..db.drivers import bypass_pools
 from ..models import TopicSubscription
-from ..topics.claims import claim, is_any_free
+from ..topics.claims import claim_subscription, has_claimable_subscription
 from ..topics.reading import read_topic
-from .background import BackgroundThread, OfProcess
+from .background import BackgroundThread, PerProcess
 
 logger = logging.getLogger("webhooks_app.topics")
 
 # The maximum number of topics that a process reads concurrently.
-PLACES = 8
+MAX_READER_THREADS = 8
 # How long a topic keeps its thread while other topics are waiting.
-TURN = 10.0
+TIME_SLICE_SECONDS = 10.0
 # The interval between polls for unclaimed topics.
 POLL_SECONDS = 1.0
 
@@ -42,7 +42,7 @@ class TopicThreads(BackgroundThread):
 
     def _poll(self) -> None:
         alias = current().DATABASE
-        while self._has_capacity() and (subscription := claim(alias)):
+        while self._has_capacity() and (subscription := claim_subscription(alias)):
             name = f"webhooks-topic-{subscription.pk}"
             reader = threading.Thread(target=self._read, args=[subscription], name=name, daemon=True)
             self._readers.add(reader)
@@ -51,13 +51,13 @@ class TopicThreads(BackgroundThread):
             except Exception:  # The thread limit is reached. The claim will expire.
                 self._readers.discard(reader)
                 raise
-        self._others_wait = len(self._readers) >= PLACES and is_any_free(alias)
+        self._others_wait = len(self._readers) >= MAX_READER_THREADS and has_claimable_subscription(alias)
 
     def _has_capacity(self) -> bool:
-        return len(self._readers) < PLACES and not self._stopping.is_set()
+        return len(self._readers) < MAX_READER_THREADS and not self._stopping.is_set()
 
     def _read(self, subscription: TopicSubscription) -> None:
-        until = time.monotonic() + TURN
+        until = time.monotonic() + TIME_SLICE_SECONDS
         try:
             bypass_pools()
             read_topic(
@@ -75,4 +75,4 @@ class TopicThreads(BackgroundThread):
             self._wakeup.set()
 
 
-threads = OfProcess(TopicThreads)
+threads = PerProcess(TopicThreads)

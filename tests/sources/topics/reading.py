@@ -20,7 +20,7 @@ from webhooks_app.db.transactions import db_now
 from webhooks_app.models import OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics import reading, store
 from webhooks_app.topics.base import MOST_TRIES
-from webhooks_app.topics.claims import claim
+from webhooks_app.topics.claims import claim_subscription
 from webhooks_app.topics.subscriptions import create_subscription
 from webhooks_app.worker.topics import TopicThreads
 
@@ -70,10 +70,10 @@ def worker_process(*, dies_after_writing: bool = False) -> Iterator[int]:
         if dies_after_writing:
 
             def write_and_die(*arguments: Any) -> None:
-                store.store(*arguments)
+                store.store_records(*arguments)
                 os._exit(9)
 
-            reading.store = write_and_die  # type: ignore[attr-defined]
+            reading.store_records = write_and_die  # type: ignore[attr-defined]
         TopicThreads(every=0.05).join(PATIENCE)
         os._exit(len(inherited))
     try:
@@ -231,16 +231,16 @@ class Topics:
         url = self.make(server, "busy")
         self.add(server, "busy", [event(0), event(1)])
         self.subscribe(url)
-        found = claim("default")
+        found = claim_subscription("default")
         assert found is not None
         failures = iter([OperationalError("database is locked")] * (MOST_TRIES + 1))
 
         def write(*arguments: Any) -> None:
             for failure in failures:
                 raise failure
-            store.store(*arguments)
+            store.store_records(*arguments)
 
-        monkeypatch.setattr(reading, "store", write)
+        monkeypatch.setattr(reading, "store_records", write)
         reading.read_topic("default", found, stopping=lambda: written() == [0, 1], rest=lambda seconds: None)
         found.refresh_from_db()
         assert (written(), found.refused, found.error, found.claim) == ([0, 1], 0, "", None)

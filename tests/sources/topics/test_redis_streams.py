@@ -163,8 +163,8 @@ class TestRedisStreams(Topics):
             until(lambda: written() == [0])
 
     def test_topics_share_threads_round_robin(self, server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(topics, "PLACES", 1)
-        monkeypatch.setattr(topics, "TURN", 0.1)
+        monkeypatch.setattr(topics, "MAX_READER_THREADS", 1)
+        monkeypatch.setattr(topics, "TIME_SLICE_SECONDS", 0.1)
         names = ["turn-0", "turn-1", "turn-2"]
         for name in names:
             self.subscribe(self.make(server, name))

@@ -11,7 +11,7 @@ from webhooks_app import emit
 from webhooks_app.actions.access.actor import Actor, operator
 from webhooks_app.actions.access.loops import is_same_topic
 from webhooks_app.actions.endpoints.register import register_endpoint
-from webhooks_app.actions.endpoints.secrets import reseal
+from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
@@ -21,9 +21,9 @@ from webhooks_app.events import EventRef, emit_many
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics.base import Record
-from webhooks_app.topics.claims import ClaimLostError, claim, extend_claim, release_claim
+from webhooks_app.topics.claims import ClaimLostError, claim_subscription, extend_claim, release_claim
 from webhooks_app.topics.kinds import build_place, get_source
-from webhooks_app.topics.store import MAX_REJECTED_RECORDS, store
+from webhooks_app.topics.store import MAX_REJECTED_RECORDS, store_records
 from webhooks_app.topics.subscriptions import (
     create_subscription,
     delete_subscription,
@@ -58,7 +58,7 @@ def subscribe(**values: Any) -> TopicSubscription:
 
 def claimed(**values: Any) -> TopicSubscription:
     subscribe(**values)
-    found = claim("default")
+    found = claim_subscription("default")
     assert found is not None
     return found
 
@@ -71,9 +71,9 @@ def test_changes_are_audited_and_secrets_are_encrypted() -> None:
     made = subscribe(authentication=LOGIN)
     update_subscription(OPERATOR, made, {"tenant_id": "acme", "authentication": {"login": {"username": "x"}}})
     pause(OPERATOR, made)
-    assert claim("default") is None
+    assert claim_subscription("default") is None
     resume(OPERATOR, made)
-    assert claim("default") == made
+    assert claim_subscription("default") == made
     row = get_subscription(OPERATOR, made.public_id)
     assert "hunter2" not in repr(row.__dict__)
     delete_subscription(OPERATOR, made)
@@ -154,26 +154,26 @@ def test_own_event_is_not_emitted_again() -> None:
     with transaction.atomic():
         ours = emit("order.paid", {}).id
     inline.run()
-    store("default", subscription, [plain(1, sent_as=ours), plain(2, sent_as="evt_of_somebody")])
+    store_records("default", subscription, [plain(1, sent_as=ours), plain(2, sent_as="evt_of_somebody")])
     subscription.refresh_from_db()
     assert (subscription.events, subscription.repeats, OutboxEntry.objects.count()) == (1, 1, 2)
 
 
 def test_only_the_holder_of_the_claim_writes() -> None:
     frozen = claimed(event_type="order.paid")
-    assert claim("default") is None
+    assert claim_subscription("default") is None
     TopicSubscription.objects.update(next_at=db_now("default"))
-    successor = claim("default")
+    successor = claim_subscription("default")
     assert successor is not None
     for write in (
-        lambda: store("default", frozen, [plain(1)]),
+        lambda: store_records("default", frozen, [plain(1)]),
         lambda: extend_claim("default", frozen, lag=7),
     ):
         with pytest.raises(ClaimLostError):
             write()
     release_claim("default", frozen)
     assert not OutboxEntry.objects.exists()
-    store("default", successor, [plain(1)])
+    store_records("default", successor, [plain(1)])
     successor.refresh_from_db()
     assert (successor.events, successor.lag, successor.positions) == (1, None, {"": "1"})
 
@@ -187,7 +187,7 @@ def test_tenant_can_come_from_an_event_attribute() -> None:
         plain(2, attributes={**attributes, "id": "2"}),
         plain(3),
     ]
-    store("default", subscription, records)
+    store_records("default", subscription, records)
     entry = OutboxEntry.objects.get()
     assert (entry.tenant_id, entry.owner_kind, entry.owner_id, entry.subject) == ("acme", "order", "7", "s")
     reasons = RefusedRecord.objects.order_by("pk").values_list("reason", flat=True)
@@ -205,7 +205,7 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
         return emit_many(events, using=using)
 
     monkeypatch.setattr("webhooks_app.topics.store.emit_many", emit_unless_bad)
-    store("default", subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
+    store_records("default", subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
     assert OutboxEntry.objects.count() == 499
     assert RefusedRecord.objects.get().record_id == "333"
     assert len(tried) < 20
@@ -214,7 +214,7 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
 def test_refused_records_are_bounded_erased_and_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
     subscription = claimed(tenant_id="acme")
     for start in (0, 0, 600):  # The first records are redelivered after a crash.
-        store("default", subscription, [plain(start + number) for number in range(600)])
+        store_records("default", subscription, [plain(start + number) for number in range(600)])
     kept = RefusedRecord.objects.order_by("pk").values_list("record_id", flat=True)
     assert (len(kept), kept[0]) == (MAX_REJECTED_RECORDS, "200")
     for tenant_id, size in (("birch", 8), ("acme", 0)):
@@ -229,7 +229,7 @@ def test_login_is_reencrypted_with_a_new_master_key(settings: Any) -> None:
     made, (old, *_) = subscribe(authentication=LOGIN), settings.WEBHOOKS["MASTER_KEYS"]
     new = base64.b64encode(bytes(range(32))).decode()
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new, old]}
-    assert reseal().done == 1
+    assert reencrypt_secrets().done == 1
     settings.WEBHOOKS = {**settings.WEBHOOKS, "MASTER_KEYS": [new]}
     made.refresh_from_db()
     assert build_place(made, get_source(URL)).login == Login("shop", "hunter2")

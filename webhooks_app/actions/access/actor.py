@@ -5,7 +5,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ...core.ids import id_text
+from ...core.ids import stringify_id
 from ...exceptions import InvalidActor, PermissionDenied
 
 EVENTS_WRITE = "events:write"
@@ -17,7 +17,7 @@ PERMISSIONS = (EVENTS_WRITE, WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, W
 SCOPES = ("platform", "partner", "tenant")
 ENVIRONMENTS = (None, "live", "test")
 # The lengths of the corresponding audit log columns.
-MAX_KIND_LENGTH, MAX_ID = 16, 128
+MAX_KIND_LENGTH, MAX_ID_LENGTH = 16, 128
 
 # Maps a permission to the other permissions that include it.
 _IMPLIED_BY: Final[Mapping[str, AbstractSet[str]]] = {
@@ -58,10 +58,10 @@ class Actor:
         """Raise InvalidActor for values that the audit log cannot store or that would grant unintended
         access.
         """
-        object.__setattr__(self, "id", id_text(self.id))
-        object.__setattr__(self, "scope_id", id_text(self.scope_id))
+        object.__setattr__(self, "id", stringify_id(self.id))
+        object.__setattr__(self, "scope_id", stringify_id(self.scope_id))
         _check_text("kind", self.kind, MAX_KIND_LENGTH)
-        _check_text("id", self.id, MAX_ID)
+        _check_text("id", self.id, MAX_ID_LENGTH)
         self._check_scope()
         if self.environment not in ENVIRONMENTS:
             raise InvalidActor(f"environment must be live, test or None, not {self.environment!r:.40}")
@@ -76,7 +76,7 @@ class Actor:
         if self.scope not in SCOPES:
             raise InvalidActor(f"scope must be one of {', '.join(SCOPES)}, not {self.scope!r:.40}")
         if self.scope != "platform":
-            _check_text("scope_id of a tenant or partner", self.scope_id, MAX_ID)
+            _check_text("scope_id of a tenant or partner", self.scope_id, MAX_ID_LENGTH)
         elif self.scope_id is not None:
             raise InvalidActor("scope_id must be None when the scope is platform")
 
@@ -123,34 +123,34 @@ def require_operator(actor: Actor) -> None:
         raise PermissionDenied("only the operator may do this", fix="Use the admin or a management command.")
 
 
-APP: Final = "webhooks_app"
+APP_LABEL: Final = "webhooks_app"
 VIEW_EVENT: Final = "view_event"
 CHANGE_JOB: Final = "change_job"
 CHANGE_INBOUND: Final = "change_inboundevent"
 
-READING: Final = frozenset(
+VIEW_PERMISSIONS: Final = frozenset(
     {"view_attempt", "view_auditentry", "view_delivery", "view_endpoint", VIEW_EVENT, "view_job"}
 )
 # The Django permissions that correspond to each API permission.
 _DJANGO_PERMISSIONS: Final[Mapping[str, Collection[str]]] = {
     EVENTS_WRITE: {"add_event"},
-    WEBHOOKS_READ: READING,
-    WEBHOOKS_REPLAY: READING | {"change_endpoint"},
-    WEBHOOKS_SECRETS: READING | {"change_endpoint"},
-    WEBHOOKS_MANAGE: READING | {"add_endpoint", "change_endpoint", "delete_endpoint"},
+    WEBHOOKS_READ: VIEW_PERMISSIONS,
+    WEBHOOKS_REPLAY: VIEW_PERMISSIONS | {"change_endpoint"},
+    WEBHOOKS_SECRETS: VIEW_PERMISSIONS | {"change_endpoint"},
+    WEBHOOKS_MANAGE: VIEW_PERMISSIONS | {"add_endpoint", "change_endpoint", "delete_endpoint"},
 }
 _STAFF_PERMISSIONS: Final = frozenset({CHANGE_JOB, CHANGE_INBOUND}).union(*_DJANGO_PERMISSIONS.values())
 
 
 def staff_actor(user: Any, *, request_id: str = "") -> Actor:
     """Return an operator actor for a staff user, including the user's Django permissions."""
-    granted = {f"{APP}.{name}" for name in _STAFF_PERMISSIONS if _has_permission(user, name)}
+    granted = {f"{APP_LABEL}.{name}" for name in _STAFF_PERMISSIONS if _has_permission(user, name)}
     return Actor(
         "staff", str(user.pk), "platform", permissions={*PERMISSIONS, *granted}, request_id=request_id
     )
 
 
-def opened_by(permission: str) -> Collection[str]:
+def get_django_permissions(permission: str) -> Collection[str]:
     """Return the Django permissions that correspond to an API permission.
 
     A custom permission for a sensitive event type corresponds to `view_event`.
@@ -158,14 +158,16 @@ def opened_by(permission: str) -> Collection[str]:
     return _DJANGO_PERMISSIONS.get(permission, {VIEW_EVENT})
 
 
-def missing(actor: Actor, names: Collection[str]) -> list[str]:
+def find_missing_permissions(actor: Actor, names: Collection[str]) -> list[str]:
     """Return the Django permissions in `names` that a staff actor lacks. Other actors need none."""
-    return sorted({f"{APP}.{name}" for name in names} - actor.permissions) if actor.kind == "staff" else []
+    return (
+        sorted({f"{APP_LABEL}.{name}" for name in names} - actor.permissions) if actor.kind == "staff" else []
+    )
 
 
-def require_django(actor: Actor, names: Collection[str]) -> None:
+def require_django_permissions(actor: Actor, names: Collection[str]) -> None:
     """Raise PermissionDenied if a staff actor lacks any of these Django permissions."""
-    if lacking := missing(actor, names):
+    if lacking := find_missing_permissions(actor, names):
         raise PermissionDenied(
             f"this action requires the Django permission {' and '.join(lacking)}",
             required=lacking,
@@ -176,4 +178,4 @@ def require_django(actor: Actor, names: Collection[str]) -> None:
 def _has_permission(user: Any, name: str) -> bool:
     """Return whether the user has a Django permission. As in the admin, `change` includes `view`."""
     includes = {name, name.replace("view_", "change_", 1)}
-    return any(user.has_perm(f"{APP}.{each}") for each in includes)
+    return any(user.has_perm(f"{APP_LABEL}.{each}") for each in includes)

@@ -12,15 +12,15 @@ from django.db import transaction
 from django.db.models import OuterRef, Q, QuerySet, Subquery
 
 from ... import conf
-from ...core.faults import Fault
+from ...core.validation import InvalidValue
 from ...db import transactions
 from ...ids import new_id
 from ...models import ApiKey, AuditEntry
 from ..endpoints import fields
-from ..endpoints.fields import MAX_ID, Faults
+from ..endpoints.fields import MAX_ID_LENGTH, ErrorCollector
 from ..endpoints.pasted import log_padded_id
 from . import audit
-from .actor import SCOPES, Actor, opened_by, require_django, require_operator
+from .actor import SCOPES, Actor, get_django_permissions, require_django_permissions, require_operator
 from .visible import get_api_key
 
 LINK_PREFIX = "ptl"
@@ -63,14 +63,16 @@ def create_api_key(
         PermissionDenied: The actor is not an operator, or is a staff user with less access than the key.
     """
     require_operator(actor)
-    errors = Faults()
+    errors = ErrorCollector()
     errors.check(_validate_scope, scope, scope_id)
     granted = errors.check(_clean_permissions, permissions)
-    errors.check(fields.environment, environment)
+    errors.check(fields.clean_environment, environment)
     errors.check(_validate_name, name)
     errors.check(_validate_expiry, expires_at)
     errors.finish()
-    require_django(actor, {name for permission in granted or () for name in opened_by(permission)})
+    require_django_permissions(
+        actor, {name for permission in granted or () for name in get_django_permissions(permission)}
+    )
     alias, public_id = conf.current().DATABASE, new_id("key")
     key = f"{public_id}_{secrets.token_urlsafe(TOKEN_BYTES)}"
     with transaction.atomic(using=alias):
@@ -78,7 +80,7 @@ def create_api_key(
         row = ApiKey.objects.using(alias).create(
             public_id=public_id,
             name=name,
-            sha256=digest(key),
+            sha256=hash_token(key),
             scope=scope,
             scope_id=scope_id,
             environment=environment,
@@ -124,7 +126,7 @@ def authenticate(key: str, *, request_id: str = "") -> Actor | None:
         return None
     alias = conf.current().DATABASE
     now = transactions.db_now(alias)
-    row = active_keys(now).filter(sha256=digest(key)).first()
+    row = active_keys(now).filter(sha256=hash_token(key)).first()
     if row is None:
         return None
     if row.last_used_at is None or row.last_used_at < now - LAST_USED_UPDATE_INTERVAL:
@@ -167,33 +169,33 @@ def key_actor(row: ApiKey, *, request_id: str = "") -> Actor:
     )
 
 
-def digest(key: str) -> str:
+def hash_token(key: str) -> str:
     """Return the SHA-256 hash that is stored for a token."""
     return hashlib.sha256(key.encode()).hexdigest()
 
 
 def _validate_scope(scope: object, scope_id: object) -> None:
     if scope not in SCOPES:
-        raise Fault("scope", f"must be one of {', '.join(SCOPES)}")
+        raise InvalidValue("scope", f"must be one of {', '.join(SCOPES)}")
     if scope == "platform" and scope_id is not None:
-        raise Fault("scope_id", "must be omitted for the platform scope")
+        raise InvalidValue("scope_id", "must be omitted for the platform scope")
     if scope != "platform":
-        fields.text("scope_id", scope_id, at_most=MAX_ID)
+        fields.clean_text("scope_id", scope_id, at_most=MAX_ID_LENGTH)
 
 
 def _clean_permissions(permissions: object) -> list[str]:
     if not isinstance(permissions, list | tuple | set | frozenset) or len(permissions) > MAX_PERMISSIONS:
-        raise Fault("permissions", f"must be a list of at most {MAX_PERMISSIONS} names")
+        raise InvalidValue("permissions", f"must be a list of at most {MAX_PERMISSIONS} names")
     for name in permissions:
-        if not isinstance(name, str) or len(name) > MAX_ID or not _PERMISSION.fullmatch(name):
-            raise Fault("permissions", "must contain names such as webhooks:manage")
+        if not isinstance(name, str) or len(name) > MAX_ID_LENGTH or not _PERMISSION.fullmatch(name):
+            raise InvalidValue("permissions", "must contain names such as webhooks:manage")
     return sorted(set(permissions))
 
 
 def _validate_name(name: object) -> None:
-    fields.text("name", name, at_least=0, at_most=100)
+    fields.clean_text("name", name, at_least=0, at_most=100)
 
 
 def _validate_expiry(value: object) -> None:
     if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
-        raise Fault("expires_at", "must be a date and time with a time zone")
+        raise InvalidValue("expires_at", "must be a date and time with a time zone")

@@ -23,7 +23,7 @@ from ...models import (
     Tenant,
     TopicSubscription,
 )
-from ...pipeline.quotas import ROW
+from ...pipeline.quotas import ROW_BYTES
 from .actor import Actor
 from .quotas import charge
 from .visible import not_found, visible_endpoints
@@ -57,7 +57,7 @@ def record(
         QuotaExceeded: The actor has used up its storage quota and the overdraft.
     """
     alias = conf.current().DATABASE
-    charge(actor, ROW, overdraw=True)
+    charge(actor, ROW_BYTES, overdraw=True)
     return AuditEntry.objects.using(alias).create(
         public_id=new_id("aud"),
         action=action,

@@ -26,7 +26,7 @@ CACHE_RETRY_SECONDS: Final = 10.0
 now_seconds = time.time
 
 
-def resolved_actor(request: HttpRequest) -> Actor | None:
+def resolve_actor(request: HttpRequest) -> Actor | None:
     """Return the actor from ACTOR_RESOLVER, or None if it is not set or does not recognize the caller.
 
     The resolver may rely on a cookie, so apply Django's CSRF check to the request. Raise ConfigurationError
@@ -50,14 +50,14 @@ def resolved_actor(request: HttpRequest) -> Actor | None:
     return actor
 
 
-def caller_mark(actor: Actor) -> str:
+def hash_caller(actor: Actor) -> str:
     """Return a hash that identifies the caller. It scopes cursors, idempotency keys and rate limits."""
     identity = [actor.kind, actor.id, actor.scope, actor.scope_id, actor.environment]
     return hashlib.sha256(json.dumps(identity).encode()).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
-class Limit:
+class RateLimitStatus:
     """The state of one rate limit after a request. `is_reached` means that the request must be rejected."""
 
     bucket: str
@@ -103,7 +103,7 @@ class _Cache:
             return None
 
 
-def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit | None:
+def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> RateLimitStatus | None:
     """Count a request and return the rate limit that is closest to being reached, if any.
 
     An expensive `operation` is also counted separately. If the cache is unavailable, all requests are
@@ -112,7 +112,7 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit 
     now = now_seconds()
     minute, reset = int(now // WINDOW_SECONDS), math.ceil(WINDOW_SECONDS - now % WINDOW_SECONDS)
     limits, counted = conf.current().API_RATE_LIMITS, []
-    caller = caller_mark(actor)
+    caller = hash_caller(actor)
     buckets = [("operation", f"{caller} {operation}")] if operation else []
     buckets.append(("key", caller))
     if actor.scope_id is not None:
@@ -127,6 +127,6 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> Limit 
         most, left = limits[bucket], limits[bucket] - total
         # Allow the request if any capacity remained. Otherwise a large body could never pass a low limit.
         if left + weight <= 0:
-            return Limit(bucket, most, left, reset, is_reached=True)
-        counted.append(Limit(bucket, most, left, reset))
+            return RateLimitStatus(bucket, most, left, reset, is_reached=True)
+        counted.append(RateLimitStatus(bucket, most, left, reset))
     return min(counted, key=lambda each: each.left / each.most, default=None)

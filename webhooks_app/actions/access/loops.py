@@ -8,9 +8,9 @@ from typing import Final
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from ... import conf
-from ...core.faults import Fault
 from ...core.texts import say
-from ...destinations.kinds import HTTPS, broker_of
+from ...core.validation import InvalidValue
+from ...destinations.kinds import HTTPS, get_broker
 from ...models import Endpoint, TopicSubscription
 
 # Placeholders in an endpoint URL that are filled in from each event.
@@ -18,20 +18,20 @@ _PLACEHOLDER: Final = re.compile(r"\$type|\$key")
 
 
 def check_topic_not_consumed(url: str) -> None:
-    """Raise Fault if an endpoint URL points to a topic that a subscription consumes."""
-    if broker_of(url) is None:
+    """Raise InvalidValue if an endpoint URL points to a topic that a subscription consumes."""
+    if get_broker(url) is None:
         return
     topics = TopicSubscription.objects.using(conf.current().DATABASE).values_list("url", flat=True)
     if any(is_same_topic(url, topic) for topic in topics):
-        raise Fault("url", say("is a topic that events are read from, which would create a loop"))
+        raise InvalidValue("url", say("is a topic that events are read from, which would create a loop"))
 
 
-def check_not_written(topic: str) -> None:
-    """Raise Fault if a subscription URL points to a topic that an endpoint publishes to."""
+def check_topic_not_published(topic: str) -> None:
+    """Raise InvalidValue if a subscription URL points to a topic that an endpoint publishes to."""
     webhooks = Endpoint.objects.using(conf.current().DATABASE).filter(deleted_at=None).exclude(kind=HTTPS)
     for public_id, url in webhooks.values_list("public_id", "url"):
         if is_same_topic(url, topic):
-            raise Fault("url", f"is the destination of webhook {public_id}, which would create a loop")
+            raise InvalidValue("url", f"is the destination of webhook {public_id}, which would create a loop")
 
 
 def is_same_topic(webhook: str, topic: str) -> bool:
@@ -40,7 +40,7 @@ def is_same_topic(webhook: str, topic: str) -> bool:
     URLs do not reveal bindings from an exchange to a queue. Events that loop back that way are detected by
     their IDs.
     """
-    broker, destination, source = broker_of(webhook), urlsplit(webhook), urlsplit(topic)
+    broker, destination, source = get_broker(webhook), urlsplit(webhook), urlsplit(topic)
     if broker is None or source.scheme not in broker.ports or destination.hostname != source.hostname:
         return False
     # A server uses different ports with and without TLS, so compare ports only if the schemes match.

@@ -16,21 +16,29 @@ from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
 
 from ... import conf
-from ...core.faults import Fault
 from ...core.ids import parse_id
+from ...core.validation import InvalidValue
 from ...db import transactions
 from ...exceptions import NotFound
 from ...ids import new_id
 from ...models import ApiKey
-from ..endpoints.fields import Faults
-from ..endpoints.owner import owner_for
+from ..endpoints.fields import ErrorCollector
+from ..endpoints.owner import resolve_owner
 from ..endpoints.pasted import log_padded_id
 from . import audit
-from .actor import EVENTS_WRITE, WEBHOOKS_MANAGE, WEBHOOKS_READ, Actor, opened_by, require, require_django
-from .api_keys import LINK_PREFIX, TOKEN_BYTES, active_keys, active_links, digest, key_actor
+from .actor import (
+    EVENTS_WRITE,
+    WEBHOOKS_MANAGE,
+    WEBHOOKS_READ,
+    Actor,
+    get_django_permissions,
+    require,
+    require_django_permissions,
+)
+from .api_keys import LINK_PREFIX, TOKEN_BYTES, active_keys, active_links, hash_token, key_actor
 
 PREFIX: Final = LINK_PREFIX
-LONGEST: Final = 3600
+MAX_LIFETIME_SECONDS: Final = 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +55,7 @@ def create_link(
     tenant_id: str | None = None,
     partner_id: str | None = None,
     permissions: Sequence[str] = (WEBHOOKS_READ,),
-    expires_in: int = LONGEST,
+    expires_in: int = MAX_LIFETIME_SECONDS,
 ) -> Link:
     """Create a portal link for a tenant or partner. The default is the actor's own scope.
 
@@ -63,16 +71,22 @@ def create_link(
             link.
     """
     require(actor, WEBHOOKS_MANAGE)
-    errors = Faults()
-    owner = errors.check(owner_for, actor, tenant_id, partner_id) or {}
-    if isinstance(expires_in, bool) or not isinstance(expires_in, int) or not 60 <= expires_in <= LONGEST:
-        errors.add("expires_in", f"must be a whole number from 60 to {LONGEST}")
+    errors = ErrorCollector()
+    owner = errors.check(resolve_owner, actor, tenant_id, partner_id) or {}
+    if (
+        isinstance(expires_in, bool)
+        or not isinstance(expires_in, int)
+        or not 60 <= expires_in <= MAX_LIFETIME_SECONDS
+    ):
+        errors.add("expires_in", f"must be a whole number from 60 to {MAX_LIFETIME_SECONDS}")
     errors.check(_check_permissions, actor, permissions)
     scope = next((name for name in ("tenant", "partner") if owner.get(f"{name}_id")), "")
     if owner and not scope:
         errors.add("tenant_id", "is required: the portal is for customers")
     errors.finish()
-    require_django(actor, {name for permission in permissions for name in opened_by(permission)})
+    require_django_permissions(
+        actor, {name for permission in permissions for name in get_django_permissions(permission)}
+    )
     alias, token = conf.current().DATABASE, secrets.token_urlsafe(TOKEN_BYTES)
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
@@ -83,7 +97,7 @@ def create_link(
         row = ApiKey.objects.using(alias).create(
             public_id=new_id(PREFIX),
             name="Portal",
-            sha256=digest(f"link:{token}"),
+            sha256=hash_token(f"link:{token}"),
             scope=scope,
             scope_id=owner[f"{scope}_id"],
             environment=actor.environment or "live",
@@ -99,10 +113,12 @@ def create_link(
 
 def _check_permissions(actor: Actor, permissions: object) -> None:
     if not isinstance(permissions, list | tuple) or not permissions:
-        raise Fault("permissions", 'must be a list such as ["webhooks:manage"]')
+        raise InvalidValue("permissions", 'must be a list such as ["webhooks:manage"]')
     for index, name in enumerate(permissions):
         if not isinstance(name, str) or name == EVENTS_WRITE or not (actor.may(name) or actor.is_operator):
-            raise Fault(f"permissions/{index}", "must be a permission that you have, other than events:write")
+            raise InvalidValue(
+                f"permissions/{index}", "must be a permission that you have, other than events:write"
+            )
 
 
 def revoke_link(actor: Actor, public_id: str) -> None:
@@ -129,7 +145,7 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
     if actor.environment not in (None, row.environment):
         return False
     try:
-        owner_for(actor, *((row.scope_id, None) if row.scope == "tenant" else (None, row.scope_id)))
+        resolve_owner(actor, *((row.scope_id, None) if row.scope == "tenant" else (None, row.scope_id)))
     except NotFound:
         return False
     return True
@@ -138,7 +154,7 @@ def _is_in_scope(actor: Actor, row: ApiKey) -> bool:
 def _find_valid_link(credential: str) -> ApiKey | None:
     """Return the link for a token or session secret, unless the link or its creator has lost access."""
     now = transactions.db_now(conf.current().DATABASE)
-    link = active_links(now).filter(sha256=digest(credential)).first()
+    link = active_links(now).filter(sha256=hash_token(credential)).first()
     if link is None or link.creator_id is None:
         return None
     # The key is checked on every use, because it can be deleted, or revoked while it is creating the link.
@@ -159,7 +175,7 @@ def _is_active_user(user_id: str) -> bool:
         return conf.current().ACTOR_RESOLVER is not None
 
 
-def enter(token: str) -> str | None:
+def redeem_link(token: str) -> str | None:
     """Redeem a link and return the secret of its session, or None if the link is no longer valid.
 
     If two requests redeem the same link concurrently, only one succeeds.
@@ -169,7 +185,7 @@ def enter(token: str) -> str | None:
         return None
     secret = secrets.token_urlsafe(TOKEN_BYTES)
     unused = ApiKey.objects.using(conf.current().DATABASE).filter(pk=link.pk, sha256=link.sha256)
-    return secret if unused.update(sha256=digest(f"session:{secret}")) else None
+    return secret if unused.update(sha256=hash_token(f"session:{secret}")) else None
 
 
 def session_actor(secret: str) -> Actor | None:

@@ -21,23 +21,23 @@ from django.db import Error, transaction
 from django.db.models import F, QuerySet
 
 from ... import conf
-from ...core.rate import Rate, available
+from ...core.rate import Rate, count_tokens
 from ...core.ssrf import Target
 from ...db import transactions
 from ...db.transactions import reading
-from ...destinations.network import check_endpoint_url, net_options
+from ...destinations.network import check_endpoint_url, get_net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
 from ...models import RateBucket
-from ...pipeline.quotas import ROW, key_of, read_left, storage_rate
+from ...pipeline.quotas import ROW_BYTES, get_quota_key, get_storage_rate, read_remaining
 from .actor import Actor
 from .loops import check_topic_not_consumed
 
 logger = logging.getLogger("webhooks_app.api")
 
-OVERDRAFT: Final = 0.05
+OVERDRAFT_RATIO: Final = 0.05
 # More bytes than an owner's other changes can use, within the API rate limits, during one request to a
 # receiver.
-HEADROOM_BYTES: Final = 1_024 * ROW
+HEADROOM_BYTES: Final = 1_024 * ROW_BYTES
 WARNING_RATIO: Final = 0.8
 # A bucket with this prefix records that a warning was logged. Pruning deletes it after a day, which allows
 # the next warning.
@@ -70,12 +70,12 @@ def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:
     Raises:
         QuotaExceeded: The quota is insufficient. The caller must roll back its transaction.
     """
-    settings, rate = conf.current(), storage_rate()
+    settings, rate = conf.current(), get_storage_rate()
     if actor.scope_id is None or rate is None or not size:
         return None
     limit = int(rate.burst)
-    minimum = -OVERDRAFT * limit if overdraw else 0.0
-    left, now = _deduct_tokens(key_of(actor.scope, actor.scope_id), rate, size, minimum)
+    minimum = -OVERDRAFT_RATIO * limit if overdraw else 0.0
+    left, now = _deduct_tokens(get_quota_key(actor.scope, actor.scope_id), rate, size, minimum)
     if left < minimum:
         raise QuotaExceeded(
             f"the {actor.scope}'s storage quota is {limit:,} bytes per {settings.RETENTION_DAYS} days, and "
@@ -98,7 +98,7 @@ def _deduct_tokens(key: str, rate: Rate, amount: float, minimum: float = 0.0) ->
     row, _ = _get_buckets().select_for_update(no_key=True).get_or_create(pk=key, defaults=full)
     # The previous lock holder may have read the clock after this transaction did.
     now = max(now, row.updated_at)
-    left = available(rate, row.tokens, row.updated_at, now) - amount
+    left = count_tokens(rate, row.tokens, row.updated_at, now) - amount
     if left >= minimum:
         _get_buckets().filter(pk=key).update(tokens=left, updated_at=now)
     return left, now
@@ -114,21 +114,21 @@ def check_quota(actor: Actor) -> None:
 
 def _log_quota_warning(actor: Actor, quota: Quota, now: datetime) -> None:
     """Log a quota warning, at most once a day for each owner."""
-    alias, key = conf.current().DATABASE, _WARNED_PREFIX + key_of(actor.scope, str(actor.scope_id))
+    alias, key = conf.current().DATABASE, _WARNED_PREFIX + get_quota_key(actor.scope, str(actor.scope_id))
     if _get_buckets().get_or_create(pk=key, defaults={"tokens": 0, "updated_at": now})[1]:
         text = "%s %r has used %d %% of its storage quota (TENANT_STORAGE_BYTES)"
         log_warning = partial(logger.warning, text, actor.scope, actor.scope_id, quota.used * 100)
         transaction.on_commit(log_warning, using=alias, robust=True)
 
 
-def quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
+def load_quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
     """Return the quotas of these tenants or partners. Those without recent writes are omitted."""
-    alias, rate = conf.current().DATABASE, storage_rate()
+    alias, rate = conf.current().DATABASE, get_storage_rate()
     if rate is None:
         return {}
-    keys = {key_of(scope, each): each for each in ids}
+    keys = {get_quota_key(scope, each): each for each in ids}
     with reading(alias) as tx:
-        left = read_left(tx, keys, transactions.db_now(alias))
+        left = read_remaining(tx, keys, transactions.db_now(alias))
     return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in left.items()}
 
 
@@ -139,7 +139,7 @@ def get_budget_owner(actor: Actor) -> str | None:
     return f"{actor.kind}:{actor.id}" if actor.scope_id is None else f"{actor.scope}:{actor.scope_id}"
 
 
-class Places:
+class RequestSlots:
     """A per-process concurrency limit. One owner can use at most half of the slots, rounded up."""
 
     def __init__(self, message: str) -> None:
@@ -164,13 +164,13 @@ class Places:
 
 # Seconds of waiting for each owner. The burst covers three receiver timeouts, and the refill rate equals half
 # of one thread.
-BUDGET = Rate(per_second=0.5, burst=35.0)
+WAIT_BUDGET = Rate(per_second=0.5, burst=35.0)
 
-_places = Places("too many requests are waiting for a receiver, a DNS server or the database")
+_slots = RequestSlots("too many requests are waiting for a receiver, a DNS server or the database")
 
 
 @contextmanager
-def waiting(actor: Actor, seconds: float) -> Iterator[None]:
+def limit_waiting(actor: Actor, seconds: float) -> Iterator[None]:
     """Apply the concurrency limit and the time budget to a slow operation that takes up to `seconds`.
 
     Use this outside a transaction. Raise TooManyRequests (`process` or `waiting`) if a limit is reached.
@@ -179,7 +179,7 @@ def waiting(actor: Actor, seconds: float) -> Iterator[None]:
         # The project controls the concurrency of its own code. Simultaneous signups must not be throttled.
         yield
         return
-    with _places.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
+    with _slots.take(actor, conf.current().MAX_WAITING_REQUESTS), _charge_wait_time(actor, seconds):
         yield
 
 
@@ -188,29 +188,29 @@ SEARCH_TIMEOUT_SECONDS: Final = 10.0
 
 
 @contextmanager
-def searching(actor: Actor, path: str) -> Iterator[None]:
-    """Run expensive queries with a statement timeout, under the limits of `waiting()`.
+def limit_search(actor: Actor, path: str) -> Iterator[None]:
+    """Run expensive queries with a statement timeout, under the limits of `limit_waiting()`.
 
     Use this outside a transaction. Raise InvalidRequest for the field `path` if a query times out.
     """
-    with waiting(actor, SEARCH_TIMEOUT_SECONDS):
+    with limit_waiting(actor, SEARCH_TIMEOUT_SECONDS):
         try:
-            with transactions.stopped_after(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
+            with transactions.statement_timeout(conf.current().DATABASE, SEARCH_TIMEOUT_SECONDS):
                 yield
-        except transactions.TookTooLong:
+        except transactions.StatementTimeout:
             message = "covers too many events to search in time; narrow the selection"
             raise InvalidRequest([(path, message)]) from None
 
 
-def checked_url(actor: Actor, url: object) -> Target:
+def validate_url(actor: Actor, url: object) -> Target:
     """Validate an endpoint URL, which includes a DNS lookup.
 
     Raises:
         InvalidRequest: The URL is invalid or blocked.
-        Fault: The URL points to a topic that a subscription consumes.
+        InvalidValue: The URL points to a topic that a subscription consumes.
         TooManyRequests: Too many slow operations are in progress.
     """
-    with waiting(actor, net_options().dns_timeout):
+    with limit_waiting(actor, get_net_options().dns_timeout):
         target = check_endpoint_url(url, by_customer=actor.scope != "platform")
     check_topic_not_consumed(str(url))
     return target
@@ -224,12 +224,12 @@ def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
         return
     key = f"waiting:{owner}"
     with transaction.atomic(using=conf.current().DATABASE):
-        left, _ = _deduct_tokens(key, BUDGET, seconds)
+        left, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
     if left < 0:
         raise TooManyRequests(
             "your recent requests spent too much time waiting for receivers, DNS servers or the database",
             limit="waiting",
-            retry_after=math.ceil(-left / BUDGET.per_second),
+            retry_after=math.ceil(-left / WAIT_BUDGET.per_second),
         )
     started = monotonic()
     try:

@@ -10,11 +10,11 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...core.ids import EVENT_ID, parse_delivery_id, parse_id
 from ...core.states import PENDING
-from ...event_types import event_types, permissions_for
+from ...event_types import event_types, get_required_permissions
 from ...exceptions import NotFound, PermissionDenied
 from ...models import ApiKey, Attempt, AuditEntry, Delivery, Endpoint, Event, Job
 from ...tenancy import load_tenant_ids
-from .actor import VIEW_EVENT, Actor, missing, require_django
+from .actor import VIEW_EVENT, Actor, find_missing_permissions, require_django_permissions
 
 Row = TypeVar("Row", Endpoint, Event, Delivery, Attempt, Job, ApiKey)
 
@@ -63,10 +63,10 @@ def visible_audit(actor: Actor) -> QuerySet[AuditEntry]:
 
 
 # With more owners than this, one scan of all rows is cheaper than an index scan for each owner.
-MERGED: Final = 200
+MAX_MERGED_OWNERS: Final = 200
 
 
-def owners_of(actor: Actor) -> dict[str, Collection[Any]]:
+def get_visible_owners(actor: Actor) -> dict[str, Collection[Any]]:
     """Map each owner column to the IDs in the actor's scope.
 
     Return {} for the platform or for too many IDs.
@@ -75,8 +75,8 @@ def owners_of(actor: Actor) -> dict[str, Collection[Any]]:
         return {}
     owners: dict[str, Collection[Any]] = {f"{actor.scope}_id": [actor.scope_id]}
     if actor.scope == "partner":
-        owners["tenant_id"] = list(islice(load_tenant_ids(_get_alias(), actor.scope_id), MERGED))
-    return owners if sum(map(len, owners.values())) <= MERGED else {}
+        owners["tenant_id"] = list(islice(load_tenant_ids(_get_alias(), actor.scope_id), MAX_MERGED_OWNERS))
+    return owners if sum(map(len, owners.values())) <= MAX_MERGED_OWNERS else {}
 
 
 def visible_jobs(actor: Actor) -> QuerySet[Job]:
@@ -162,7 +162,7 @@ def _build_scope_filter(actor: Actor) -> Q:
     return own
 
 
-def require_reading(actor: Actor, patterns: Collection[str]) -> None:
+def require_event_access(actor: Actor, patterns: Collection[str]) -> None:
     """Raise PermissionDenied unless the actor may read all events that match these patterns.
 
     Call this for changes that can expose events to a new reader: creating an endpoint, changing its URL,
@@ -170,16 +170,16 @@ def require_reading(actor: Actor, patterns: Collection[str]) -> None:
     they can select the recipient on a shared host. Narrowing filters, pausing and editing the description
     need no check.
     """
-    require_django(actor, {VIEW_EVENT})
-    require_for_events(actor, patterns)
+    require_django_permissions(actor, {VIEW_EVENT})
+    require_event_type_permissions(actor, patterns)
 
 
-def require_for_events(actor: Actor, patterns: Collection[str]) -> None:
+def require_event_type_permissions(actor: Actor, patterns: Collection[str]) -> None:
     """Raise PermissionDenied if the patterns match a sensitive event type that the actor may not read.
 
     Operators always pass. The check also applies to resending events and to reading their payloads.
     """
-    missing = sorted(permissions_for(patterns) - actor.permissions)
+    missing = sorted(get_required_permissions(patterns) - actor.permissions)
     if missing and not actor.is_operator:
         raise PermissionDenied(
             f"events of these types need {', '.join(missing)}",
@@ -193,7 +193,7 @@ def find_forbidden_pending_types(actor: Actor, endpoint: Endpoint) -> set[str]:
 
     The endpoint may no longer subscribe to them. The query can be slow, so call this without holding locks.
     """
-    names = withheld(actor)
+    names = get_forbidden_types(actor)
     if not names:
         return set()
     pending = Delivery.objects.using(conf.current().DATABASE).filter(endpoint=endpoint.pk, state=PENDING)
@@ -201,7 +201,7 @@ def find_forbidden_pending_types(actor: Actor, endpoint: Endpoint) -> set[str]:
     return set(types.distinct())
 
 
-def withheld(actor: Actor) -> list[str]:
+def get_forbidden_types(actor: Actor) -> list[str]:
     """Return the sensitive event types that the actor may not read. The list is empty for an operator."""
     if actor.is_operator:
         return []
@@ -210,15 +210,15 @@ def withheld(actor: Actor) -> list[str]:
     ]
 
 
-def withheld_replies(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:
+def find_hidden_responses(actor: Actor, attempts: Collection[Attempt]) -> set[UUID]:
     """Return the IDs of attempts whose responses could echo an event that the actor may not read.
 
     This covers sensitive event types and, for a partner, events from a time when it did not own the tenant.
     All responses are hidden from staff users who may not view attempts or events.
     """
-    if missing(actor, ("view_attempt", VIEW_EVENT)):
+    if find_missing_permissions(actor, ("view_attempt", VIEW_EVENT)):
         return {attempt.pk for attempt in attempts}
-    types = withheld(actor)
+    types = get_forbidden_types(actor)
     hidden = {attempt.pk for attempt in attempts if attempt.event_type in types}
     if actor.scope != "partner":
         return hidden

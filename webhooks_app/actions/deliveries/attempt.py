@@ -9,26 +9,26 @@ from ... import conf
 from ...core.formats import Event
 from ...db import transactions
 from ...destinations import batches
-from ...destinations.base import Message, Sent
+from ...destinations.base import Message, SentRequest
 from ...destinations.config import EndpointConfig, load_configs
-from ...destinations.payload import content_of
-from ...event_types import known_type
+from ...destinations.payload import render_content
+from ...event_types import get_event_type
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...ids import new_id, new_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
 from ...pipeline import manual
 from ...pipeline.manual import LONGEST_WAIT
-from ...pipeline.operational_events import own_body
-from ...pipeline.record.attempts import BEGINNING
+from ...pipeline.operational_events import build_operational_body
+from ...pipeline.record.attempts import TRUNCATED_BODY_BYTES
 from ...tenancy import check_not_suspended
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import check_quota, waiting
-from ..access.visible import get_delivery, get_endpoint, not_found, require_for_events
+from ..access.quotas import check_quota, limit_waiting
+from ..access.visible import get_delivery, get_endpoint, not_found, require_event_type_permissions
 from ..endpoints import proof
 from ..endpoints.change import check_enabled
-from ..endpoints.update import confirm, update_endpoint
-from .cancel import in_flight
+from ..endpoints.update import confirm_url, update_endpoint
+from .cancel import build_in_flight_error
 from .eligible import EligibleEvents, get_partner_id, is_payload_removed
 
 
@@ -53,14 +53,14 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
     row = get_delivery(actor, delivery.public_id)
-    require_for_events(actor, [row.event.type])
+    require_event_type_permissions(actor, [row.event.type])
     _check_resendable(alias, actor, row)
     check_quota(actor)
     try:
-        with waiting(actor, manual.LONGEST_WAIT):
+        with limit_waiting(actor, manual.LONGEST_WAIT):
             outcome = manual.send_now(alias, row.pk)
     except manual.InFlightError:
-        raise in_flight() from None
+        raise build_in_flight_error() from None
     except manual.GoneError:
         raise NotFound("there is no such delivery", code="delivery_not_found") from None
     if outcome.attempt_id is None:
@@ -93,7 +93,7 @@ def _check_resendable(alias: str, actor: Actor, row: Delivery) -> None:
         )
 
 
-EVENT_TYPE = "webhook.test"
+TEST_EVENT_TYPE = "webhook.test"
 TEST_EVENT_DATA = {"message": "hello"}
 
 
@@ -126,9 +126,9 @@ def send_test(
     require(actor, WEBHOOKS_REPLAY)
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
-    if proof.is_unproven(current.state):
+    if proof.is_unverified(current.state):
         require(actor, WEBHOOKS_MANAGE)
-    example = known_type(event_type) if event_type is not None else None
+    example = get_event_type(event_type) if event_type is not None else None
     if event_type is not None and example is None:
         raise InvalidRequest([("event_type", "is not a registered event type")])
     check_not_suspended(alias, current)
@@ -146,19 +146,19 @@ def send_test(
         if can_challenge and proof.needs_verification(current.state, "challenge")
         else ""
     )
-    event = (EVENT_TYPE, TEST_EVENT_DATA) if example is None else (example.name, example.example or {})
+    event = (TEST_EVENT_TYPE, TEST_EVENT_DATA) if example is None else (example.name, example.example or {})
     if challenge:
         event = proof.EVENT_TYPE, {"challenge": challenge}
     message = _build_test_message(current, config, attempt, event)
     check_quota(actor)
-    with waiting(actor, LONGEST_WAIT):
+    with limit_waiting(actor, LONGEST_WAIT):
         stored_bytes, config = config.policy.reply_bytes, config.within(LONGEST_WAIT)
-        config = proof.listening(config) if challenge else config
+        config = proof.build_challenge_config(config) if challenge else config
         needs_handshake = is_plain and config.is_http and proof.needs_verification(current.state, "handshake")
         consent = proof.perform_handshake(config) if needs_handshake else None
         is_rejected = consent is not None and not consent.result.ok
         sent = (
-            Sent(consent.result)
+            SentRequest(consent.result)
             if consent and is_rejected
             else batches.send(config.forged() if forged else config, message)
         )
@@ -186,7 +186,7 @@ def send_test(
     if is_success:
         if consent is not None and consent.rate_limit and current.rate_limit is None:
             update_endpoint(actor, current, {"rate_limit": consent.rate_limit})
-        confirm(actor, current, config.url, attempt=attempt.public_id)
+        confirm_url(actor, current, config.url, attempt=attempt.public_id)
     return attempt
 
 
@@ -195,13 +195,13 @@ def _build_test_message(
 ) -> Message:
     """Build the message for a test event, which is not stored in the outbox."""
     event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
-    body = own_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
+    body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
     event, shape = Event(body, environment=endpoint.environment), config.shape_at(now.timestamp())
-    content = content_of(event_type, event, shape, {})
+    content = render_content(event_type, event, shape, {})
     return Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
 
 
-def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message, sent: Sent) -> None:
+def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message, sent: SentRequest) -> None:
     result = sent.result
     attempt.event_id, attempt.event_type = message.event_id, message.event_type
     attempt.status = Attempt.Status.SUCCEEDED if result.ok else Attempt.Status.FAILED
@@ -209,4 +209,4 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.http_status, attempt.duration_ms = result.http_status, result.duration_ms
     attempt.url, attempt.target_ip = config.shown_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
-    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:BEGINNING]
+    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:TRUNCATED_BODY_BYTES]

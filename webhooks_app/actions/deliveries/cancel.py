@@ -15,7 +15,7 @@ from ...db.transactions import reading
 from ...exceptions import Conflict
 from ...models import Delivery, Endpoint
 from ...pipeline import announce, publisher
-from ...pipeline.ending import end_unsent
+from ...pipeline.ending import finish_without_request
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import lock_state, locked_endpoint
@@ -25,14 +25,16 @@ BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class FinalState:
     """The final state and error code for a delivery. An empty `error` keeps the previous code."""
 
     state: State
     error: str = ""
 
 
-def end_open(alias: str, endpoint_id: int, end: End, *, only: Collection[int] | None = None) -> int:
+def finish_pending_batch(
+    alias: str, endpoint_id: int, end: FinalState, *, only: Collection[int] | None = None
+) -> int:
     """Finish up to 500 of an endpoint's pending deliveries in one transaction, and return the count.
 
     Deliveries with an active lease are skipped. `only` restricts the selection to these primary keys.
@@ -58,12 +60,12 @@ def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
     return rows.order_by("priority", "due_at", "id")
 
 
-def finish_deliveries(alias: str, keys: Collection[int], end: End, now: datetime) -> int:
+def finish_deliveries(alias: str, keys: Collection[int], end: FinalState, now: datetime) -> int:
     """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
     with reading(alias) as tx:
-        ended, _ = end_unsent(tx, keys, now, state=end.state, error=end.error)
+        ended, _ = finish_without_request(tx, keys, now, state=end.state, error=end.error)
     publisher.wake_on_commit(alias)
-    transaction.on_commit(lambda: announce.ended(ended, now), using=alias, robust=True)
+    transaction.on_commit(lambda: announce.report_failed_deliveries(ended, now), using=alias, robust=True)
     return len(ended)
 
 
@@ -77,7 +79,7 @@ def is_leased(row: Delivery, now: datetime) -> bool:
     return row.lease_until is not None and row.lease_until >= now
 
 
-def in_flight() -> Conflict:
+def build_in_flight_error() -> Conflict:
     """Return the error for a delivery that is currently being sent."""
     return Conflict(
         "the delivery is currently being sent",
@@ -86,7 +88,7 @@ def in_flight() -> Conflict:
     )
 
 
-CANCELLATION = End(CANCELLED)
+CANCELLATION = FinalState(CANCELLED)
 # The caller waits for the result. This is enough time to cancel tens of thousands of deliveries.
 CANCEL_TIMEOUT_SECONDS = 5.0
 
@@ -112,23 +114,23 @@ def cancel(actor: Actor, delivery: Delivery) -> Delivery:
                 fix="Only pending deliveries can be cancelled.",
             )
         if is_leased(row, now):
-            raise in_flight()
+            raise build_in_flight_error()
         finish_deliveries(alias, [row.pk], CANCELLATION, now)
         audit.record(actor, "delivery.cancelled", current, details={"delivery": row.public_id}, now=now)
     return get_delivery(actor, delivery.public_id)
 
 
 @dataclass(frozen=True, slots=True)
-class Cancelled:
+class CancelResult:
     """The number of canceled deliveries. `finished` is true if only in-flight deliveries remain."""
 
     count: int
     finished: bool
 
 
-def cancel_open(
+def cancel_pending(
     actor: Actor, endpoint: Endpoint, *, max_seconds: float = CANCEL_TIMEOUT_SECONDS
-) -> Cancelled:
+) -> CancelResult:
     """Cancel an endpoint's pending deliveries in batches, except those in flight.
 
     If the result is not `finished`, call the function again to continue.
@@ -143,7 +145,7 @@ def cancel_open(
         audit.record(actor, "webhook.deliveries_cancelled", current)
     deadline, count = time.monotonic() + max_seconds, 0
     while True:
-        ended = end_open(alias, endpoint.pk, CANCELLATION)
+        ended = finish_pending_batch(alias, endpoint.pk, CANCELLATION)
         count += ended
         if ended < BATCH_SIZE or time.monotonic() > deadline:
-            return Cancelled(count, finished=ended < BATCH_SIZE)
+            return CancelResult(count, finished=ended < BATCH_SIZE)

@@ -6,9 +6,9 @@ from datetime import datetime
 
 from django.db.models import Q, QuerySet
 
-from ...core.matching import EVERYTHING, NEVER_FANNED_OUT, EventFacts, Subscription, wants
+from ...core.matching import EVERYTHING, NEVER_FANNED_OUT, EventAttributes, Subscription, is_subscribed
 from ...models import Endpoint, Event
-from ...tenancy import Retention, retention
+from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
 
@@ -56,7 +56,7 @@ class EligibleEvents:
         self._endpoint = endpoint
         self.now = now
         self._subscription = build_subscription(endpoint)
-        self._retention = periods or retention(alias)
+        self._retention = periods or load_retention(alias)
 
     @property
     def since(self) -> datetime:
@@ -88,7 +88,7 @@ class EligibleEvents:
     def matches(self, event: Event) -> bool:
         """Return whether the event matches the endpoint's scope and filters, regardless of its age."""
         is_visible = self._partner_id in (None, event.partner_id)
-        return is_visible and wants(self._subscription, _build_event_facts(event))
+        return is_visible and is_subscribed(self._subscription, _build_event_facts(event))
 
     def is_available(self, event: Event) -> bool:
         """Return whether the event is neither expired nor past its retention period."""
@@ -129,8 +129,8 @@ def build_subscription(endpoint: Endpoint) -> Subscription:
     )
 
 
-def _build_event_facts(event: Event) -> EventFacts:
-    return EventFacts(
+def _build_event_facts(event: Event) -> EventAttributes:
+    return EventAttributes(
         type=event.type,
         tenant_id=event.tenant_id,
         partner_id=event.partner_id,
@@ -163,7 +163,7 @@ class Match:
     reason: str | None
 
 
-def match_event(actor: Actor, event: EventFacts) -> list[Match]:
+def match_event(actor: Actor, event: EventAttributes) -> list[Match]:
     """Report which of the actor's endpoints would receive an event.
 
     The result covers up to 1,000 endpoints of the event's tenant, its partner and the platform, oldest first.
@@ -182,10 +182,15 @@ def match_event(actor: Actor, event: EventFacts) -> list[Match]:
     return [Match(each, _find_mismatch(each, event)) for each in rows[:MAX_MATCHES]]
 
 
-def _find_mismatch(endpoint: Endpoint, event: EventFacts) -> str | None:
+def _find_mismatch(endpoint: Endpoint, event: EventAttributes) -> str | None:
     subscription = build_subscription(endpoint)
     mismatch = next(
-        (name for name, wider in _apply_filters_in_turn(subscription, event) if not wants(wider, event)), None
+        (
+            name
+            for name, wider in _apply_filters_in_turn(subscription, event)
+            if not is_subscribed(wider, event)
+        ),
+        None,
     )
     if mismatch is None and not endpoint.state.enabled:
         return "disabled"
@@ -193,7 +198,7 @@ def _find_mismatch(endpoint: Endpoint, event: EventFacts) -> str | None:
 
 
 def _apply_filters_in_turn(
-    subscription: Subscription, event: EventFacts
+    subscription: Subscription, event: EventAttributes
 ) -> Iterator[tuple[str, Subscription]]:
     """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""
     everything = replace(subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None)

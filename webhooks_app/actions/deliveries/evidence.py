@@ -13,7 +13,7 @@ from ..access.visible import visible_endpoints
 MAX_ENTRIES = 1_000
 
 
-def evidence_of(actor: Actor, event: Event) -> dict[str, Any]:
+def export_evidence(actor: Actor, event: Event) -> dict[str, Any]:
     """Return the hash chains of an event's deliveries to the actor's endpoints, oldest first."""
     alias = conf.current().DATABASE
     rows = list(

@@ -10,15 +10,23 @@ from django.db.models import Case, OuterRef, Q, QuerySet, Subquery, Value, When
 from django.db.models.functions import Coalesce
 
 from ... import conf
-from ...core.states import DEAD, DEAD_LETTERED, EXHAUSTED, EXPIRED, FAILED_PERMANENT, PENDING, WINDOW_EXCEEDED
+from ...core.states import (
+    DEAD_LETTERED,
+    EXHAUSTED,
+    EXPIRED,
+    FAILED_PERMANENT,
+    PENDING,
+    UNDELIVERED_STATES,
+    WINDOW_EXCEEDED,
+)
 from ...db import transactions
-from ...db.keyset import between
+from ...db.keyset import build_range_filter
 from ...exceptions import InvalidRequest
 from ...models import Delivery, Endpoint, Event
 from ..access.actor import WEBHOOKS_READ, Actor, require
-from ..access.quotas import searching
+from ..access.quotas import limit_search
 from ..access.visible import get_endpoint
-from ..endpoints.fields import Faults
+from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, get_partner_id
 from .replay_selection import check_time_range
 
@@ -28,14 +36,14 @@ RECOVERABLE_STATES = (EXHAUSTED, FAILED_PERMANENT, DEAD_LETTERED, WINDOW_EXCEEDE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Window:
+class TimeRange:
     """A range of `occurred_at` from `since` (inclusive) to `until` (exclusive, or None for no end)."""
 
     since: datetime
     until: datetime | None = None
 
     @classmethod
-    def within(cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None) -> "Window":
+    def within(cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None) -> "TimeRange":
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         return cls(since=max(since or eligible.since, eligible.since), until=until)
 
@@ -43,7 +51,7 @@ class Window:
 def filter_missed(
     rows: QuerySet[Event],
     endpoint: Endpoint,
-    window: Window,
+    window: TimeRange,
     *,
     states: Collection[str],
     between: tuple[int, int] | None = None,
@@ -87,7 +95,7 @@ def get_delivery_pk(event: Event) -> int | None:
 
 
 # These limit the events scanned per call, so that a call takes less than a second.
-STRETCH, STRETCHES = 5_000, 10
+CHUNK_SIZE, MAX_CHUNKS = 5_000, 10
 # A safe upper bound on how far `occurred_at` can be ahead of `recorded_at`.
 MAX_CLOCK_SKEW = timedelta(days=1)
 
@@ -96,7 +104,7 @@ _CURSOR = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})")
 
 
 @dataclass(frozen=True, slots=True)
-class Missed:
+class MissedEvent:
     """A missed event and its failed delivery, which is None if the event was never queued."""
 
     event: Event
@@ -107,7 +115,7 @@ class Missed:
 class MissedPage:
     """A page of missed events, newest first. It can be empty. `cursor` is None on the last page."""
 
-    rows: Sequence[Missed]
+    rows: Sequence[MissedEvent]
     cursor: str | None
 
 
@@ -125,7 +133,7 @@ class _Position(NamedTuple):
         return f"{(self.occurred_at - _EPOCH) // timedelta(microseconds=1)}.{self.key}"
 
 
-def missed(
+def list_missed_events(
     actor: Actor,
     endpoint: Endpoint,
     *,
@@ -151,18 +159,18 @@ def missed(
         TooManyRequests: Too many searches are in progress.
     """
     require(actor, WEBHOOKS_READ)
-    errors = Faults()
+    errors = ErrorCollector()
     check_time_range(since, until, errors)
     errors.finish()
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
-    window, position = Window.within(eligible, since, until), _parse_cursor(cursor)
-    with searching(actor, "since"):
+    window, position = TimeRange.within(eligible, since, until), _parse_cursor(cursor)
+    with limit_search(actor, "since"):
         found, next_position = _Search(current, eligible, window).page(position, limit)
     keys = {event.pk: key for event in found if (key := get_delivery_pk(event)) is not None}
     dead = Delivery.objects.using(alias).in_bulk(list(keys.values()))
-    rows = [Missed(event, dead.get(keys.get(event.pk, 0))) for event in found]
+    rows = [MissedEvent(event, dead.get(keys.get(event.pk, 0))) for event in found]
     return MissedPage(rows, next_position and next_position.as_text())
 
 
@@ -181,7 +189,7 @@ def _parse_cursor(cursor: str | None) -> _Position | None:
 class _Search:
     """Scans the events in an endpoint's scope in chunks and collects those that it missed."""
 
-    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, window: Window) -> None:
+    def __init__(self, endpoint: Endpoint, eligible: EligibleEvents, window: TimeRange) -> None:
         self._eligible = eligible
         # Follow the order of the scope's index. Platform endpoints scan all events by primary key.
         self._keys = ("pk",) if endpoint.scope == "platform" else ("occurred_at", "pk")
@@ -190,12 +198,12 @@ class _Search:
         if endpoint.scope != "platform":
             # Exclude the other environment, so that paging does not reveal how many events it has.
             self._all = self._all.filter(self._build_time_filter(), environment=endpoint.environment)
-        self._missed = filter_missed(eligible.select_matching(), endpoint, window, states=DEAD)
+        self._missed = filter_missed(eligible.select_matching(), endpoint, window, states=UNDELIVERED_STATES)
 
     def page(self, position: _Position | None, limit: int) -> tuple[list[Event], _Position | None]:
         """Return up to `limit` events after `position` (None for the start), and the next position."""
         page: list[Event] = []
-        for _ in range(STRETCHES):
+        for _ in range(MAX_CHUNKS):
             end, is_last = self._find_chunk_end(position)
             remaining = limit - len(page)
             found = list(self._select_range(self._missed, position, end)[:remaining])
@@ -219,7 +227,7 @@ class _Search:
 
         The scan stops at events recorded well before the time range, because they cannot have occurred in it.
         """
-        ends = self._select_range(self._all, position, None)[STRETCH - 1 : STRETCH]
+        ends = self._select_range(self._all, position, None)[CHUNK_SIZE - 1 : CHUNK_SIZE]
         found = ends.values_list("occurred_at", "pk", "recorded_at").first()
         if found is None:
             return None, True
@@ -231,7 +239,9 @@ class _Search:
     ) -> QuerySet[Event]:
         """Return the rows after `position`, up to and including `end`, newest first."""
         last, lowest = (each and each[-len(self._keys) :] for each in (position, end))
-        return rows.filter(between(self._keys, last, lowest)).order_by(*(f"-{key}" for key in self._keys))
+        return rows.filter(build_range_filter(self._keys, last, lowest)).order_by(
+            *(f"-{key}" for key in self._keys)
+        )
 
     def _build_time_filter(self) -> Q:
         within = Q(occurred_at__gte=self._window.since)

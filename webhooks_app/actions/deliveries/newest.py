@@ -10,29 +10,40 @@ from typing import Final
 from django.db.models import QuerySet
 
 from ... import conf
-from ...core.states import DEAD
-from ...db.keyset import Part, look_at_each, look_at_most
+from ...core.states import UNDELIVERED_STATES
+from ...db.keyset import ScanLimiter, limit_scan, limit_scan_per_owner
 from ...models import Delivery, Endpoint
-from ..access.visible import MERGED
+from ..access.visible import MAX_MERGED_OWNERS
 
 # This must match the partial index's condition exactly, or the database will not use the index.
-DEAD_CONDITION_SQL: Final = f"t.state IN ({', '.join(repr(state.value) for state in sorted(DEAD))})"
+DEAD_CONDITION_SQL: Final = (
+    f"t.state IN ({', '.join(repr(state.value) for state in sorted(UNDELIVERED_STATES))})"
+)
 
 
-def newest_of(endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filtered: bool = False) -> Part:
+def limit_delivery_scan(
+    endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filtered: bool = False
+) -> ScanLimiter:
     """Return the scan bounds for pages of these endpoints' deliveries, ordered by event and primary key.
 
     Args:
         is_dead: Select only permanently failed deliveries, which have their own index.
         is_filtered: Scan more rows because the page has additional filters.
     """
-    ids, keys = list(endpoints.order_by().values_list("pk", flat=True)[: MERGED + 1]), ("event_id", "pk")
-    if len(ids) > MERGED:
-        return look_at_most(Delivery.objects.using(conf.current().DATABASE).all(), *keys)
-    return look_at_newest(ids, *keys, is_dead=is_dead, is_filtered=is_filtered)
+    ids, keys = (
+        list(endpoints.order_by().values_list("pk", flat=True)[: MAX_MERGED_OWNERS + 1]),
+        ("event_id", "pk"),
+    )
+    if len(ids) > MAX_MERGED_OWNERS:
+        return limit_scan(Delivery.objects.using(conf.current().DATABASE).all(), *keys)
+    return limit_scan_per_endpoint(ids, *keys, is_dead=is_dead, is_filtered=is_filtered)
 
 
-def look_at_newest(endpoint_ids: Collection[int], *keys: str, is_dead: bool, is_filtered: bool) -> Part:
+def limit_scan_per_endpoint(
+    endpoint_ids: Collection[int], *keys: str, is_dead: bool, is_filtered: bool
+) -> ScanLimiter:
     """Return the scan bounds for the deliveries of a few endpoints, ordered by `keys`."""
     only = DEAD_CONDITION_SQL if is_dead else ""
-    return look_at_each(Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=only)
+    return limit_scan_per_owner(
+        Delivery, {"endpoint_id": endpoint_ids}, *keys, is_filtered=is_filtered, only=only
+    )

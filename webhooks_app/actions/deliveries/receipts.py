@@ -15,9 +15,9 @@ from ...exceptions import Conflict, NotFound, PermissionDenied
 from ...models import Delivery, Endpoint
 from ...models import Receipt as ReceiptRow
 from ...pipeline import announce
-from ...pipeline.record.receipts import take_receipt
+from ...pipeline.record.receipts import apply_receipt
 from ...pipeline.states import lock_states
-from ...pipeline.work import Ended
+from ...pipeline.work import FailedDelivery
 
 
 def accept_receipt(receipt: Receipt, signature: str) -> str:
@@ -49,9 +49,9 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
             signed_at=receipt.timestamp,
             signature=signature,
         )
-        ended: list[Ended] = []
-        effect = take_receipt(tx, row, now, ended=ended)
-        transaction.on_commit(lambda: announce.ended(ended, now), using=alias, robust=True)
+        ended: list[FailedDelivery] = []
+        effect = apply_receipt(tx, row, now, ended=ended)
+        transaction.on_commit(lambda: announce.report_failed_deliveries(ended, now), using=alias, robust=True)
     if effect == "late":
         raise Conflict(
             "the receipt arrived too late",

@@ -12,19 +12,19 @@ from ...core.ids import EVENT_ID
 from ...core.states import PENDING
 from ...db import transactions
 from ...db.transactions import reading
-from ...destinations.policy import policy_of
+from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
 from ...pipeline import publisher, requeue
-from ...pipeline.quotas import ROW
-from ...pipeline.requeue import Place, Waiting
+from ...pipeline.quotas import ROW_BYTES
+from ...pipeline.requeue import PendingDelivery, QueueItem
 from ..access import audit
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..access.audit import lock_endpoint, lock_state
-from ..access.quotas import charge, searching
-from ..access.visible import get_endpoint, require_for_events, visible_events
+from ..access.quotas import charge, limit_search
+from ..access.visible import get_endpoint, require_event_type_permissions, visible_events
 from ..endpoints.change import check_enabled
-from .cancel import in_flight, is_leased
+from .cancel import build_in_flight_error, is_leased
 from .eligible import EligibleEvents, get_partner_id
 from .replay_selection import (
     NEW,
@@ -38,12 +38,12 @@ from .replay_selection import (
 )
 
 # The reasons for skipping an event, as listed in the OpenAPI schema.
-REASONS = ("event_not_found", "not_subscribed", "event_unavailable", "is_copy", "delivery_in_flight")
+SKIP_REASONS = ("event_not_found", "not_subscribed", "event_unavailable", "is_copy", "delivery_in_flight")
 
 
 @dataclass(frozen=True, slots=True)
 class SkippedEvent:
-    """A requested event that was not queued. `reason` is one of `REASONS`."""
+    """A requested event that was not queued. `reason` is one of `SKIP_REASONS`."""
 
     event_id: str
     reason: str
@@ -146,7 +146,7 @@ def replay(
         event_ids=event_ids, since=since, until=until, status=status, webhook_id=webhook_id
     )
     # A time range can scan millions of events and write a thousand, so limit how many run concurrently.
-    with searching(actor, "since") if request.event_ids is None else nullcontext():
+    with limit_search(actor, "since") if request.event_ids is None else nullcontext():
         found = _find_events(actor, endpoint, to, request)
         return _queue_replay(actor, endpoint, to, request, found=found)
 
@@ -157,7 +157,7 @@ def _queue_replay(
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         target = _lock_target(actor, endpoint, to)
-        require_for_events(actor, target.events)
+        require_event_type_permissions(actor, target.events)
         # Copying can be slow, so do it before locking the state row, which blocks the endpoint's deliveries.
         events = _prepare_events(actor, target, request, found)
         _check_replay_allowed(target, lock_state(alias, target.pk))
@@ -166,7 +166,7 @@ def _queue_replay(
         details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
-        charge(actor, ROW * plan.count)
+        charge(actor, ROW_BYTES * plan.count)
         # Queue last, because assigning positions in ordering groups takes a global lock.
         plan.queue(alias, target)
     return Replayed(plan.count, skipped)
@@ -194,7 +194,7 @@ def _lock_target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpo
 
 def _check_replay_allowed(endpoint: Endpoint, state: EndpointState) -> None:
     check_enabled(state)
-    if state.breaker != EndpointState.Breaker.CLOSED and not policy_of(endpoint).replay_while_open:
+    if state.breaker != EndpointState.Breaker.CLOSED and not get_endpoint_policy(endpoint).replay_while_open:
         raise Conflict(
             "the webhook's circuit breaker is open",
             code="breaker_open",
@@ -219,7 +219,7 @@ def _prepare_events(
     # Check again, because the endpoint may have changed since the search.
     eligible = EligibleEvents(alias, target, now, partner_id=get_partner_id(actor))
     events = [event for event in found if eligible.accepts(event)]
-    if (request.webhook_id or policy_of(target).replay_id) != NEW:
+    if (request.webhook_id or get_endpoint_policy(target).replay_id) != NEW:
         return _Selection(events, {event.pk: event.public_id for event in events}, are_copies=False)
     # Reuse pending copies, so that submitting a replay twice does not duplicate them.
     existing = find_pending_copies(alias, target, events)
@@ -236,8 +236,8 @@ class _ReplayPlan:
     """The deliveries to restart (`waiting`) and to queue (`places`), and the events in flight (`busy`)."""
 
     now: datetime
-    waiting: Sequence[Waiting]
-    places: Sequence[Place]
+    waiting: Sequence[PendingDelivery]
+    places: Sequence[QueueItem]
     busy: set[int]
 
     @property
@@ -266,15 +266,15 @@ def _plan_replay(
     busy = {key for key, row in existing.items() if is_leased(row, now)}
     available = [event for event in events if event.pk not in busy]
     if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
-        raise in_flight()
-    places: list[Place] = []
-    waiting: list[Waiting] = []
+        raise build_in_flight_error()
+    places: list[QueueItem] = []
+    waiting: list[PendingDelivery] = []
     for event in available:
         row = existing.get(event.pk)
         if row is not None and row.state == PENDING:
-            waiting.append(Waiting(row.pk, row.lane))
+            waiting.append(PendingDelivery(row.pk, row.lane))
         elif row is None or not selected.are_copies:
-            places.append(Place.of(event, target.ordering, row.pk if row else None))
+            places.append(QueueItem.of(event, target.ordering, row.pk if row else None))
     return _ReplayPlan(now, waiting, places, busy)
 
 

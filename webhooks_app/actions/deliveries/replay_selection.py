@@ -6,14 +6,14 @@ from datetime import datetime
 
 from django.db.models import Exists, OuterRef, Q
 
-from ...core.envelope import encode, timestamp
+from ...core.envelope import encode, format_timestamp
 from ...core.ids import EVENT_ID
-from ...core.states import DEAD, PENDING
+from ...core.states import PENDING, UNDELIVERED_STATES
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
-from ...models.event import ORIGINAL
-from ..endpoints.fields import Faults
+from ...models.event import REPLAY_COPY_ALIAS
+from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, has_payload
 
 MAX_IDS = 100
@@ -22,7 +22,7 @@ SAME, NEW = "same", "new"
 
 # Delivery filters for the `status` argument. An event without a delivery matches none of them.
 STATUSES = {
-    "dead": Q(state__in=[str(state) for state in DEAD], first_delivered_at__isnull=True),
+    "dead": Q(state__in=[str(state) for state in UNDELIVERED_STATES], first_delivered_at__isnull=True),
     "failed": Q(state=PENDING, attempts__gt=0) & ~Q(last_error=""),
     "succeeded": Q(first_delivered_at__isnull=False),
 }
@@ -51,7 +51,7 @@ def clean_request(
     webhook_id: str | None,
 ) -> ReplayRequest:
     """Return a validated request. Raise InvalidRequest unless it has either event IDs or a time range."""
-    errors = Faults()
+    errors = ErrorCollector()
     if (event_ids is None) == (since is None):
         errors.add("event_ids", "provide either event_ids or since (optionally with until and status)")
     elif event_ids is not None:
@@ -70,7 +70,7 @@ def clean_request(
     return ReplayRequest(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
 
 
-def _check_ids(event_ids: object, errors: Faults) -> None:
+def _check_ids(event_ids: object, errors: ErrorCollector) -> None:
     if not isinstance(event_ids, list | tuple) or not 1 <= len(event_ids) <= MAX_IDS:
         errors.add("event_ids", f"must be a list of 1 to {MAX_IDS} ids")
     elif not all(isinstance(event_id, str) for event_id in event_ids):
@@ -79,7 +79,7 @@ def _check_ids(event_ids: object, errors: Faults) -> None:
         errors.add("event_ids", "must not contain duplicate IDs")
 
 
-def check_time_range(since: object, until: object, errors: Faults) -> None:
+def check_time_range(since: object, until: object, errors: ErrorCollector) -> None:
     """Validate a time range and collect any errors. Either bound can be None."""
     for path, value in (("since", since), ("until", until)):
         if value is not None and (not isinstance(value, datetime) or value.utcoffset() is None):
@@ -179,7 +179,7 @@ def create_copies(alias: str, events: Sequence[Event], marker: ReplayMetadata) -
 def _build_copy(event: Event, marker: ReplayMetadata) -> Event:
     replay = {
         "original_event_id": event.public_id,
-        "replayed_at": timestamp(marker.replayed_at),
+        "replayed_at": format_timestamp(marker.replayed_at),
         "request_id": marker.request_id,
     }
     return Event(
@@ -188,6 +188,6 @@ def _build_copy(event: Event, marker: ReplayMetadata) -> Event:
         recorded_at=marker.replayed_at,
         fanned_out_at=marker.replayed_at,
         replay_of=event.pk,
-        outbox_alias=ORIGINAL,
+        outbox_alias=REPLAY_COPY_ALIAS,
         replay=encode(replay).decode(),
     )

@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from ...core.matching import EVERYTHING, OPERATIONAL, WILDCARDS
+from ...core.matching import EVERYTHING, OPERATIONAL_TYPES, WILDCARDS
 from ...core.overrides import clamping_warnings
 from ...core.signing import Key
 from ...core.signing.keys import Secret
 from ...core.texts import say
-from ...destinations.policy import policy_of
+from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
 from ...models import Endpoint, Event, Tenant
-from ...tenancy import host
+from ...tenancy import get_tenancy_backend
 from .pasted import padded_id_warning
 
 # Limit the warnings of each kind, because searching for similar event type names is slow.
@@ -21,27 +21,27 @@ MAX_WARNINGS = 5
 def collect_warnings(alias: str, endpoint: Endpoint, key: Key | None) -> tuple[str, ...]:
     """Return all warnings for a new endpoint, using at most three small queries."""
     return (
-        *about_events(endpoint.events),
-        *about_ids("tenant", [endpoint.tenant_id]),
-        *about_ids("partner", [endpoint.partner_id]),
-        *about_ids("identity", endpoint.identity_ids),
+        *get_event_warnings(endpoint.events),
+        *get_id_warnings("tenant", [endpoint.tenant_id]),
+        *get_id_warnings("partner", [endpoint.partner_id]),
+        *get_id_warnings("identity", endpoint.identity_ids),
         *get_tenant_warnings(alias, endpoint.tenant_id),
         *get_secret_warnings(key),
-        *about_policy(endpoint),
+        *get_policy_warnings(endpoint),
     )
 
 
-def about_policy(endpoint: Endpoint) -> list[str]:
+def get_policy_warnings(endpoint: Endpoint) -> list[str]:
     """Return warnings about policy overrides that are clamped to a limit."""
-    return clamping_warnings(endpoint.policy_overrides, policy_of(endpoint))
+    return clamping_warnings(endpoint.policy_overrides, get_endpoint_policy(endpoint))
 
 
-def about_ids(kind: str, ids: Sequence[str | None] | None) -> list[str]:
+def get_id_warnings(kind: str, ids: Sequence[str | None] | None) -> list[str]:
     """Return warnings about IDs that start or end with whitespace or an invisible character."""
     return [warning for each in ids or () if (warning := padded_id_warning(kind, each))][:MAX_WARNINGS]
 
 
-def about_events(patterns: Sequence[str]) -> list[str]:
+def get_event_warnings(patterns: Sequence[str]) -> list[str]:
     """Return warnings about subscribing to no events, all events or unregistered event types."""
     warnings = []
     if not patterns:
@@ -55,7 +55,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
     registered = [each.name for each in event_types()]
     if not registered:
         return []
-    known = [*registered, *OPERATIONAL]
+    known = [*registered, *OPERATIONAL_TYPES]
     warnings: list[str] = []
     for pattern in patterns:
         if len(warnings) == MAX_WARNINGS:
@@ -77,7 +77,7 @@ def _find_unknown_types(patterns: Sequence[str]) -> list[str]:
 def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
     """Yield a warning if no tenant or event has this ID. Skip the check if the Tenant table is not in use."""
     tenants = Tenant.objects.using(alias)
-    if tenant_id is None or host() is not None or not tenants.exists():
+    if tenant_id is None or get_tenancy_backend() is not None or not tenants.exists():
         return
     events = Event.objects.using(alias).filter(tenant_id=tenant_id)
     if not tenants.filter(pk=tenant_id).exists() and not events.exists():

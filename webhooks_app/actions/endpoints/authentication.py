@@ -7,26 +7,26 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from ... import conf
-from ...core.faults import Fault
-from ...core.sealing import SealingError
+from ...core.encryption import EncryptionError
 from ...core.ssrf import CREDENTIALS_IN_URL
-from ...core.untrusted import shown
+from ...core.untrusted import format_field_name
+from ...core.validation import InvalidValue
 from ...db import transactions
-from ...destinations.kinds import broker_of
-from ...destinations.sealing import CREDENTIALS, open_credential, seal_credential
+from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, encrypt_credential
+from ...destinations.kinds import get_broker
 from ...exceptions import InvalidRequest
 from ..access.actor import Actor
-from ..access.quotas import checked_url
+from ..access.quotas import validate_url
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 FIELD: Final = "authentication"
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
-MAX_PEM: Final = 16_384
-MAX_TEXT: Final = 1_000
+MAX_PEM_LENGTH: Final = 16_384
+MAX_TEXT_LENGTH: Final = 1_000
 # Larger keys make every TLS handshake expensive. A 4,096-bit key has about 3,300 characters in PEM format.
-MIN_RSA_BITS, MAX_RSA_BITS, MAX_KEY = 2_048, 4_096, 3_500
+MIN_RSA_BITS, MAX_RSA_BITS, MAX_KEY_LENGTH = 2_048, 4_096, 3_500
 _HOST_CHANGED_MESSAGE: Final = "the stored {} is not used for another host"
 # The sections whose credentials a receiving host could reuse, with the name of each secret field.
 _SECRET_FIELDS: Final = {"oauth": "client_secret", "login": "password"}
@@ -34,10 +34,11 @@ _SECRET_FIELDS: Final = {"oauth": "client_secret", "login": "password"}
 Stored = Mapping[str, Any]
 
 
-def authentication(public_id: str, data: object, stored: Stored | None) -> dict[str, Any] | None:
+def clean_authentication(public_id: str, data: object, stored: Stored | None) -> dict[str, Any] | None:
     """Validate the `authentication` field and return the value to store, or None if it is empty.
 
-    An omitted secret keeps its stored value. Raise Fault for invalid input. Messages never contain a secret.
+    An omitted secret keeps its stored value. Raise InvalidValue for invalid input.
+    Messages never contain a secret.
     """
     if data is None:
         return None
@@ -59,7 +60,7 @@ def authentication(public_id: str, data: object, stored: Stored | None) -> dict[
     return result or None
 
 
-def readable(stored: Stored | None) -> dict[str, Any] | None:
+def redact_authentication(stored: Stored | None) -> dict[str, Any] | None:
     """Return the stored authentication settings without their secrets."""
     if stored is None:
         return None
@@ -72,14 +73,17 @@ def readable(stored: Stored | None) -> dict[str, Any] | None:
 
 
 def reencrypt_authentication(public_id: str, stored: Stored | None) -> dict[str, Any] | None:
-    """Return the stored settings with their secrets re-encrypted. Raise SealingError if decryption fails."""
+    """Return the stored settings with their secrets re-encrypted.
+
+    Raise EncryptionError if decryption fails.
+    """
     if stored is None:
         return None
     result = dict(stored)
-    for part, name in CREDENTIALS.items():
+    for part, name in CREDENTIAL_FIELDS.items():
         if part in result:
-            value = open_credential(public_id, name, result[part]["sealed"])
-            result[part] = {**result[part], "sealed": seal_credential(public_id, name, value)}
+            value = decrypt_credential(public_id, name, result[part]["sealed"])
+            result[part] = {**result[part], "sealed": encrypt_credential(public_id, name, value)}
     return result
 
 
@@ -92,7 +96,7 @@ def check_token_url(actor: Actor, data: object) -> None:
     if not isinstance(oauth, Mapping) or "token_url" not in oauth:
         return
     try:
-        checked_url(actor, oauth["token_url"])
+        validate_url(actor, oauth["token_url"])
     except InvalidRequest as error:
         path = f"{FIELD}/oauth/token_url"
         if error.errors[0][1] == CREDENTIALS_IN_URL:
@@ -102,13 +106,15 @@ def check_token_url(actor: Actor, data: object) -> None:
 
 
 def check_login_supported(url: str, stored: Stored | None) -> None:
-    """Raise Fault if an HTTP endpoint has a broker login."""
-    if (stored or {}).get("login") and broker_of(url) is None:
-        raise Fault(f"{FIELD}/login", "is only for brokers; for HTTP, use a secret Authorization header")
+    """Raise InvalidValue if an HTTP endpoint has a broker login."""
+    if (stored or {}).get("login") and get_broker(url) is None:
+        raise InvalidValue(
+            f"{FIELD}/login", "is only for brokers; for HTTP, use a secret Authorization header"
+        )
 
 
 def check_credentials_resubmitted(changes: Mapping[str, Any], stored: Stored | None) -> None:
-    """Raise Fault if a stored password or client secret would be kept when the URL's origin changes.
+    """Raise InvalidValue if a stored password or client secret would be kept when the URL's origin changes.
 
     Otherwise the new host would receive the password or an access token.
     """
@@ -117,10 +123,10 @@ def check_credentials_resubmitted(changes: Mapping[str, Any], stored: Stored | N
             continue
         message = _HOST_CHANGED_MESSAGE.format(secret.replace("_", " "))
         if FIELD not in changes:
-            raise Fault(FIELD, f"{message}; also send {FIELD}, either with {secret} or without {part}")
+            raise InvalidValue(FIELD, f"{message}; also send {FIELD}, either with {secret} or without {part}")
         data = changes[FIELD].get(part) if isinstance(changes[FIELD], Mapping) else None
         if isinstance(data, Mapping) and secret not in data:
-            raise Fault(f"{FIELD}/{part}/{secret}", f"is required: {message}")
+            raise InvalidValue(f"{FIELD}/{part}/{secret}", f"is required: {message}")
 
 
 def _clean_object(
@@ -128,12 +134,15 @@ def _clean_object(
 ) -> Stored:
     """Validate that the value is a mapping with all required keys and no unknown ones, and return it."""
     if not isinstance(value, Mapping):
-        raise Fault(path, "must be an object, or null")
+        raise InvalidValue(path, "must be an object, or null")
     for name in value.keys() - {*required, *optional}:
-        raise Fault(path, f"must only have the fields {', '.join((*required, *optional))}, not {shown(name)}")
+        raise InvalidValue(
+            path,
+            f"must only have the fields {', '.join((*required, *optional))}, not {format_field_name(name)}",
+        )
     for name in required:
         if name not in value:
-            raise Fault(f"{path}/{name}", "is required")
+            raise InvalidValue(f"{path}/{name}", "is required")
     return value
 
 
@@ -150,13 +159,15 @@ def _clean_client_certificate(public_id: str, data: object, existing: Stored) ->
         key = _decrypt_stored_key(public_id, f"{path}/key", existing)
     public = chain[0].public_key()
     if load_pem_private_key(key.encode(), None).public_key() != public:
-        raise Fault(f"{path}/certificate", "must start with the certificate that matches the private key")
+        raise InvalidValue(
+            f"{path}/certificate", "must start with the certificate that matches the private key"
+        )
     if isinstance(public, RSAPublicKey) and not MIN_RSA_BITS <= public.key_size <= MAX_RSA_BITS:
-        raise Fault(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
+        raise InvalidValue(f"{path}/certificate", f"must have a key of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
     expires_at = chain[0].not_valid_after_utc
     if expires_at <= transactions.db_now(conf.current().DATABASE):
-        raise Fault(f"{path}/certificate", "has expired")
-    encrypted = seal_credential(public_id, "key", key) if "key" in data else existing["sealed"]
+        raise InvalidValue(f"{path}/certificate", "has expired")
+    encrypted = encrypt_credential(public_id, "key", key) if "key" in data else existing["sealed"]
     return {
         "certificate": _serialize_certificates(chain),
         "expires_at": expires_at.isoformat(),
@@ -167,11 +178,11 @@ def _clean_client_certificate(public_id: str, data: object, existing: Stored) ->
 def _decrypt_stored_key(public_id: str, path: str, existing: Stored) -> str:
     """Decrypt the stored private key, to check it against a renewed certificate."""
     if "sealed" not in existing:
-        raise Fault(path, "is required: none is stored")
+        raise InvalidValue(path, "is required: none is stored")
     try:
-        return open_credential(public_id, "key", existing["sealed"])
-    except SealingError:
-        raise Fault(path, "is required: the stored key can no longer be decrypted") from None
+        return decrypt_credential(public_id, "key", existing["sealed"])
+    except EncryptionError:
+        raise InvalidValue(path, "is required: the stored key can no longer be decrypted") from None
 
 
 def _clean_private_key(path: str, data: object) -> str:
@@ -184,11 +195,11 @@ def _clean_private_key(path: str, data: object) -> str:
     )
 
     try:
-        key = load_pem_private_key(_encode_pem(path, data, max_length=MAX_KEY), None)
+        key = load_pem_private_key(_encode_pem(path, data, max_length=MAX_KEY_LENGTH), None)
     except TypeError:
-        raise Fault(path, "must not be encrypted with a passphrase; it is encrypted at rest") from None
+        raise InvalidValue(path, "must not be encrypted with a passphrase; it is encrypted at rest") from None
     except (ValueError, UnsupportedAlgorithm):
-        raise Fault(path, "must be a private key as PEM text: -----BEGIN PRIVATE KEY-----") from None
+        raise InvalidValue(path, "must be a private key as PEM text: -----BEGIN PRIVATE KEY-----") from None
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
@@ -198,7 +209,7 @@ def _parse_certificates(path: str, data: object) -> list["Certificate"]:
     try:
         return load_pem_x509_certificates(_encode_pem(path, data))
     except ValueError:
-        raise Fault(path, "must be certificates as PEM text: -----BEGIN CERTIFICATE-----") from None
+        raise InvalidValue(path, "must be certificates as PEM text: -----BEGIN CERTIFICATE-----") from None
 
 
 def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
@@ -218,11 +229,13 @@ def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, An
             result[name] = _clean_text(f"{path}/{name}", data[name])
     if "client_secret" in data:
         secret = _clean_text(f"{path}/client_secret", data["client_secret"])
-        result["sealed"] = seal_credential(public_id, "client_secret", secret)
+        result["sealed"] = encrypt_credential(public_id, "client_secret", secret)
     elif "sealed" not in existing:
-        raise Fault(f"{path}/client_secret", "is required: none is stored")
+        raise InvalidValue(f"{path}/client_secret", "is required: none is stored")
     elif url != existing["token_url"]:  # On a shared host, another path can belong to another customer.
-        raise Fault(f"{path}/client_secret", "is required: the stored one is not sent to another token_url")
+        raise InvalidValue(
+            f"{path}/client_secret", "is required: the stored one is not sent to another token_url"
+        )
     else:
         result["sealed"] = existing["sealed"]
     return result
@@ -234,26 +247,28 @@ def _clean_login(public_id: str, data: object, existing: Stored) -> dict[str, An
     username = data.get("username")
     result = {"username": None if username is None else _clean_text(f"{path}/username", username)}
     if "password" in data:
-        result["sealed"] = seal_credential(
-            public_id, "password", _clean_text(f"{path}/password", data["password"], max_length=MAX_KEY)
+        result["sealed"] = encrypt_credential(
+            public_id,
+            "password",
+            _clean_text(f"{path}/password", data["password"], max_length=MAX_KEY_LENGTH),
         )
     elif "sealed" not in existing:
-        raise Fault(f"{path}/password", "is required: none is stored")
+        raise InvalidValue(f"{path}/password", "is required: none is stored")
     else:
         result["sealed"] = existing["sealed"]
     return result
 
 
-def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT) -> str:
+def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT_LENGTH) -> str:
     if not isinstance(value, str) or not 1 <= len(value) <= max_length:
-        raise Fault(path, f"must be text of 1 to {max_length} characters")
+        raise InvalidValue(path, f"must be text of 1 to {max_length} characters")
     if not (value.isascii() and value.isprintable()):
-        raise Fault(path, "must be printable ASCII text")
+        raise InvalidValue(path, "must be printable ASCII text")
     return value
 
 
-def _encode_pem(path: str, value: object, *, max_length: int = MAX_PEM) -> bytes:
+def _encode_pem(path: str, value: object, *, max_length: int = MAX_PEM_LENGTH) -> bytes:
     """Check the type and length of PEM text and encode it. The caller's parser validates the content."""
     if not isinstance(value, str) or len(value) > max_length:
-        raise Fault(path, f"must be PEM text of at most {max_length} characters")
+        raise InvalidValue(path, f"must be PEM text of at most {max_length} characters")
     return value.encode("ascii", "replace")

@@ -8,14 +8,14 @@ from django.db import transaction
 from django.db.models import F
 
 from ... import conf
-from ...core.health import FIRST_WINDOW
+from ...core.health import INITIAL_CONCURRENCY
 from ...db import transactions
 from ...db.transactions import reading
-from ...destinations.policy import policy_of
+from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
 from ...pipeline import announce, publisher
-from ...pipeline.lease.probes import bring_back
+from ...pipeline.lease.probes import resume_failed_probes
 from ...pipeline.work import HealthChange
 from ..access import audit
 from ..access.actor import Actor
@@ -32,7 +32,7 @@ CLOSED_BREAKER: Mapping[str, Any] = {
 # The health state at the start of a new generation. Delivery counters and the last error are kept.
 INITIAL_HEALTH: Mapping[str, Any] = {
     **CLOSED_BREAKER,
-    "window": FIRST_WINDOW,
+    "window": INITIAL_CONCURRENCY,
     "hold_until": None,
     "consecutive_failures": 0,
     "first_failure_at": None,
@@ -43,7 +43,9 @@ INITIAL_HEALTH: Mapping[str, Any] = {
 }
 
 
-def change(alias: str, endpoint: Endpoint, now: datetime, columns: Mapping[str, Any] | None = None) -> None:
+def change_endpoint(
+    alias: str, endpoint: Endpoint, now: datetime, columns: Mapping[str, Any] | None = None
+) -> None:
     """Update a locked endpoint and increment its revision, which invalidates the workers' caches.
 
     Call this without `columns` after changing the endpoint's secrets or state.
@@ -89,8 +91,8 @@ def start_generation(
         details = {"reason": change.reason, "cause": cause}
         audit.record(actor, change.kind, endpoint, details=details, now=now)
         with reading(alias) as tx:
-            bring_back(tx, {endpoint.pk: policy_of(endpoint)}, now)
-        transaction.on_commit(lambda: announce.changed([change]), using=alias, robust=True)
+            resume_failed_probes(tx, {endpoint.pk: get_endpoint_policy(endpoint)}, now)
+        transaction.on_commit(lambda: announce.report_health_changes([change]), using=alias, robust=True)
     change_state(alias, state, columns, new_generation=True)
 
 

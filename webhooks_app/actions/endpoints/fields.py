@@ -5,23 +5,23 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from ... import conf
-from ...core.faults import Fault, choice
 from ...core.headers import CustomHeader, check_custom_headers, is_secret
 from ...core.matching import FIFO, NONE, ORDERINGS, check_patterns
-from ...core.overrides import MAX_IN_FLIGHT, with_overrides
+from ...core.overrides import MAX_IN_FLIGHT, apply_overrides
 from ...core.policies import Policy
 from ...core.rate import parse_rate
+from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
-from ...destinations.sealing import seal_header
+from ...destinations.encryption import encrypt_header
 from ...exceptions import InvalidRequest
 from ...models import Endpoint
 from . import formats
-from .authentication import authentication
+from .authentication import clean_authentication
 
 T = TypeVar("T")
 
 
-class Faults:
+class ErrorCollector:
     """Collects validation errors."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Faults:
             return rule(*arguments)
         except InvalidRequest as error:
             self._errors += error.errors
-        except Fault as error:
+        except InvalidValue as error:
             self.add(error.path, error.message)
         return None
 
@@ -53,17 +53,19 @@ Stored = Mapping[str, Any]
 _PLACEHOLDER_VALUE = "kept"
 
 
-def headers(endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()) -> list[dict[str, Any]]:
+def clean_headers(
+    endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()
+) -> list[dict[str, Any]]:
     """Validate custom headers and return the list to store.
 
     A secret header without a value keeps the stored value of the same name. Removing the `secret` flag
     requires a value, so a stored secret can never become readable.
 
-    Raise Fault with a path such as `headers/0/value`. Messages never contain a header value.
+    Raise InvalidValue with a path such as `headers/0/value`. Messages never contain a header value.
     """
     stored = list(stored)
     stored_secrets = _index_secret_headers(stored)
-    checked = check_custom_headers(_add_placeholders(data, stored_secrets), names(stored))
+    checked = check_custom_headers(_add_placeholders(data, stored_secrets), get_header_names(stored))
     items: Sequence[Stored] = data  # type: ignore[assignment]
     return [
         _build_header_entry(endpoint_public_id, item, header, stored_secrets)
@@ -71,7 +73,9 @@ def headers(endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()
     ]
 
 
-def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Stored], errors: Faults) -> None:
+def check_headers_resubmitted(
+    changes: Mapping[str, Any], stored: Iterable[Stored], errors: ErrorCollector
+) -> None:
     """Add an error for each secret header that would keep its value when the URL's origin changes.
 
     Otherwise a user who can edit an endpoint could read its secrets by sending them to their own server.
@@ -91,12 +95,12 @@ def check_headers_resubmitted(changes: Mapping[str, Any], stored: Iterable[Store
                 errors.add(f"headers/{index}/value", message)
 
 
-def names(stored: Iterable[Stored]) -> list[str]:
+def get_header_names(stored: Iterable[Stored]) -> list[str]:
     """Return the names of stored headers, which are safe to include in the audit log."""
     return [entry["name"] for entry in stored]
 
 
-def readable(stored: Iterable[Stored]) -> list[dict[str, Any]]:
+def redact_headers(stored: Iterable[Stored]) -> list[dict[str, Any]]:
     """Return stored headers for display. Secret values are omitted, whether or not they are encrypted."""
     return [
         {"name": entry["name"], "secret": True}
@@ -111,9 +115,9 @@ def is_secret_header(entry: Stored) -> bool:
     return is_secret(entry["name"], entry.get("secret"))
 
 
-def sealed(endpoint_public_id: str, name: str, value: str) -> dict[str, Any]:
+def build_secret_header(endpoint_public_id: str, name: str, value: str) -> dict[str, Any]:
     """Encrypt a secret header and return the entry to store."""
-    return {"name": name, "secret": True, "sealed": seal_header(endpoint_public_id, name, value)}
+    return {"name": name, "secret": True, "sealed": encrypt_header(endpoint_public_id, name, value)}
 
 
 def _index_secret_headers(stored: Iterable[Stored]) -> dict[str, Stored]:
@@ -148,40 +152,42 @@ def _build_header_entry(
     previous = {} if "value" in item else stored_secrets[header.name.lower()]
     if "sealed" in previous:
         return {"name": header.name, "secret": True, "sealed": previous["sealed"]}
-    return sealed(endpoint_public_id, header.name, previous.get("value", header.value))
+    return build_secret_header(endpoint_public_id, header.name, previous.get("value", header.value))
 
 
-def policy(name: object, overrides: object) -> tuple[str, dict[str, Any]]:
+def clean_policy(name: object, overrides: object) -> tuple[str, dict[str, Any]]:
     """Validate a policy name together with its overrides, and return both."""
     policies = conf.policies()
-    name = choice("policy", name, tuple(policies))
+    name = check_choice("policy", name, tuple(policies))
     data = {} if overrides is None else overrides
     try:
-        with_overrides(policies[name], data, conf.current().POLICY_BOUNDS)  # type: ignore[arg-type]
-    except Fault as error:
+        apply_overrides(policies[name], data, conf.current().POLICY_BOUNDS)  # type: ignore[arg-type]
+    except InvalidValue as error:
         path = f"policy_overrides/{error.path}" if error.path else "policy_overrides"
-        raise Fault(path, error.message) from None
+        raise InvalidValue(path, error.message) from None
     return name, dict(data)  # type: ignore[call-overload]
 
 
-def ordering(value: object) -> str:
+def clean_ordering(value: object) -> str:
     """Validate the ordering mode: `none`, `fifo` or `subject` (ordered per sequence owner or subject)."""
-    return choice("ordering", value, ORDERINGS)
+    return check_choice("ordering", value, ORDERINGS)
 
 
-def max_in_flight(value: object) -> int:
+def clean_max_in_flight(value: object) -> int:
     """Validate the maximum number of concurrent requests."""
     if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= MAX_IN_FLIGHT:
-        raise Fault("max_in_flight", f"must be a whole number from 1 to {MAX_IN_FLIGHT}")
+        raise InvalidValue("max_in_flight", f"must be a whole number from 1 to {MAX_IN_FLIGHT}")
     return value
 
 
-def rate_limit(value: object) -> dict[str, Any] | None:
+def clean_rate_limit(value: object) -> dict[str, Any] | None:
     """Validate a rate limit and fill in its default burst. None means no limit."""
     try:
         rate = parse_rate(value)
-    except Fault as error:
-        raise Fault(f"rate_limit/{error.path}" if error.path else "rate_limit", error.message) from None
+    except InvalidValue as error:
+        raise InvalidValue(
+            f"rate_limit/{error.path}" if error.path else "rate_limit", error.message
+        ) from None
     return None if rate is None else {"burst": rate.burst, **value}  # type: ignore[dict-item]
 
 
@@ -204,7 +210,7 @@ def apply_defaults(data: Mapping[str, Any], *, is_broker: bool) -> dict[str, Any
     return values
 
 
-def check_order(columns: Mapping[str, Any], errors: Faults) -> None:
+def check_order(columns: Mapping[str, Any], errors: ErrorCollector) -> None:
     """Add an error if FIFO ordering is combined with concurrent requests, which cannot preserve order."""
     if columns["ordering"] == FIFO and (columns["max_in_flight"] or 0) > 1:
         errors.add("max_in_flight", "must be 1 when ordering is fifo; set it to 1 or choose another ordering")
@@ -213,99 +219,103 @@ def check_order(columns: Mapping[str, Any], errors: Faults) -> None:
 METHODS = ("POST", "PUT", "PATCH")
 ENVIRONMENTS = ("live", "test")
 MAX_IDENTITIES = 1_000
-MAX_ID = 128
-MAX_DESCRIPTION = 500
+MAX_ID_LENGTH = 128
+MAX_DESCRIPTION_LENGTH = 500
 
 
-def text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
+def clean_text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
     """Validate a string's length, and check that every supported database can store it."""
     if not isinstance(value, str):
-        raise Fault(path, "must be text")
+        raise InvalidValue(path, "must be text")
     if not at_least <= len(value) <= at_most:
-        raise Fault(path, f"must have {at_least} to {at_most} characters")
+        raise InvalidValue(path, f"must have {at_least} to {at_most} characters")
     if "\x00" in value or any("\ud800" <= character <= "\udfff" for character in value):
-        raise Fault(path, "must not contain NUL characters or unpaired surrogates")
+        raise InvalidValue(path, "must not contain NUL characters or unpaired surrogates")
     return value
 
 
-def events(value: object) -> list[str]:
+def clean_events(value: object) -> list[str]:
     """Validate the event patterns. An empty list matches no events."""
     patterns: Any = value
     check_patterns(patterns)
     return list(patterns)
 
 
-def identity_ids(value: object) -> list[str] | None:
+def clean_identity_ids(value: object) -> list[str] | None:
     """Validate the identity filter. None matches all events, and an empty list matches none."""
     if value is None:
         return None
     if not isinstance(value, list | tuple):
-        raise Fault("identity_ids", 'must be a list such as ["42"], or null')
+        raise InvalidValue("identity_ids", 'must be a list such as ["42"], or null')
     if len(value) > MAX_IDENTITIES:
-        raise Fault("identity_ids", f"must have at most {MAX_IDENTITIES} entries")
-    ids = [text(f"identity_ids/{index}", item, at_most=MAX_ID) for index, item in enumerate(value)]
+        raise InvalidValue("identity_ids", f"must have at most {MAX_IDENTITIES} entries")
+    ids = [
+        clean_text(f"identity_ids/{index}", item, at_most=MAX_ID_LENGTH) for index, item in enumerate(value)
+    ]
     if len(set(ids)) != len(ids):
-        raise Fault("identity_ids", "must not repeat an entry")
+        raise InvalidValue("identity_ids", "must not repeat an entry")
     return ids
 
 
-def description(value: object) -> str:
+def clean_description(value: object) -> str:
     """Validate the description. None becomes an empty string."""
-    return "" if value is None else text("description", value, at_most=MAX_DESCRIPTION, at_least=0)
+    return (
+        "" if value is None else clean_text("description", value, at_most=MAX_DESCRIPTION_LENGTH, at_least=0)
+    )
 
 
-def method(value: object) -> str:
+def clean_method(value: object) -> str:
     """Validate the HTTP method."""
-    return choice("method", value, METHODS)
+    return check_choice("method", value, METHODS)
 
 
-def environment(value: object) -> str:
+def clean_environment(value: object) -> str:
     """Validate the environment."""
-    return choice("environment", value, ENVIRONMENTS)
+    return check_choice("environment", value, ENVIRONMENTS)
 
 
-def expires_at(value: object) -> datetime | None:
+def clean_expires_at(value: object) -> datetime | None:
     """Validate the time at which the endpoint is disabled. None means that it never expires."""
     if value is None:
         return None
     if not isinstance(value, datetime) or value.utcoffset() is None:
-        raise Fault("expires_at", "must be a date and time with a time zone, or null")
+        raise InvalidValue("expires_at", "must be a date and time with a time zone, or null")
     if value <= transactions.db_now(conf.current().DATABASE):
-        raise Fault("expires_at", "must be in the future, or null")
+        raise InvalidValue("expires_at", "must be in the future, or null")
     return value
 
 
-def receipts(value: object) -> bool:
+def clean_receipts(value: object) -> bool:
     """Validate the flag that requires a signed receipt for each event."""
     if not isinstance(value, bool):
-        raise Fault("receipts", "must be true or false")
+        raise InvalidValue("receipts", "must be true or false")
     return value
 
 
 # Validators for the fields that do not depend on other values.
 FIELD_VALIDATORS: Mapping[str, Callable[[object], Any]] = {
-    "events": events,
-    "identity_ids": identity_ids,
-    "description": description,
-    "method": method,
-    "max_in_flight": max_in_flight,
-    "ordering": ordering,
-    "rate_limit": rate_limit,
-    "expires_at": expires_at,
-    "receipts": receipts,
+    "events": clean_events,
+    "identity_ids": clean_identity_ids,
+    "description": clean_description,
+    "method": clean_method,
+    "max_in_flight": clean_max_in_flight,
+    "ordering": clean_ordering,
+    "rate_limit": clean_rate_limit,
+    "expires_at": clean_expires_at,
+    "receipts": clean_receipts,
     **formats.VALIDATORS,
 }
 
 # Validators that encrypt secrets, and keep the stored ones if a request omits them.
 SECRET_FIELD_VALIDATORS: Mapping[str, Callable[[str, object, Any], Any]] = {
-    "headers": headers,
-    "authentication": authentication,
+    "headers": clean_headers,
+    "authentication": clean_authentication,
 }
 
 ORDERING_FIELDS = ("ordering", "max_in_flight")
 
 
-def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: Faults) -> dict[str, Any]:
+def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorCollector) -> dict[str, Any]:
     """Validate fields and return the column values. An invalid field adds an error and has the value None.
 
     Args:
@@ -317,7 +327,7 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: Faults) ->
     }
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
-        pair = errors.check(policy, name, data.get("policy_overrides", endpoint.policy_overrides))
+        pair = errors.check(clean_policy, name, data.get("policy_overrides", endpoint.policy_overrides))
         cleaned["policy"], cleaned["policy_overrides"] = pair or (None, None)
     if data.keys() & {"ordering", "max_in_flight"}:
         check_order({name: cleaned.get(name, getattr(endpoint, name)) for name in ORDERING_FIELDS}, errors)

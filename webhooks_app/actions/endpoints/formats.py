@@ -4,26 +4,26 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ... import conf
-from ...core.faults import Fault, choice
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
-from ...event_types import event_types, subscribed
+from ...core.validation import InvalidValue, check_choice
+from ...event_types import event_types, match_event_types
 from ...models import Endpoint
 
 THIN, FAT, SNAPSHOT = PAYLOAD_MODES = ("thin", "fat", "snapshot")
 MAX_FIELDS = 100
 MAX_ACKNOWLEDGED = 500
-MAX_PATH = 300
+MAX_PATH_LENGTH = 300
 # The maximum combined length of the paths in a list.
-MAX_TEXT = 8_000
+MAX_TOTAL_LENGTH = 8_000
 # The number of entries kept in an endpoint's format history.
-MOST_FORMATS = 10
+MAX_FORMAT_HISTORY = 10
 # The maximum number of personal fields listed in an error message.
 MAX_LISTED_FIELDS = 20
 
 
 def _clean_format(value: object) -> str:
-    return choice("format", value, tuple(FORMATS))
+    return check_choice("format", value, tuple(FORMATS))
 
 
 def _clean_source(value: object) -> str:
@@ -31,23 +31,25 @@ def _clean_source(value: object) -> str:
         return ""
     if not isinstance(value, str) or not SOURCE.fullmatch(value):
         message = "must be a percent-encoded URI, or a path such as /orders, of at most 500 characters"
-        raise Fault("source", message)
+        raise InvalidValue("source", message)
     return value
 
 
 def _clean_payload_mode(value: object) -> str:
-    return choice("payload_mode", value, PAYLOAD_MODES)
+    return check_choice("payload_mode", value, PAYLOAD_MODES)
 
 
 def _build_paths_validator(name: str, max_count: int) -> Callable[[object], list[str]]:
     def check(value: object) -> list[str]:
         if not isinstance(value, list | tuple) or len(value) > max_count:
-            raise Fault(name, f'must be a list such as ["customer.name"], of at most {max_count} entries')
+            raise InvalidValue(
+                name, f'must be a list such as ["customer.name"], of at most {max_count} entries'
+            )
         for index, path in enumerate(value):
-            if not isinstance(path, str) or not 0 < len(path) <= MAX_PATH or "" in path.split("."):
-                raise Fault(f"{name}/{index}", "must be a dotted path such as customer.name")
-        if sum(map(len, value)) > MAX_TEXT:
-            raise Fault(name, f"must have at most {MAX_TEXT:,} characters in total")
+            if not isinstance(path, str) or not 0 < len(path) <= MAX_PATH_LENGTH or "" in path.split("."):
+                raise InvalidValue(f"{name}/{index}", "must be a dotted path such as customer.name")
+        if sum(map(len, value)) > MAX_TOTAL_LENGTH:
+            raise InvalidValue(name, f"must have at most {MAX_TOTAL_LENGTH:,} characters in total")
         return sorted(set(value))
 
     return check
@@ -68,7 +70,7 @@ def list_personal_fields() -> list[str]:
 
 
 def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_new: bool = False) -> None:
-    """Raise Fault if the endpoint would receive a personal field that its owner has not acknowledged.
+    """Raise InvalidValue if the endpoint would receive a personal field that its owner has not acknowledged.
 
     A new endpoint cannot receive personal fields, so that its owner first sees the payloads without them.
     """
@@ -79,27 +81,29 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         for name in ("payload_mode", "events", "fields", "acknowledged_fields")
     )
     if is_new and mode == FAT:
-        raise Fault("payload_mode", "can be fat only once the webhook exists; create it as thin first")
+        raise InvalidValue("payload_mode", "can be fat only once the webhook exists; create it as thin first")
     if unknown := set(columns.get("acknowledged_fields", ())) - {
         *list_personal_fields(),
         *endpoint.acknowledged_fields,
     }:
         message = f"must only list personal fields of registered event types; unknown field: {min(unknown)}"
-        raise Fault("acknowledged_fields", message)
+        raise InvalidValue("acknowledged_fields", message)
     if mode == THIN:
         return
     required = [
         f"{each.name}:{path}"
-        for each in subscribed(events)
+        for each in match_event_types(events)
         for path in each.personal
         if mode == FAT or any(_paths_overlap(path, field) for field in selected)
     ]
     if missing := [each for each in required if each not in acknowledged]:
         if is_new:
-            raise Fault("fields", "has personal fields; create the webhook without them, then update it")
+            raise InvalidValue(
+                "fields", "has personal fields; create the webhook without them, then update it"
+            )
         suffix = f" and {len(missing) - MAX_LISTED_FIELDS} more" if len(missing) > MAX_LISTED_FIELDS else ""
         message = f"must also name these personal fields: {', '.join(missing[:MAX_LISTED_FIELDS])}{suffix}"
-        raise Fault("acknowledged_fields", message)
+        raise InvalidValue("acknowledged_fields", message)
 
 
 def _paths_overlap(one: str, other: str) -> bool:
@@ -123,6 +127,6 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
     if endpoint.formats or first | {"since": 0.0} != default:
         earlier = endpoint.formats or ([default] if since else [])
         # Only the current acknowledgments decide which personal fields are sent, even for earlier events.
-        history = [first, *({**each, "acknowledged_fields": []} for each in earlier)][:MOST_FORMATS]
+        history = [first, *({**each, "acknowledged_fields": []} for each in earlier)][:MAX_FORMAT_HISTORY]
         result["formats"] = [*history[:-1], {**history[-1], "since": 0.0}]
     return result

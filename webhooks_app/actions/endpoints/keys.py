@@ -7,13 +7,13 @@ from datetime import datetime
 from typing import TypeAlias
 
 from ... import conf
-from ...core.faults import Fault, choice
-from ...core.signing import KEYS, SCHEMES, key_kinds
+from ...core.signing import KEYS, SCHEMES, group_by_key_type
 from ...core.signing.keys import ES256, RANDOM_BYTES, SECRET, Key, Secret, SecretError, parse_key
 from ...core.signing.rfc9421 import is_installed
+from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
-from ...destinations.key_service import create_key, service
-from ...destinations.sealing import seal_secret
+from ...destinations.encryption import encrypt_secret
+from ...destinations.key_service import create_key, get_key_service
 from ...models import Endpoint, EndpointSecret
 from .pasted import trim_value
 
@@ -32,16 +32,20 @@ class NewKeys:
     public_keys: tuple[str, ...]
 
 
-def signing(value: object) -> tuple[str, ...]:
+def clean_signing(value: object) -> tuple[str, ...]:
     """Validate a list of signature schemes."""
     if not isinstance(value, list | tuple) or not value:
-        raise Fault("signing", 'must be a list such as ["v1"]')
-    schemes = tuple(choice(f"signing/{index}", name, tuple(SCHEMES)) for index, name in enumerate(value))
+        raise InvalidValue("signing", 'must be a list such as ["v1"]')
+    schemes = tuple(
+        check_choice(f"signing/{index}", name, tuple(SCHEMES)) for index, name in enumerate(value)
+    )
     if len(set(schemes)) != len(schemes):
-        raise Fault("signing", "must not repeat a scheme")
+        raise InvalidValue("signing", "must not repeat a scheme")
     for index, name in enumerate(schemes):
         if name in _NEEDS_LIBRARY and not is_installed():
-            raise Fault(f"signing/{index}", f"{name} is not available here; ask the operator to install it")
+            raise InvalidValue(
+                f"signing/{index}", f"{name} is not available here; ask the operator to install it"
+            )
     return schemes
 
 
@@ -50,25 +54,25 @@ def parse_supplied_key(value: object) -> Key | None:
     try:
         return None if value is None else parse_key(trim_value(value))
     except SecretError as error:
-        raise Fault("secret", str(error)) from None
+        raise InvalidValue("secret", str(error)) from None
 
 
 def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
-    """Raise Fault if none of the schemes can use the supplied key."""
-    kinds = key_kinds(schemes).items()
+    """Raise InvalidValue if none of the schemes can use the supplied key."""
+    kinds = group_by_key_type(schemes).items()
     prefixes = [
         KEYS[kind].PREFIX for kind, names in kinds if kind != ES256 and not _uses_key_service(kind, names)
     ]
     if key is not None and not key.text.startswith(tuple(prefixes)):
         message = f"must start with {' or '.join(prefixes)}" if prefixes else "cannot be given"
-        raise Fault("secret", f"{message} for the schemes {', '.join(schemes)}")
+        raise InvalidValue("secret", f"{message} for the schemes {', '.join(schemes)}")
 
 
 def choose_default_schemes(key: Key | None, default: Sequence[str]) -> Sequence[str]:
     """Return the default schemes, or a compatible scheme if they cannot use the supplied key."""
     try:
         check_key_compatible(key, default)
-    except Fault:
+    except InvalidValue:
         return ("v1",) if isinstance(key, Secret) else ("v1a",)
     return default
 
@@ -83,7 +87,8 @@ def generate_keys(public_id: str, schemes: Sequence[str], supplied: Key | None) 
     A key management service can take seconds, so call this before the transaction that stores the keys.
     """
     return {
-        kind: _prepare_key(public_id, kind, names, supplied) for kind, names in key_kinds(schemes).items()
+        kind: _prepare_key(public_id, kind, names, supplied)
+        for kind, names in group_by_key_type(schemes).items()
     }
 
 
@@ -93,7 +98,7 @@ def add_keys(
     """Store new keys with versions above `after`. The first scheme's key gets the highest version."""
     secret: str | None = None
     public_keys: list[str] = []
-    kinds = list(key_kinds(schemes).items())
+    kinds = list(group_by_key_type(schemes).items())
     for version, (kind, names) in enumerate(reversed(kinds), after + 1):
         text, public = generated[kind]
         if kind == SECRET:
@@ -104,7 +109,7 @@ def add_keys(
             endpoint=endpoint,
             version=version,
             scheme=" ".join(names),
-            sealed=seal_secret(endpoint.public_id, version, text),
+            sealed=encrypt_secret(endpoint.public_id, version, text),
             public_key=public,
             created_at=now,
         )
@@ -113,7 +118,7 @@ def add_keys(
 
 def _uses_key_service(kind: str, names: Sequence[str]) -> bool:
     """Return whether the key management service creates the keys of this type."""
-    key_service = service()
+    key_service = get_key_service()
     return key_service is not None and kind != SECRET and set(names) <= set(key_service.schemes)
 
 
@@ -127,13 +132,13 @@ def _prepare_key(
     return key.text, key.public
 
 
-def schemes_of(keys: Iterable[EndpointSecret]) -> tuple[str, ...]:
+def get_current_schemes(keys: Iterable[EndpointSecret]) -> tuple[str, ...]:
     """Return the schemes of the keys that have no expiry time, newest first."""
     current = sorted((key for key in keys if key.expires_at is None), key=lambda key: -key.version)
     return tuple(name for key in current for name in key.scheme.split())
 
 
-def live_secrets(endpoint: Endpoint) -> list[EndpointSecret]:
+def load_active_keys(endpoint: Endpoint) -> list[EndpointSecret]:
     """Return the endpoint's active keys, newest first, without loading the encrypted key material."""
     alias = conf.current().DATABASE
     rows = EndpointSecret.objects.using(alias).filter(endpoint_id=endpoint.pk).defer("sealed")
@@ -142,7 +147,7 @@ def live_secrets(endpoint: Endpoint) -> list[EndpointSecret]:
 
 
 def check_receipts(schemes: Sequence[str], *, wanted: bool | None) -> None:
-    """Raise Fault if receipts are enabled without a shared secret, which the receiver needs to sign them."""
-    if wanted and SECRET not in key_kinds(schemes):
+    """Raise InvalidValue if receipts are enabled without a shared secret to sign them with."""
+    if wanted and SECRET not in group_by_key_type(schemes):
         message = "requires a shared secret for the receiver to sign with; add v1 to signing"
-        raise Fault("receipts", message)
+        raise InvalidValue("receipts", message)

@@ -5,25 +5,25 @@ from contextlib import suppress
 from typing import Any
 
 from ... import conf
-from ...core.health import FIRST_WINDOW
-from ...core.retry import with_span
+from ...core.health import INITIAL_CONCURRENCY
+from ...core.retry import add_hold_span
 from ...core.states import DEAD_LETTERED
-from ...core.stored import spans
+from ...core.stored_json import read_spans
 from ...db import transactions
 from ...exceptions import InvalidRequest, NotFound
 from ...models import Endpoint, EndpointSecret, EndpointState
-from ...tenancy import partner_of
+from ...tenancy import load_partner_id
 from ..access import audit
 from ..access.actor import WEBHOOKS_MANAGE, Actor, require
 from ..access.audit import Check, locked_endpoint
-from ..access.visible import require_reading
-from ..deliveries.cancel import End, end_open
-from .change import CLOSED_BREAKER, INITIAL_HEALTH, change, change_state, start_generation
+from ..access.visible import require_event_access
+from ..deliveries.cancel import FinalState, finish_pending_batch
+from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
 from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
 
 URL_CHANGED = EndpointState.DisabledReason.URL_CHANGED
 # An endpoint that is disabled for one of these reasons can only be enabled by a successful test.
-UNPROVEN = (URL_CHANGED, EndpointState.DisabledReason.UNVERIFIED)
+UNVERIFIED_REASONS = (URL_CHANGED, EndpointState.DisabledReason.UNVERIFIED)
 ENABLED_STATE = {"enabled": True, "disabled_reason": None, "disabled_at": None}
 
 
@@ -44,7 +44,7 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
     """
     require(actor, WEBHOOKS_MANAGE)
     with locked_endpoint(actor, endpoint) as (current, state):
-        if state.disabled_reason in UNPROVEN and not state.enabled:
+        if state.disabled_reason in UNVERIFIED_REASONS and not state.enabled:
             raise InvalidRequest(
                 [
                     (
@@ -66,14 +66,14 @@ def enable(actor: Actor, endpoint: Endpoint) -> Endpoint:
 def _has_partner_changed(alias: str, endpoint: Endpoint) -> bool:
     """Return whether the tenant has left the partner that chose the endpoint's destination."""
     partner_id = endpoint.chosen_by_partner
-    return partner_id is not None and partner_id != partner_of(alias, endpoint.tenant_id or "")
+    return partner_id is not None and partner_id != load_partner_id(alias, endpoint.tenant_id or "")
 
 
 def _prepare_takeover(actor: Actor, endpoint: Endpoint) -> dict[str, Any]:
     """Return the column updates that transfer a former partner's endpoint to the actor, if any are needed."""
     if not _has_partner_changed(conf.current().DATABASE, endpoint):
         return {}
-    require_reading(actor, endpoint.events)
+    require_event_access(actor, endpoint.events)
     # This slow query can run under the locks because a disabled endpoint sends nothing.
     if would_block_earlier_events(actor, endpoint):
         raise build_earlier_events_error()
@@ -96,7 +96,7 @@ def enable_locked(
     details = {"disabled_reason": state.disabled_reason, **audit_details}
     audit.record(actor, "webhook.enabled", endpoint, details=details, now=now)
     start_generation(actor, endpoint, state, {**ENABLED_STATE, **INITIAL_HEALTH}, cause="enabled", now=now)
-    change(alias, endpoint, now, columns)
+    change_endpoint(alias, endpoint, now, columns)
 
 
 PARTNER_CHANGED = EndpointState.DisabledReason.PARTNER_CHANGED
@@ -120,12 +120,12 @@ def disable(actor: Actor, endpoint: Endpoint, *, reason: str = "manual") -> Endp
         now = transactions.db_now(alias)
         disabled_state = {"enabled": False, "disabled_reason": reason, "disabled_at": now}
         change_state(alias, state, disabled_state, new_generation=True)
-        change(alias, current, now)
+        change_endpoint(alias, current, now)
         audit.record(actor, "webhook.disabled", current, details={"reason": reason}, now=now)
     return current
 
 
-def disable_left(actor: Actor, tenant_ids: Collection[str]) -> int:
+def disable_former_partner_endpoints(actor: Actor, tenant_ids: Collection[str]) -> int:
     """Disable these tenants' endpoints whose destination a former partner chose, and return the count.
 
     Call this in the transaction that moves the tenants. Otherwise the change is detected at the tenant's next
@@ -141,7 +141,7 @@ def disable_left(actor: Actor, tenant_ids: Collection[str]) -> int:
     # Update endpoints that were already disabled too, so that a user who enables one knows that a former
     # partner chose it. Unverified endpoints keep their reason because they still need a test.
     states = EndpointState.objects.using(alias).filter(enabled=False, endpoint__in=affected)
-    states.exclude(disabled_reason__in=UNPROVEN).update(disabled_reason=PARTNER_CHANGED)
+    states.exclude(disabled_reason__in=UNVERIFIED_REASONS).update(disabled_reason=PARTNER_CHANGED)
     return len(affected)
 
 
@@ -158,7 +158,7 @@ def pause(actor: Actor, endpoint: Endpoint) -> Endpoint:
             alias = conf.current().DATABASE
             now = transactions.db_now(alias)
             change_state(alias, state, {"paused_at": now})
-            change(alias, current, now)
+            change_endpoint(alias, current, now)
             audit.record(actor, "webhook.paused", current, now=now)
     return current
 
@@ -187,15 +187,15 @@ def resume(actor: Actor, endpoint: Endpoint) -> Endpoint:
                 updates: dict[str, Any] = {"paused_at": None, "hold_until": None}
                 if has_receiver_hold:
                     # Exclude the hold from the retry window. For a pause, the lease step does this.
-                    updates["held_spans"] = with_span(
-                        spans(state.held_spans), state.last_failure_at or now, now
+                    updates["held_spans"] = add_hold_span(
+                        read_spans(state.held_spans), state.last_failure_at or now, now
                     )
                 change_state(alias, state, updates)
                 audit.record(actor, "webhook.resumed", current, now=now)
             if is_breaker_open:
-                columns = {**CLOSED_BREAKER, "window": FIRST_WINDOW}
+                columns = {**CLOSED_BREAKER, "window": INITIAL_CONCURRENCY}
                 start_generation(actor, current, state, columns, cause="resumed", now=now)
-            change(alias, current, now)
+            change_endpoint(alias, current, now)
     return current
 
 
@@ -216,7 +216,7 @@ def ignore(actor: Actor, endpoint: Endpoint, *, on: bool = True) -> None:
         audit.record(actor, "webhook.ignored" if on else "webhook.shown", current, now=now)
 
 
-DELETED = End(DEAD_LETTERED, "endpoint_deleted")
+DELETED = FinalState(DEAD_LETTERED, "endpoint_deleted")
 
 
 def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = None) -> None:
@@ -238,8 +238,8 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         EndpointSecret.objects.using(alias).filter(endpoint=current).delete()
         change_state(alias, state, {}, new_generation=True)
         cleared = {"headers": [], "events": [], "identity_ids": [], "url": current.url.partition("?")[0]}
-        change(alias, current, now, {"deleted_at": now, "authentication": None, **cleared})
+        change_endpoint(alias, current, now, {"deleted_at": now, "authentication": None, **cleared})
         Endpoint.objects.using(alias).filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)
     # Dead-letter the first batch now. Workers and pruning handle the rest in the background.
-    end_open(alias, current.pk, DELETED)
+    finish_pending_batch(alias, current.pk, DELETED)

@@ -5,13 +5,13 @@ from django.db.models.functions import Coalesce
 from django.db.models.lookups import Exact
 
 from ... import conf
-from ...core.faults import Fault
+from ...core.validation import InvalidValue
 from ...exceptions import Conflict, NotFound
 from ...models import Delivery, Endpoint, Event
-from ...tenancy import partner_of
+from ...tenancy import load_partner_id
 from ..access.actor import Actor
 from ..deliveries.cancel import select_pending
-from .fields import MAX_ID, text
+from .fields import MAX_ID_LENGTH, clean_text
 
 OwnerFields = dict[str, str | None]
 
@@ -19,16 +19,16 @@ OwnerFields = dict[str, str | None]
 MAX_CHECKED_DELIVERIES = 5_000
 
 
-def owner_for(actor: Actor, tenant_id: str | None, partner_id: str | None) -> OwnerFields:
+def resolve_owner(actor: Actor, tenant_id: str | None, partner_id: str | None) -> OwnerFields:
     """Return `tenant_id` and `partner_id` for a new endpoint. The default owner is the actor's own scope.
 
-    Raise NotFound if the tenant or partner is outside the actor's scope, and Fault if both are set.
+    Raise NotFound if the tenant or partner is outside the actor's scope, and InvalidValue if both are set.
     """
     if tenant_id is not None and partner_id is not None:
-        raise Fault("partner_id", "must not be given together with tenant_id")
+        raise InvalidValue("partner_id", "must not be given together with tenant_id")
     for path, value in (("tenant_id", tenant_id), ("partner_id", partner_id)):
         if value is not None:
-            text(path, value, at_most=MAX_ID)
+            clean_text(path, value, at_most=MAX_ID_LENGTH)
     if tenant_id is None and partner_id is None:
         return _get_default_owner(actor)
     if tenant_id is not None and not _may_act_for_tenant(actor, tenant_id):
@@ -80,13 +80,15 @@ def select_sibling_endpoints(alias: str, endpoint: Endpoint) -> QuerySet[Endpoin
 
 
 def clean_dead_letter_to(endpoint: Endpoint, value: object) -> str | None:
-    """Validate the ID of the dead-letter endpoint, which can be None. Raise Fault if it is invalid."""
+    """Validate the ID of the dead-letter endpoint, which can be None. Raise InvalidValue if it is invalid."""
     if value is None:
         return None
     alias = conf.current().DATABASE
     others = select_sibling_endpoints(alias, endpoint).exclude(public_id=endpoint.public_id)
     if not isinstance(value, str) or not others.filter(public_id=value).exists():
-        raise Fault("dead_letter_to", "must be another webhook of the same owner and environment, or null")
+        raise InvalidValue(
+            "dead_letter_to", "must be another webhook of the same owner and environment, or null"
+        )
     return value
 
 
@@ -102,7 +104,7 @@ def _may_act_for_tenant(actor: Actor, tenant_id: str) -> bool:
         case "platform":
             return True
         case "partner":
-            return partner_of(conf.current().DATABASE, tenant_id) == actor.scope_id
+            return load_partner_id(conf.current().DATABASE, tenant_id) == actor.scope_id
         case _:
             return tenant_id == actor.scope_id
 

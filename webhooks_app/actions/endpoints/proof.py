@@ -16,7 +16,7 @@ from ...core.states import AttemptResult
 from ...destinations import https
 from ...destinations.config import EndpointConfig
 from ...models import EndpointState
-from .lifecycle import UNPROVEN
+from .lifecycle import UNVERIFIED_REASONS
 
 EVENT_TYPE = "webhook.verify"
 # The challenge must appear within this many bytes of the response body.
@@ -25,12 +25,12 @@ CHALLENGE_RESPONSE_BYTES = 1_024
 
 def needs_verification(state: EndpointState, method: str) -> bool:
     """Return whether the endpoint's URL still has to be verified with this method."""
-    return method == conf.current().URL_PROOF and is_unproven(state)
+    return method == conf.current().URL_PROOF and is_unverified(state)
 
 
-def is_unproven(state: EndpointState) -> bool:
+def is_unverified(state: EndpointState) -> bool:
     """Return whether the endpoint is disabled until a test succeeds."""
-    return not state.enabled and state.disabled_reason in UNPROVEN
+    return not state.enabled and state.disabled_reason in UNVERIFIED_REASONS
 
 
 def new_challenge() -> str:
@@ -38,7 +38,7 @@ def new_challenge() -> str:
     return urlsafe_b64encode(os.urandom(24)).decode("ascii")
 
 
-def listening(config: EndpointConfig) -> EndpointConfig:
+def build_challenge_config(config: EndpointConfig) -> EndpointConfig:
     """Return a configuration that reads the challenge response, even if the policy stores no responses."""
     max_bytes = max(config.policy.reply_bytes, CHALLENGE_RESPONSE_BYTES)
     return replace(config, policy=replace(config.policy, reply_bytes=max_bytes))
@@ -69,10 +69,10 @@ class HandshakeResult:
 
 def perform_handshake(config: EndpointConfig) -> HandshakeResult:
     """Perform the CloudEvents handshake. The result is a failure unless the receiver allows our origin."""
-    result = https.ask_options(config)
+    result = https.send_handshake(config)
     allowed, rate = (result.header(f"webhook-allowed-{name}") or "" for name in ("origin", "rate"))
     # The HTTP status does not indicate consent (section 4.2). The rate is in requests per minute.
-    is_allowed = bool(allowed) and allowed.lower() in ("*", https.origin())
+    is_allowed = bool(allowed) and allowed.lower() in ("*", https.get_origin())
     limit = None
     if rate.isascii() and rate.isdigit():
         limit = {"per_second": min(max(0.1, int(rate[:9]) / 60), MAX_PER_SECOND)}

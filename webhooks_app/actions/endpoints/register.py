@@ -9,33 +9,33 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
-from ...core.faults import Fault
 from ...core.ssrf import Target
+from ...core.validation import InvalidValue
 from ...db import transactions
-from ...destinations.kinds import HTTPS, kind_of
-from ...destinations.network import known_target
+from ...destinations.kinds import HTTPS, get_destination_type
+from ...destinations.network import parse_stored_url
 from ...exceptions import LimitReached
 from ...ids import new_id
 from ...models import Endpoint, EndpointState
-from ...pipeline.fan_out.match import snapshots
+from ...pipeline.fan_out.match import read_snapshots
 from ..access import audit
-from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django
+from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import lock_endpoint_limit
-from ..access.quotas import checked_url, searching
-from ..access.visible import require_reading
+from ..access.quotas import limit_search, validate_url
+from ..access.visible import require_event_access
 from ..jobs.recover import count_from_earliest, replay_from_earliest
 from . import advice, keys
 from . import fields as checks
 from . import owner as owners
 from .authentication import check_login_supported, check_token_url
-from .fields import Faults, apply_defaults
+from .fields import ErrorCollector, apply_defaults
 from .formats import apply_format_history, check_personal_fields
-from .owner import get_responsible_partner, owner_for, select_sibling_endpoints
+from .owner import get_responsible_partner, resolve_owner, select_sibling_endpoints
 from .pasted import trim_fields, trim_value
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class RegistrationResult:
     """A new endpoint and its keys.
 
     `same_url` lists the IDs of existing endpoints with the same URL. `warnings` describes likely mistakes.
@@ -80,7 +80,7 @@ def register_endpoint(
     expires_at: datetime | None = None,
     dead_letter_to: str | None = None,
     earliest: bool = False,
-) -> Registered:
+) -> RegistrationResult:
     """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
 
     Args:
@@ -135,31 +135,31 @@ def register_endpoint(
     }
     data = trim_fields(data)
     url, environment, dead_letter_to = map(trim_value, (url, environment, dead_letter_to))
-    errors = Faults()
-    owner = errors.check(owner_for, actor, tenant_id, partner_id)
+    errors = ErrorCollector()
+    owner = errors.check(resolve_owner, actor, tenant_id, partner_id)
     environment = errors.check(_clean_environment, actor, environment) or "live"
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
     endpoint.dead_letter_to = errors.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
-    kind = kind_of(url) if isinstance(url, str) else HTTPS
+    kind = get_destination_type(url) if isinstance(url, str) else HTTPS
     data = apply_defaults(data, is_broker=kind != HTTPS)
     columns = checks.clean_fields(data, endpoint, errors)
     supplied_key = errors.check(keys.parse_supplied_key, secret)
     default = (
         data["signing"] if signing is not None else keys.choose_default_schemes(supplied_key, data["signing"])
     )
-    if schemes := errors.check(keys.signing, default):
+    if schemes := errors.check(keys.clean_signing, default):
         errors.check(keys.check_key_compatible, supplied_key, schemes)
         errors.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
     if columns["events"] is not None:
         errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
     # Check this first, because the DNS lookup reveals which host names exist.
-    require_django(actor, {VIEW_EVENT})
-    target = errors.check(checked_url, actor, url)
+    require_django_permissions(actor, {VIEW_EVENT})
+    target = errors.check(validate_url, actor, url)
     errors.check(check_token_url, actor, data["authentication"])
     if target is not None:
         errors.check(check_login_supported, url, columns["authentication"])
     errors.finish()
-    require_reading(actor, columns["events"])
+    require_event_access(actor, columns["events"])
     for name, value in {
         **apply_format_history(columns, endpoint, since=0.0),
         "url": url,
@@ -185,19 +185,19 @@ def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> 
     Return the number of past events to queue, or None if `earliest` is false.
     """
     if not earliest:
-        endpoint.snapshots = snapshots()
+        endpoint.snapshots = read_snapshots()
         return None
     endpoint.snapshots = None  # Also receive events that are still waiting for fan-out.
-    with searching(actor, "from"):
+    with limit_search(actor, "from"):
         return count_from_earliest(endpoint)
 
 
 def _clean_environment(actor: Actor, data: object) -> str:
     if data is None:
         return actor.environment or "live"
-    name = checks.environment(data)
+    name = checks.clean_environment(data)
     if actor.environment not in (None, name):
-        raise Fault("environment", f"must be {actor.environment}, the environment of the API key")
+        raise InvalidValue("environment", f"must be {actor.environment}, the environment of the API key")
     return name
 
 
@@ -208,7 +208,7 @@ def _save_endpoint(
     target: Target | None,
     *,
     key_material: keys.KeyMaterial,
-) -> Registered:
+) -> RegistrationResult:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         _check_limit(alias, actor, endpoint)
@@ -220,7 +220,7 @@ def _save_endpoint(
         audit.record(
             actor, "webhook.registered", endpoint, details=_build_audit_details(endpoint, target), now=now
         )
-    return Registered(endpoint, created, same_url)
+    return RegistrationResult(endpoint, created, same_url)
 
 
 def _build_initial_state(now: datetime) -> dict[str, Any]:
@@ -250,7 +250,7 @@ def _find_duplicate_urls(alias: str, endpoint: Endpoint, target: Target | None) 
         return ()
     rows = select_sibling_endpoints(alias, endpoint).filter(url__icontains=target.host)
     candidates = rows.order_by("id").values_list("public_id", "url")[:100]
-    return tuple(public_id for public_id, url in candidates if known_target(url) == target)
+    return tuple(public_id for public_id, url in candidates if parse_stored_url(url) == target)
 
 
 def _build_audit_details(endpoint: Endpoint, target: Target | None) -> dict[str, Any]:

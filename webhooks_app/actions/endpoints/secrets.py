@@ -10,20 +10,20 @@ from django.db import transaction
 from django.db.models import F, Q
 
 from ... import conf
-from ...core.faults import Fault
-from ...core.sealing import VERSION, SealingError
-from ...core.signing import key_kinds
+from ...core.encryption import VERSION, EncryptionError
+from ...core.signing import group_by_key_type
+from ...core.validation import InvalidValue
 from ...db import transactions
-from ...destinations import sealing
+from ...destinations import encryption
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointSecret, TopicSubscription
 from ..access import audit
 from ..access.actor import WEBHOOKS_SECRETS, Actor, operator, require
 from ..access.audit import locked_endpoint
-from ..access.visible import require_reading
+from ..access.visible import require_event_access
 from . import advice, authentication, keys
-from .change import change
-from .fields import Faults, is_secret_header, sealed
+from .change import change_endpoint
+from .fields import ErrorCollector, build_secret_header, is_secret_header
 from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
 
 MAX_OVERLAP_HOURS = 168
@@ -72,9 +72,9 @@ def rotate_secret(
         PermissionDenied: The actor lacks `webhooks:secrets` or permission to read the endpoint's events.
     """
     require(actor, WEBHOOKS_SECRETS)
-    errors = Faults()
+    errors = ErrorCollector()
     errors.check(_validate_overlap, overlap_hours)
-    requested_schemes = None if signing is None else errors.check(keys.signing, signing)
+    requested_schemes = None if signing is None else errors.check(keys.clean_signing, signing)
     supplied_key = errors.check(keys.parse_supplied_key, secret)
     errors.finish()
     has_earlier = would_block_earlier_events(actor, endpoint)
@@ -85,7 +85,7 @@ def rotate_secret(
     # Generate the keys before locking, because a key management service can take seconds.
     key_material = keys.generate_keys(endpoint.public_id, schemes, supplied_key)
     with locked_endpoint(actor, endpoint) as (current, _):
-        require_reading(actor, current.events)
+        require_event_access(actor, current.events)
         if has_earlier:
             raise build_earlier_events_error()
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
@@ -94,12 +94,16 @@ def rotate_secret(
         errors.finish()
         now = transactions.db_now(alias)
         until = now + timedelta(hours=overlap_hours)
-        last_version = _expire_old_keys(alias, current, now=now, until=until, new=len(key_kinds(schemes)))
+        last_version = _expire_old_keys(
+            alias, current, now=now, until=until, new=len(group_by_key_type(schemes))
+        )
         new = keys.add_keys(current, schemes, key_material, after=last_version, now=now)
         # A partner that knows the secret can forge requests. Record it, so that the endpoint is disabled when
         # the tenant leaves that partner.
         partner_id = get_responsible_partner(actor, current.tenant_id)
-        change(alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id})
+        change_endpoint(
+            alias, current, now, None if partner_id is None else {"chosen_by_partner": partner_id}
+        )
         details = {"version": last_version + 1, "overlap_hours": overlap_hours, "signing": schemes}
         audit.record(actor, "webhook.secret_rotated", current, details=details, now=now)
     return RotationResult(
@@ -109,12 +113,12 @@ def rotate_secret(
 
 def _load_schemes(alias: str, endpoint: Endpoint) -> tuple[str, ...]:
     """Return the endpoint's current signature schemes."""
-    return keys.schemes_of(EndpointSecret.objects.using(alias).filter(endpoint=endpoint)) or ("v1",)
+    return keys.get_current_schemes(EndpointSecret.objects.using(alias).filter(endpoint=endpoint)) or ("v1",)
 
 
 def _validate_overlap(hours: object) -> None:
     if isinstance(hours, bool) or not isinstance(hours, int) or not 0 <= hours <= MAX_OVERLAP_HOURS:
-        raise Fault("overlap_hours", f"must be a whole number from 0 to {MAX_OVERLAP_HOURS}")
+        raise InvalidValue("overlap_hours", f"must be a whole number from 0 to {MAX_OVERLAP_HOURS}")
 
 
 def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: datetime, new: int) -> int:
@@ -147,7 +151,7 @@ class ReencryptionResult:
     failed: int
 
 
-def reseal(*, limit: int | None = None) -> ReencryptionResult:
+def reencrypt_secrets(*, limit: int | None = None) -> ReencryptionResult:
     """Encrypt with the first master key all secrets that use another key or are not encrypted.
 
     Each value is updated in its own transaction without overwriting concurrent changes, so it is safe to run
@@ -159,14 +163,14 @@ def reseal(*, limit: int | None = None) -> ReencryptionResult:
     Raises:
         ConfigurationError: MASTER_KEYS is empty.
     """
-    alias, kid = conf.current().DATABASE, sealing.sealing_keyring().kid
+    alias, kid = conf.current().DATABASE, encryption.require_keyring().kid
     done = failed = 0
     for reencrypt in _find_outdated(alias, kid):
         if limit is not None and done >= limit:
             break
         try:
             done += reencrypt()
-        except SealingError:
+        except EncryptionError:
             failed += 1
     if done:
         details = {"done": done, "failed": failed, "kid": kid}
@@ -192,7 +196,11 @@ def _find_outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
 
 
 def _get_encrypted_parts(credentials: Mapping[str, Any] | None) -> list[dict[str, Any]]:
-    return [credentials[part] for part in sealing.CREDENTIALS if part in credentials] if credentials else []
+    return (
+        [credentials[part] for part in encryption.CREDENTIAL_FIELDS if part in credentials]
+        if credentials
+        else []
+    )
 
 
 def _is_outdated(header: dict[str, Any], current_prefix: str) -> bool:
@@ -206,11 +214,11 @@ def _reencrypt_secret(alias: str, pk: int) -> bool:
     if row is None:
         return False
     public_id = row.endpoint.public_id
-    secret = sealing.open_secret(public_id, row.version, row.sealed)
+    secret = encryption.decrypt_secret(public_id, row.version, row.sealed)
     with transaction.atomic(using=alias):
         _increment_revision(alias, row.endpoint_id)
         unchanged = EndpointSecret.objects.using(alias).filter(pk=pk, sealed=row.sealed)
-        return bool(unchanged.update(sealed=sealing.seal_secret(public_id, row.version, secret)))
+        return bool(unchanged.update(sealed=encryption.encrypt_secret(public_id, row.version, secret)))
 
 
 def _reencrypt_endpoint(alias: str, pk: int, current_prefix: str) -> bool:
@@ -240,8 +248,12 @@ def _reencrypt_header(public_id: str, header: dict[str, Any], current_prefix: st
     if not _is_outdated(header, current_prefix):
         return header
     name = header["name"]
-    value = sealing.open_header(public_id, name, header["sealed"]) if "sealed" in header else header["value"]
-    return sealed(public_id, name, value)
+    value = (
+        encryption.decrypt_header(public_id, name, header["sealed"])
+        if "sealed" in header
+        else header["value"]
+    )
+    return build_secret_header(public_id, name, value)
 
 
 def _increment_revision(alias: str, endpoint_id: int) -> None:

@@ -6,27 +6,27 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ... import conf
-from ...core.envelope import timestamp
-from ...core.matching import wider
+from ...core.envelope import format_timestamp
+from ...core.matching import find_broader_patterns
 from ...core.ssrf import Target
 from ...db import transactions
-from ...destinations.kinds import kind_of
-from ...destinations.network import known_target
+from ...destinations.kinds import get_destination_type
+from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
 from ..access import audit
-from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django
+from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import Check, locked_endpoint
-from ..access.quotas import checked_url, searching
-from ..access.visible import find_forbidden_pending_types, require_reading
+from ..access.quotas import limit_search, validate_url
+from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
-from ..jobs.hasten import hasten
+from ..jobs.hasten import make_retries_due
 from . import authentication, fields
-from .change import CLOSED_BREAKER, INITIAL_HEALTH, change, change_state, start_generation
-from .fields import Faults
+from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
+from .fields import ErrorCollector
 from .formats import apply_format_history, check_personal_fields
-from .keys import check_receipts, schemes_of
-from .lifecycle import UNPROVEN, URL_CHANGED, disable, enable, enable_locked
+from .keys import check_receipts, get_current_schemes
+from .lifecycle import UNVERIFIED_REASONS, URL_CHANGED, disable, enable, enable_locked
 from .owner import (
     build_earlier_events_error,
     clean_dead_letter_to,
@@ -67,19 +67,19 @@ def retarget(
     return {"old": _extract_host(endpoint.url), "new": target.host, "retargeted": waiting}
 
 
-def confirm(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:
+def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:
     """Enable an unverified endpoint after a successful test of `url`, unless the URL has changed again.
 
     Raise NotFound if the endpoint was deleted concurrently.
     """
     alias = conf.current().DATABASE
-    waiting = EndpointState.objects.using(alias).filter(enabled=False, disabled_reason__in=UNPROVEN)
+    waiting = EndpointState.objects.using(alias).filter(enabled=False, disabled_reason__in=UNVERIFIED_REASONS)
     if not waiting.filter(pk=endpoint.pk).exists():
         return
     with locked_endpoint(actor, endpoint) as (current, state):
-        if state.disabled_reason in UNPROVEN and current.url == url:
+        if state.disabled_reason in UNVERIFIED_REASONS and current.url == url:
             enable_locked(actor, current, state, attempt=attempt)
-            hasten(actor, current)
+            make_retries_due(actor, current)
 
 
 def _require_verification(
@@ -150,20 +150,20 @@ def update_endpoint(
     """
     require(actor, WEBHOOKS_MANAGE)
     changes = trim_fields(changes)
-    errors = Faults()
+    errors = ErrorCollector()
     _check_names(changes, errors)
     if changes.get("url", endpoint.url) != endpoint.url:
         # Check this early, because the DNS lookup reveals which host names exist.
-        require_django(actor, {VIEW_EVENT})
+        require_django_permissions(actor, {VIEW_EVENT})
     # The DNS lookup can take seconds, so it runs before the locks are taken.
-    target = errors.check(checked_url, actor, changes["url"]) if "url" in changes else None
+    target = errors.check(validate_url, actor, changes["url"]) if "url" in changes else None
     errors.check(authentication.check_token_url, actor, changes.get(authentication.FIELD))
     # Inspect pending deliveries before locking too. The result includes the current event patterns, which
     # cover any types that are unsubscribed in the meantime.
     changes_recipient = _changes_recipient(endpoint, changes)
     event_types, has_earlier = set[str](), False
     if changes_recipient:
-        with searching(actor, ""):  # The backlog can be very large.
+        with limit_search(actor, ""):  # The backlog can be very large.
             event_types, has_earlier = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
         url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
@@ -180,11 +180,11 @@ def update_endpoint(
         if url_change is not None or columns.keys() & RECIPIENT_FIELDS:
             if not changes_recipient:  # Another request changed the endpoint after it was read.
                 event_types, has_earlier = _inspect_backlog(actor, current)
-            require_reading(actor, {*event_types, *current.events, *columns.get("events", ())})
+            require_event_access(actor, {*event_types, *current.events, *columns.get("events", ())})
             if has_earlier:
                 raise build_earlier_events_error()
         elif exposed := _find_exposed_patterns(current, columns):
-            require_reading(actor, exposed)
+            require_event_access(actor, exposed)
         _apply_changes(actor, current, state, columns, target=url_change, keep=keep)
         is_renewed = "expires_at" in columns and state.disabled_reason == EXPIRED
         if "enabled" in changes or is_renewed:
@@ -193,11 +193,11 @@ def update_endpoint(
             )
         if url_change is not None:
             # The backoff from failures at the old URL does not apply to the new one.
-            hasten(actor, current)
+            make_retries_due(actor, current)
     return current
 
 
-def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: Faults) -> dict[str, Any]:
+def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: ErrorCollector) -> dict[str, Any]:
     """Validate the changes and return the column values. Raise InvalidRequest if any are invalid."""
     columns = fields.clean_fields(changes, endpoint, errors)
     if DEAD_LETTER_FIELD in changes:
@@ -206,24 +206,26 @@ def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: Fault
     return columns
 
 
-def _check_consistency(endpoint: Endpoint, columns: Mapping[str, Any], url: str, errors: Faults) -> None:
+def _check_consistency(
+    endpoint: Endpoint, columns: Mapping[str, Any], url: str, errors: ErrorCollector
+) -> None:
     """Raise InvalidRequest for values that conflict with the endpoint's other settings."""
     errors.check(
         authentication.check_login_supported, url, columns.get(authentication.FIELD, endpoint.authentication)
     )
     errors.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
-        errors.check(partial(check_receipts, wanted=True), schemes_of(endpoint.secrets.all()))
+        errors.check(partial(check_receipts, wanted=True), get_current_schemes(endpoint.secrets.all()))
     errors.finish()
 
 
 def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
     """Return whether the URL, headers or authentication change, so events could reach another recipient."""
     headers, credentials = changes.get("headers", endpoint.headers), endpoint.authentication
-    is_same = headers in (endpoint.headers, fields.readable(endpoint.headers))
+    is_same = headers in (endpoint.headers, fields.redact_headers(endpoint.headers))
     is_same = is_same and changes.get(authentication.FIELD, credentials) in (
         credentials,
-        authentication.readable(credentials),
+        authentication.redact_authentication(credentials),
     )
     return changes.get("url", endpoint.url) != endpoint.url or not is_same
 
@@ -243,7 +245,7 @@ def _get_url_change(
 
 
 def _changes_origin(endpoint: Endpoint, target: Target) -> bool:
-    before = known_target(endpoint.url)
+    before = parse_stored_url(endpoint.url)
     return before is None or before.origin != target.origin
 
 
@@ -255,7 +257,7 @@ def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Coll
     old_ids, new_ids = before.identity_ids, columns.get("identity_ids", before.identity_ids)
     if old_ids is not None and (new_ids is None or not set(new_ids) <= set(old_ids)):
         return events  # type: ignore[no-any-return]
-    return wider(before.events, events)
+    return find_broader_patterns(before.events, events)
 
 
 def _apply_changes(
@@ -280,14 +282,14 @@ def _apply_changes(
         columns["chosen_by_partner"] = partner_id
     if target is not None:
         columns["url"], new_target = target
-        columns["kind"] = kind_of(columns["url"])
+        columns["kind"] = get_destination_type(columns["url"])
         details["host"] = retarget(actor, endpoint, state, new_target, keep=keep, now=now)
     if columns:
-        change(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
+        change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)
 
 
-def _check_names(changes: Mapping[str, Any], errors: Faults) -> None:
+def _check_names(changes: Mapping[str, Any], errors: ErrorCollector) -> None:
     for name in changes.keys() - FIELDS:
         errors.add(str(name), _READ_ONLY_MESSAGES.get(name, "is not a webhook field"))
     for name in changes.keys() & BOOLEAN_FIELDS:
@@ -302,7 +304,7 @@ def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:
     hidden = {*RECIPIENT_FIELDS, "description", "identity_ids"}
     values = {name: columns[name] for name in columns.keys() - hidden}
     if "headers" in columns:
-        values["headers"] = fields.names(columns["headers"])
+        values["headers"] = fields.get_header_names(columns["headers"])
     if columns.get("expires_at"):
-        values["expires_at"] = timestamp(columns["expires_at"])
+        values["expires_at"] = format_timestamp(columns["expires_at"])
     return {"fields": sorted(columns), **values}

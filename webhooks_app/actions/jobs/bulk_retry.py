@@ -9,24 +9,29 @@ from django.db.models import Max, Q, QuerySet
 
 from ... import conf
 from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
-from ...core.states import DEAD, ERRORS, PENDING
+from ...core.states import ERRORS, PENDING, UNDELIVERED_STATES
 from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Job
 from ...pipeline import requeue
-from ...pipeline.requeue import Place, Waiting
-from ...tenancy import retention
+from ...pipeline.requeue import PendingDelivery, QueueItem
+from ...tenancy import load_retention
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import searching
-from ..access.visible import get_endpoint, require_for_events, visible_endpoints, withheld
+from ..access.quotas import limit_search
+from ..access.visible import (
+    get_endpoint,
+    get_forbidden_types,
+    require_event_type_permissions,
+    visible_endpoints,
+)
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
 from ..deliveries.missed import RECOVERABLE_STATES
 from ..deliveries.replay_selection import STATUSES as REPLAY_STATUSES
 from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
-from ..endpoints.fields import Faults
+from ..endpoints.fields import ErrorCollector
 from . import job as jobs
-from .job import BATCH_SIZE, Portion, Written, parse_time_param
+from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
 from .rows import lock_orderings, scan_key_ranges
 
 _DEFAULT_STATUS_FILTER = Q(
@@ -37,7 +42,7 @@ _COLUMNS = ("endpoint_id", "state", "lane", *(f"event__{name}" for name in EVENT
 STATUSES: Mapping[str, Q] = {
     "dead": REPLAY_STATUSES["dead"],
     "failed": REPLAY_STATUSES["failed"],
-    **{str(state): Q(state=str(state)) for state in sorted(DEAD)},
+    **{str(state): Q(state=str(state)) for state in sorted(UNDELIVERED_STATES)},
 }
 
 
@@ -75,7 +80,7 @@ def bulk_retry(
     filters = {"status": status, "error": error, "event_type": event_type, "since": since, "until": until}
     selection = _prepare_selection(actor, endpoint, filters)
     newest = Delivery.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
-    return jobs.begin(
+    return jobs.create_job(
         actor,
         Job.Kind.BULK_RETRY,
         endpoint=selection.endpoint,
@@ -85,7 +90,7 @@ def bulk_retry(
     )
 
 
-def retryable(actor: Actor, *, endpoint: Endpoint | None = None, **filters: Any) -> int:
+def count_retryable(actor: Actor, *, endpoint: Endpoint | None = None, **filters: Any) -> int:
     """Count the deliveries that `bulk_retry` would select. The arguments and exceptions are the same."""
     return _prepare_selection(actor, endpoint, {**_EMPTY_FILTERS, **filters}).total
 
@@ -105,20 +110,20 @@ def _prepare_selection(actor: Actor, endpoint: Endpoint | None, filters: Mapping
     current = None if endpoint is None else get_endpoint(actor, endpoint.public_id)
     if current is not None:
         check_enabled(current.state)
-    require_for_events(actor, _get_requested_patterns(current, filters["event_type"]))
+    require_event_type_permissions(actor, _get_requested_patterns(current, filters["event_type"]))
     params: dict[str, Any] = {
         **filters,
         "webhook_id": current and current.public_id,
         "since": filters["since"] and filters["since"].isoformat(),
         "until": filters["until"] and filters["until"].isoformat(),
-        "without": withheld(actor),
+        "without": get_forbidden_types(actor),
         "partner_id": get_partner_id(actor),
     }
-    with searching(actor, "since"):
+    with limit_search(actor, "since"):
         return _Selection(
             current,
             params,
-            jobs.count(_apply_filters(_get_scoped_deliveries(actor, current), params), "since"),
+            jobs.count_rows(_apply_filters(_get_scoped_deliveries(actor, current), params), "since"),
         )
 
 
@@ -135,7 +140,7 @@ def _get_requested_patterns(endpoint: Endpoint | None, event_type: str | None) -
 def _validate_filters(
     *, status: object, error: object, event_type: object, since: datetime | None, until: datetime | None
 ) -> None:
-    errors = Faults()
+    errors = ErrorCollector()
     if status is not None and status not in STATUSES:
         errors.add("status", f"must be one of {', '.join(STATUSES)}")
     if error is not None and error not in ERRORS:
@@ -176,12 +181,12 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
 class RetrySteps:
     """Runs a bulk retry job, scanning deliveries in primary key order."""
 
-    def look(self, alias: str, job: Job) -> Portion:
+    def look(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of matching deliveries that can still be sent."""
         last = int(job.params["last"])
         rows = _get_job_deliveries(alias, job)
         if rows is None:
-            return Portion((), job.cursor, is_last=True)
+            return JobBatch((), job.cursor, is_last=True)
         selected = _apply_filters(rows.filter(has_payload("event__")), job.params)
         selected = selected.select_related("event").only(*_COLUMNS)
 
@@ -190,9 +195,9 @@ class RetrySteps:
 
         found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = _filter_eligible(alias, found.rows)
-        return Portion(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
+        return JobBatch(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
 
-    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch, skipping deleted and disabled endpoints.
 
         If the job is for a single endpoint and that endpoint is disabled, the job stops.
@@ -200,10 +205,10 @@ class RetrySteps:
         by_endpoint: dict[int, list[Delivery]] = {}
         for row in batch.rows:
             by_endpoint.setdefault(row.endpoint_id, []).append(row)
-        result = Written(skipped=batch.skipped + len(batch.rows))
+        result = BatchResult(skipped=batch.skipped + len(batch.rows))
         orderings = lock_orderings(tx, by_endpoint)
         if job.params["webhook_id"] and None in orderings.values():
-            return Written(stop="webhook_disabled")
+            return BatchResult(stop="webhook_disabled")
         for endpoint_id, ordering in sorted(orderings.items()):
             if ordering is not None:
                 done = _queue_deliveries(tx, endpoint_id, ordering, by_endpoint[endpoint_id], now=now)
@@ -226,7 +231,7 @@ def _get_job_deliveries(alias: str, job: Job) -> QuerySet[Delivery] | None:
 
 
 def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
-    now, periods = transactions.db_now(alias), retention(alias)
+    now, periods = transactions.db_now(alias), load_retention(alias)
     endpoints = Endpoint.objects.using(alias).in_bulk({row.endpoint_id for row in rows})
     rules = {
         key: EligibleEvents(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()
@@ -235,7 +240,7 @@ def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
 
 
 def _queue_deliveries(tx: Tx, endpoint_id: int, ordering: str, rows: list[Delivery], *, now: datetime) -> int:
-    waiting = [Waiting(row.pk, row.lane) for row in rows if row.state == PENDING]
-    places = [Place.of(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
+    waiting = [PendingDelivery(row.pk, row.lane) for row in rows if row.state == PENDING]
+    places = [QueueItem.of(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
     restarted = requeue.restart(tx, endpoint_id, waiting, now, priority=requeue.BULK)
     return restarted + requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)

@@ -6,22 +6,22 @@ from typing import Any
 from django.db.models import Max
 
 from ... import conf
-from ...core.states import ENDED, PENDING
+from ...core.states import FINAL_STATES, PENDING
 from ...db import transactions
 from ...db.transactions import Tx, reading
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
-from ...pipeline.requeue import hasten as hasten_rows
+from ...pipeline.requeue import make_due_now as hasten_rows
 from ..access.actor import Actor
 from ..deliveries.cancel import build_unleased_filter
 from . import job as jobs
-from .job import BATCH_SIZE, Portion, Written
+from .job import BATCH_SIZE, BatchResult, JobBatch
 from .rows import lock_orderings, scan_key_ranges
 
 # The caller holds the lock on the state row, which blocks the endpoint's deliveries, so keep this small.
 MAX_INLINE_DELIVERIES = 500
 
 
-def hasten(actor: Actor, endpoint: Endpoint) -> None:
+def make_retries_due(actor: Actor, endpoint: Endpoint) -> None:
     """Make a locked endpoint's pending deliveries due now. If there are more than 500, start a job.
 
     Do nothing for a disabled endpoint, because its deliveries would be dead-lettered once they are due.
@@ -38,7 +38,7 @@ def hasten(actor: Actor, endpoint: Endpoint) -> None:
     last = Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0
     if _restart_job(alias, endpoint, last):
         return
-    jobs.begin(
+    jobs.create_job(
         actor,
         Job.Kind.HASTEN,
         endpoint=endpoint,
@@ -55,7 +55,7 @@ def _restart_job(alias: str, endpoint: Endpoint, last: int) -> bool:
     endpoint.
     """
     rows = Job.objects.using(alias).filter(
-        endpoint=endpoint, kind=Job.Kind.HASTEN, state__in=jobs.OPEN, cancel_requested_at=None
+        endpoint=endpoint, kind=Job.Kind.HASTEN, state__in=jobs.ACTIVE_STATES, cancel_requested_at=None
     )
     unlocked = list(rows.select_for_update(skip_locked=True).values_list("pk", flat=True))
     return bool(rows.filter(pk__in=unlocked).update(params={"last": last}, cursor=0, claimed_until=None))
@@ -76,29 +76,29 @@ def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
 class HastenSteps:
     """Scans deliveries in event order, so that one that fails again during the job is not made due twice."""
 
-    def look(self, alias: str, job: Job) -> Portion:
+    def look(self, alias: str, job: Job) -> JobBatch:
         """Find the next deliveries that are due later."""
         last = int(job.params["last"])
         rows = Delivery.objects.using(alias).filter(
             endpoint_id=job.endpoint_id or 0, due_at__gt=transactions.db_now(alias)
         )
         # Filtering on `pending` would select the partial index, and every batch would sort all pending rows.
-        rows = rows.exclude(state__in=sorted(str(state) for state in ENDED)).order_by("event_id")
+        rows = rows.exclude(state__in=sorted(str(state) for state in FINAL_STATES)).order_by("event_id")
 
         def read(low: int, high: int, limit: int) -> list[Any]:
             part = rows.filter(event_id__gt=low, event_id__lte=high)
             return list(part.values_list("event_id", "id", named=True)[:limit])
 
         found = scan_key_ranges(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH_SIZE)
-        return Portion([row.id for row in found.rows], found.reached, found.reached >= last)
+        return JobBatch([row.id for row in found.rows], found.reached, found.reached >= last)
 
-    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Make a batch due. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
         if endpoint_id not in orderings:
-            return Written(skipped=len(batch.rows))
+            return BatchResult(skipped=len(batch.rows))
         if orderings[endpoint_id] is None:
-            return Written(stop="webhook_disabled")
+            return BatchResult(stop="webhook_disabled")
         done = hasten_rows(tx, endpoint_id, batch.rows, now)
-        return Written(done, len(batch.rows) - done)
+        return BatchResult(done, len(batch.rows) - done)

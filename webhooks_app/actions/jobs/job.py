@@ -16,14 +16,21 @@ from ...exceptions import Conflict, InvalidRequest
 from ...ids import new_id
 from ...models import Endpoint, Job
 from ...pipeline import publisher
-from ...pipeline.quotas import ROW
-from ...pipeline.work import Ended
+from ...pipeline.quotas import ROW_BYTES
+from ...pipeline.work import FailedDelivery
 from ..access import audit
-from ..access.actor import CHANGE_JOB, WEBHOOKS_REPLAY, Actor, require, require_django, require_operator
+from ..access.actor import (
+    CHANGE_JOB,
+    WEBHOOKS_REPLAY,
+    Actor,
+    require,
+    require_django_permissions,
+    require_operator,
+)
 from ..access.quotas import charge
 from ..access.visible import get_job
 
-OPEN = (Job.State.QUEUED, Job.State.RUNNING)
+ACTIVE_STATES = (Job.State.QUEUED, Job.State.RUNNING)
 MAX_TOTAL = 1_000_000
 _NO_DETAILS: Mapping[str, Any] = {}
 
@@ -44,18 +51,18 @@ def cancel_job(actor: Actor, job: Job) -> Job:
     if is_erasure or (current.environment is None and actor.environment is not None):
         require_operator(actor)
     if is_erasure:
-        require_django(actor, {CHANGE_JOB})
+        require_django_permissions(actor, {CHANGE_JOB})
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
-        rows = Job.objects.using(alias).filter(pk=current.pk, state__in=OPEN)
-        forget_labels(rows.filter(unclaimed(now)))
-        ended = rows.filter(unclaimed(now)).update(
+        rows = Job.objects.using(alias).filter(pk=current.pk, state__in=ACTIVE_STATES)
+        clear_erasure_criteria(rows.filter(build_unclaimed_filter(now)))
+        ended = rows.filter(build_unclaimed_filter(now)).update(
             state=Job.State.CANCELLED, cancel_requested_at=now, finished_at=now, claimed_until=None
         )
         if ended or rows.update(cancel_requested_at=now):
             audit.record(actor, "job.cancelled", current, now=now)
         current.refresh_from_db(using=alias)
-    if current.state not in (*OPEN, Job.State.CANCELLED):
+    if current.state not in (*ACTIVE_STATES, Job.State.CANCELLED):
         raise Conflict(
             "the job has already finished",
             code="job_ended",
@@ -64,17 +71,17 @@ def cancel_job(actor: Actor, job: Job) -> Job:
     return current
 
 
-def forget_labels(jobs: QuerySet[Job]) -> None:
+def clear_erasure_criteria(jobs: QuerySet[Job]) -> None:
     """Clear the search criteria of finishing erasure jobs, because the criteria can be personal data."""
     jobs.filter(kind=Job.Kind.ERASE).update(params={})
 
 
-def unclaimed(now: datetime) -> Q:
+def build_unclaimed_filter(now: datetime) -> Q:
     """Return a filter for jobs that have no active claim at `now`."""
     return Q(claimed_until__isnull=True) | Q(claimed_until__lte=now)
 
 
-def count(rows: QuerySet[Any], path: str) -> int:
+def count_rows(rows: QuerySet[Any], path: str) -> int:
     """Count a job's rows. Raise InvalidRequest for the field `path` if there are too many for one job."""
     total = rows.order_by()[: MAX_TOTAL + 1].count()
     if total > MAX_TOTAL:
@@ -90,7 +97,7 @@ def get_job_endpoint(alias: str, job: Job) -> Endpoint | None:
     return rows.filter(pk=job.endpoint_id or 0).first()
 
 
-def begin(
+def create_job(
     actor: Actor,
     kind: Job.Kind,
     *,
@@ -132,7 +139,7 @@ def begin(
         audit_details = {"job": job.public_id, "total": total, **details}
         audit.record(actor, action, target or endpoint or job, details=audit_details, now=now)
         publisher.wake_on_commit(alias, publisher.RUN_JOBS)
-        charge(actor, ROW * (total or 0))
+        charge(actor, ROW_BYTES * (total or 0))
     return job
 
 
@@ -151,7 +158,7 @@ BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Portion:
+class JobBatch:
     """The next batch of a job.
 
     Attributes:
@@ -168,7 +175,7 @@ class Portion:
 
 
 @dataclass(slots=True)
-class Written:
+class BatchResult:
     """The result of writing a batch.
 
     Attributes:
@@ -185,18 +192,18 @@ class Written:
     skipped: int = 0
     stop: str = ""
     rest: float | None = None
-    ended: Sequence[Ended] = ()
+    ended: Sequence[FailedDelivery] = ()
     is_over: bool = False
     at: datetime | None = None
 
 
-class Steps(Protocol):
+class JobSteps(Protocol):
     """The interface that each kind of job implements."""
 
-    def look(self, alias: str, job: Job) -> Portion:
+    def look(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch without taking locks. It can be partial or empty even if rows remain."""
 
-    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Process a batch inside `run_transaction`, which can retry it and restricts the use of the ORM."""
 
 

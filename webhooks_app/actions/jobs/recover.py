@@ -13,19 +13,19 @@ from ...db import transactions
 from ...db.transactions import Tx
 from ...models import Delivery, Endpoint, Event, Job
 from ...pipeline import requeue
-from ...pipeline.requeue import Place, Waiting
+from ...pipeline.requeue import PendingDelivery, QueueItem
 from ..access.actor import WEBHOOKS_REPLAY, Actor, require
-from ..access.quotas import searching
-from ..access.visible import get_endpoint, require_for_events
+from ..access.quotas import limit_search
+from ..access.visible import get_endpoint, require_event_type_permissions
 from ..deliveries.cancel import select_pending
 from ..deliveries.eligible import EVENT_COLUMNS, EligibleEvents, get_partner_id, has_payload
-from ..deliveries.missed import RECOVERABLE_STATES, Window, filter_missed, get_delivery_pk
+from ..deliveries.missed import RECOVERABLE_STATES, TimeRange, filter_missed, get_delivery_pk
 from ..deliveries.replay_selection import check_time_range
 from ..endpoints.change import check_enabled
-from ..endpoints.fields import Faults
+from ..endpoints.fields import ErrorCollector
 from ..retention.erase_outbox import wait_for_fan_outs
 from . import job as jobs
-from .job import BATCH_SIZE, Portion, Written, parse_time_param
+from .job import BATCH_SIZE, BatchResult, JobBatch, parse_time_param
 from .rows import lock_orderings, save_params, scan_key_ranges
 
 # Recovery ignores retries that are due within this time.
@@ -82,7 +82,7 @@ def count_from_earliest(endpoint: Endpoint) -> int:
     """
     alias = conf.current().DATABASE
     eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
-    return _count_missed(eligible, endpoint, Window.within(eligible, None, None), "from")
+    return _count_missed(eligible, endpoint, TimeRange.within(eligible, None, None), "from")
 
 
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
@@ -100,10 +100,10 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
-        window = Window.within(eligible, since, None)
-        return jobs.count(filter_missed(events, endpoint, window, states=CATCH_UP_STATES), "since")
+        window = TimeRange.within(eligible, since, None)
+        return jobs.count_rows(filter_missed(events, endpoint, window, states=CATCH_UP_STATES), "since")
 
-    with searching(actor, "since"):
+    with limit_search(actor, "since"):
         missed, available = (
             count(eligible.select_matching(), None),
             count(eligible.rows().filter(has_payload()), since),
@@ -132,14 +132,16 @@ def _build_disabled_filter(endpoint: Endpoint, disabled_at: datetime) -> Q:
     )
 
 
-def recoverable(actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None) -> int:
+def count_recoverable(
+    actor: Actor, endpoint: Endpoint, *, since: datetime, until: datetime | None = None
+) -> int:
     """Count the events that `recover` would queue at most, with the same arguments and exceptions."""
     require(actor, WEBHOOKS_REPLAY)
     _validate_range(since, until)
     return _prepare_selection(actor, endpoint, since=since, until=until, path="since").total
 
 
-def recoverable_since(
+def count_recoverable_since(
     actor: Actor, endpoint: Endpoint, start_times: Iterable[datetime]
 ) -> dict[datetime, int]:
     """Return the number of recoverable events for each start time.
@@ -148,22 +150,22 @@ def recoverable_since(
     """
     require(actor, WEBHOOKS_REPLAY)
     current, eligible = _load_enabled_endpoint(actor, endpoint)
-    windows = {since: Window.within(eligible, since, None).since for since in start_times}
+    windows = {since: TimeRange.within(eligible, since, None).since for since in start_times}
     if not windows:
         return {}
-    whole = Window(since=min(windows.values()))
+    whole = TimeRange(since=min(windows.values()))
     counts = {
         f"since_{index}": Count("pk", filter=Q(occurred_at__gte=since))
         for index, since in enumerate(windows.values())
     }
-    with searching(actor, "since"):
+    with limit_search(actor, "since"):
         found = [rows.aggregate(**counts) for rows in _select_missed(eligible, current, whole)]
     totals = [sum(each[name] for each in found) for name in counts]
     return {since: total for since, total in zip(windows, totals, strict=True) if total <= jobs.MAX_TOTAL}
 
 
 def _validate_range(since: object, until: object) -> None:
-    errors = Faults()
+    errors = ErrorCollector()
     if since is None:
         errors.add("since", "is required")
     check_time_range(since, until, errors)
@@ -175,7 +177,7 @@ class _Selection:
     """An endpoint, a time range and the number of events that the endpoint missed in it."""
 
     endpoint: Endpoint
-    window: Window
+    window: TimeRange
     total: int
 
 
@@ -191,9 +193,9 @@ def _prepare_selection(
     current, eligible = _load_enabled_endpoint(actor, endpoint)
     # `until` does not default to now, because an emitter's clock may be ahead. The job's `last` parameter
     # excludes events that are recorded later.
-    window = Window.within(eligible, since, until)
+    window = TimeRange.within(eligible, since, until)
     if total is None:
-        with searching(actor, path):
+        with limit_search(actor, path):
             total = _count_missed(eligible, current, window, path)
     return _Selection(current, window, total)
 
@@ -201,19 +203,19 @@ def _prepare_selection(
 def _load_enabled_endpoint(actor: Actor, endpoint: Endpoint) -> tuple[Endpoint, EligibleEvents]:
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
-    require_for_events(actor, current.events)
+    require_event_type_permissions(actor, current.events)
     check_enabled(current.state)
     return current, EligibleEvents(
         alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor)
     )
 
 
-def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, window: Window, path: str) -> int:
-    return sum(jobs.count(rows, path) for rows in _select_missed(eligible, endpoint, window))
+def _count_missed(eligible: EligibleEvents, endpoint: Endpoint, window: TimeRange, path: str) -> int:
+    return sum(jobs.count_rows(rows, path) for rows in _select_missed(eligible, endpoint, window))
 
 
 def _select_missed(
-    eligible: EligibleEvents, endpoint: Endpoint, window: Window
+    eligible: EligibleEvents, endpoint: Endpoint, window: TimeRange
 ) -> tuple[QuerySet[Any], QuerySet[Any]]:
     """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
     rows = filter_missed(eligible.rows().filter(has_payload()), endpoint, window, states=RECOVERABLE_STATES)
@@ -228,7 +230,7 @@ def _select_missed(
 def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) -> Job:
     window = selection.window
     newest = Event.objects.using(conf.current().DATABASE).aggregate(last=Max("pk"))["last"]
-    return jobs.begin(
+    return jobs.create_job(
         actor,
         Job.Kind.RECOVER,
         endpoint=selection.endpoint,
@@ -247,21 +249,21 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
 class RecoverSteps:
     """Runs a recovery job, scanning events by primary key, which is their recording order."""
 
-    def look(self, alias: str, job: Job) -> Portion:
+    def look(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of events that the endpoint missed."""
         disabled_at = parse_time_param(job.params, "disabled_at") if "disabled_at" in job.params else None
         # Wait for fan-outs that started before the endpoint was enabled, because they may have skipped it.
         last = wait_for_fan_outs(alias) if disabled_at else int(job.params["last"])
         endpoint = jobs.get_job_endpoint(alias, job)
         if endpoint is None:
-            return Portion((), job.cursor, is_last=True)
+            return JobBatch((), job.cursor, is_last=True)
         partner_id = job.params.get("partner_id")
         # A catch-up queues the events that were counted when it was requested. Those that have expired since
         # then are recorded as expired deliveries.
         now = job.created_at if disabled_at else transactions.db_now(alias)
         eligible = EligibleEvents(alias, endpoint, now, partner_id=partner_id)
         # The start of the range may have passed the retention cutoff since the job was created.
-        window = Window.within(
+        window = TimeRange.within(
             eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
         )
         rows = eligible.rows().filter(
@@ -282,23 +284,25 @@ class RecoverSteps:
 
         found = scan_key_ranges(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = [event for event in found.rows if eligible.accepts(event)]
-        return Portion(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
+        return JobBatch(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
 
-    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
         if endpoint_id not in orderings:
-            return Written()
+            return BatchResult()
         ordering = orderings[endpoint_id]
         if ordering is None:
-            return Written(stop="webhook_disabled")
-        places = [Place.of(event, ordering, get_delivery_pk(event)) for event in batch.rows]
-        existing = [Waiting(each.delivery_id, each.lane) for each in places if each.delivery_id is not None]
+            return BatchResult(stop="webhook_disabled")
+        places = [QueueItem.of(event, ordering, get_delivery_pk(event)) for event in batch.rows]
+        existing = [
+            PendingDelivery(each.delivery_id, each.lane) for each in places if each.delivery_id is not None
+        ]
         queued = requeue.restart(tx, endpoint_id, existing, now, priority=requeue.BULK)
         queued += requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)
         if queued and not job.done:
             # Record the first event, so that the outcome of the job's deliveries can be looked up.
             save_params(tx, job.pk, {**job.params, "first": places[0].event_id})
         skipped = batch.skipped + len(places) - queued
-        return Written(queued, skipped)
+        return BatchResult(queued, skipped)

@@ -28,7 +28,7 @@ class LockedJob:
     now: datetime
 
 
-def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> LockedJob:
+def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> LockedJob:
     """Lock a job's row. Raise ClaimLostError if it has changed since it was claimed."""
     tx.execute(
         f"""SELECT COALESCE(j.total, 0), j.done, j.skipped, j.cancel_requested_at IS NOT NULL,
@@ -41,10 +41,10 @@ def hold(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Locked
     if row is None:
         raise ClaimLostError
     total, done, skipped, is_cancelled, now = row
-    return LockedJob(job_id, total, done, skipped, bool(is_cancelled), transactions.read(now))
+    return LockedJob(job_id, total, done, skipped, bool(is_cancelled), transactions.parse_db_time(now))
 
 
-def move_on(
+def save_progress(
     tx: Tx, locked_job: LockedJob, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
 ) -> None:
     """Save the job's progress and release its claim. Any worker can claim it again after the delay `rest`."""
@@ -61,7 +61,9 @@ def save_params(tx: Tx, job_id: int, params: Mapping[str, Any]) -> None:
     Job.objects.using(tx.alias).filter(pk=job_id).update(params=dict(params))
 
 
-def finish(tx: Tx, locked_job: LockedJob, state: str, *, done: int, skipped: int, error: str = "") -> None:
+def finish_job(
+    tx: Tx, locked_job: LockedJob, state: str, *, done: int, skipped: int, error: str = ""
+) -> None:
     """Finish a job. If it succeeded, rows that were counted but not processed are reported as skipped."""
     done += locked_job.done
     skipped += locked_job.skipped

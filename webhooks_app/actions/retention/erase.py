@@ -12,9 +12,9 @@ from ...db.transactions import Tx
 from ...models import Delivery, Event, Job, RefusedRecord
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
-from ..endpoints.fields import Faults, text
+from ..endpoints.fields import ErrorCollector, clean_text
 from ..jobs import job as jobs
-from ..jobs.job import Portion, Written
+from ..jobs.job import BatchResult, JobBatch
 from ..jobs.rows import save_params, scan_key_ranges
 from .erase_events import ErasureResult, Target, erase_deliveries, erase_events
 from .erase_inbound import erase_inbound_batch, filter_inbound_events
@@ -58,9 +58,9 @@ def erase(
         InvalidRequest: No criterion is set, or a value is invalid.
         PermissionDenied: The actor is not an operator.
     """
-    total = erasable(actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject)
+    total = count_erasable(actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject)
     labels = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject)
-    return jobs.begin(
+    return jobs.create_job(
         actor,
         Job.Kind.ERASE,
         endpoint=None,
@@ -73,11 +73,11 @@ def erase(
     )
 
 
-def erasable(actor: Actor, **labels: str | None) -> int:
+def count_erasable(actor: Actor, **labels: str | None) -> int:
     """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
     require_operator(actor)
     criteria = _drop_unset(**labels)
-    faults = Faults()
+    faults = ErrorCollector()
     for name in criteria:
         faults.check(_validate_label, name, criteria[name])
     if not criteria:
@@ -93,7 +93,7 @@ def _drop_unset(**labels: str | None) -> dict[str, str]:
 
 
 def _validate_label(name: str, value: object) -> None:
-    text(name, value, at_most=MAX_LABEL_LENGTHS[name])
+    clean_text(name, value, at_most=MAX_LABEL_LENGTHS[name])
 
 
 class _EventRow(NamedTuple):
@@ -104,7 +104,7 @@ class _EventRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _EraseBatch(Portion):
+class _EraseBatch(JobBatch):
     """A batch of events with the job's progress. `waiting` counts erased inbound and undispatched events."""
 
     progress: Progress
@@ -118,7 +118,7 @@ class EraseSteps:
     crash.
     """
 
-    def look(self, alias: str, job: Job) -> Portion:
+    def look(self, alias: str, job: Job) -> JobBatch:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
         progress = Progress.of(job)
         inbound_events = filter_inbound_events(alias, progress.labels).filter(
@@ -145,7 +145,7 @@ class EraseSteps:
         targets = _delete_outbox_entries(events, progress)
         return _EraseBatch(targets, reached, reached >= progress.last, progress=progress, waiting=waiting)
 
-    def write(self, tx: Tx, job: Job, batch: Portion, now: datetime) -> Written:
+    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Erase a batch from the delivery database.
 
         After the last batch, also erase responses that came late.
@@ -161,7 +161,7 @@ class EraseSteps:
         save_params(tx, job.pk, {**progress.params(), "busy": busy})
         if batch.is_last:
             _erase_rejected_records(tx.alias, progress)
-        result = Written(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
+        result = BatchResult(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
         result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
             result.rest = POLL_INTERVAL_SECONDS if busy else None

@@ -15,9 +15,9 @@ from ...core.states import DEAD_LETTERED
 from ...db.keyset import InArray
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, Event, Evidence
-from ...pipeline.ending import end_unsent
+from ...pipeline.ending import finish_without_request
 from ...pipeline.states import lock_states
-from ...pipeline.work import Ended
+from ...pipeline.work import FailedDelivery
 from ..deliveries.eligible import has_payload
 
 ERROR = "event_unavailable"
@@ -36,7 +36,7 @@ class ErasureResult:
     """The number of erased payloads, the finished deliveries and the IDs of deliveries still in flight."""
 
     payloads: int = 0
-    ended: list[Ended] = field(default_factory=list)
+    ended: list[FailedDelivery] = field(default_factory=list)
     busy: list[int] = field(default_factory=list)
 
 
@@ -79,7 +79,7 @@ def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime)
     deliveries = sorted(delivery_id for delivery_id, _ in rows)
     lock_states(tx, {endpoint_id for _, endpoint_id in rows})
     busy = _lock_deliveries(tx, deliveries, now)
-    ended, _ = end_unsent(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
+    ended, _ = finish_without_request(tx, deliveries, now, state=DEAD_LETTERED, error=ERROR)
     _clear_expired_leases(tx, deliveries, now)
     _erase_attempt_data(tx, deliveries)
     return ErasureResult(ended=ended, busy=busy)

@@ -13,7 +13,7 @@ from django.utils.connection import ConnectionDoesNotExist
 
 from ... import conf
 from ...db import transactions
-from ...db.locks import acquire_lock, fan_out_lock
+from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.transactions import Tx, run_transaction
 from ...models import Event, Job, OutboxEntry
 from ...pipeline import publisher
@@ -246,7 +246,7 @@ def read_latest_time() -> datetime:
 def wait_for_fan_outs(alias: str) -> int:
     """Wait for running fan-outs, which may hold stale data, and return the highest event primary key."""
     for outbox_alias in conf.current().OUTBOX_DATABASES:
-        run_transaction(alias, partial(acquire_lock, name=fan_out_lock(outbox_alias)))
+        run_transaction(alias, partial(acquire_lock, name=get_fan_out_lock_name(outbox_alias)))
     # Workers that found the lock taken have skipped their fan-out, so wake them again.
     publisher.wake()
     return Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0

@@ -35,7 +35,7 @@ from ...models import (
 )
 from ...models.access import HEALTH_ENTRIES
 from ...pipeline.quotas import PREFIX
-from ...tenancy import retention
+from ...tenancy import load_retention
 from ..access import audit
 from ..access.actor import operator
 from .prune_rows import (
@@ -110,7 +110,7 @@ def prune_links(run: PruneRun) -> None:
 
 
 # Keep deduplication records for longer than any built-in retry schedule lasts.
-REMEMBERED = timedelta(days=8)
+MIN_DEDUPLICATION_PERIOD = timedelta(days=8)
 
 
 def prune_received(run: PruneRun) -> None:
@@ -119,7 +119,7 @@ def prune_received(run: PruneRun) -> None:
     _delete_in_batches(
         run,
         "received",
-        rows.filter(received_at__lte=min(run.cutoff(None), run.now - REMEMBERED)),
+        rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD)),
         by="received_at",
     )
 
@@ -127,7 +127,7 @@ def prune_received(run: PruneRun) -> None:
 def prune_inbound(run: PruneRun) -> None:
     """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
     rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
-    old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - REMEMBERED))
+    old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD))
     _delete_in_batches(run, "inbound", old, by="received_at")
 
 
@@ -251,7 +251,7 @@ def prune(
         alias,
         now or transactions.db_now(alias),
         batch,
-        retention(alias, keep_on_error=True),
+        load_retention(alias, keep_on_error=True),
         _compute_deadline(max_seconds),
         tell,
     )

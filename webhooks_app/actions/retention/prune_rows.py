@@ -14,7 +14,7 @@ from django.db import transaction
 from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 
 from ...core.states import EXPIRED, PENDING
-from ...db.keyset import following
+from ...db.keyset import build_after_filter
 from ...models import (
     Attempt,
     Delivery,
@@ -27,7 +27,7 @@ from ...models import (
     Statistic,
 )
 from ...tenancy import Retention
-from ..deliveries.cancel import BATCH_SIZE, End, build_unleased_filter, end_open
+from ..deliveries.cancel import BATCH_SIZE, FinalState, build_unleased_filter, finish_pending_batch
 from ..deliveries.eligible import has_payload
 from ..endpoints.lifecycle import DELETED
 
@@ -76,7 +76,7 @@ class PruneRun:
 
 # The lock row that stores the delivery ID at which an interrupted scan resumes.
 CHECKPOINT_LOCK = "prune"
-PAST_RETENTION = End(EXPIRED, "event_unavailable")
+PAST_RETENTION = FinalState(EXPIRED, "event_unavailable")
 # A fan-out that read the endpoint just before it was deleted may still add deliveries.
 DELETION_GRACE_PERIOD = timedelta(days=1)
 
@@ -96,7 +96,7 @@ def finish_orphaned_deliveries(run: PruneRun) -> None:
     open_rows = Delivery.objects.using(run.alias).filter(endpoint_id=OuterRef("pk"), state=PENDING)
     deleted = Endpoint.objects.using(run.alias).filter(Exists(open_rows), deleted_at__isnull=False)
     for endpoint_id in deleted.order_by("pk").values_list("pk", flat=True):
-        while run.should_continue() and end_open(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
+        while run.should_continue() and finish_pending_batch(run.alias, endpoint_id, DELETED) == BATCH_SIZE:
             pass
 
 
@@ -179,7 +179,10 @@ def _expire_deliveries(run: PruneRun, rows: list[_OldDelivery]) -> None:
     for row in rows:
         by_endpoint.setdefault(row.endpoint_id, []).append(row.pk)
     for endpoint_id in sorted(by_endpoint):
-        while end_open(run.alias, endpoint_id, PAST_RETENTION, only=by_endpoint[endpoint_id]) == BATCH_SIZE:
+        while (
+            finish_pending_batch(run.alias, endpoint_id, PAST_RETENTION, only=by_endpoint[endpoint_id])
+            == BATCH_SIZE
+        ):
             pass
 
 
@@ -281,7 +284,7 @@ def _scan_old_events(run: PruneRun, tenant_id: str | None) -> Iterator[list[_Old
             yield chunk
         if len(chunk) < run.batch:
             return
-        after = following(("occurred_at", "pk"), (chunk[-1].occurred_at, chunk[-1].pk))
+        after = build_after_filter(("occurred_at", "pk"), (chunk[-1].occurred_at, chunk[-1].pk))
 
 
 def _build_deliveries_subquery(run: PruneRun) -> QuerySet[Delivery]:

@@ -9,13 +9,13 @@ from django.db.models import Min
 from ...db.transactions import Tx, run_transaction
 from ...models import Endpoint, PipelineLock, Statistic
 from ...pipeline.statistics import ADD_ON_CONFLICT
-from ...pipeline.totals import add_up
+from ...pipeline.totals import update_totals
 from .prune_rows import PruneRun
 
 MINUTE = timedelta(minutes=1)
 MINUTE_RESOLUTION_PERIOD = timedelta(hours=1)
 # The lock row that stores the Unix time up to which minutes have been merged.
-MERGED = "statistics"
+MERGE_LOCK = "statistics"
 
 _COLUMNS = f"event_type, outcome, error, http_status, latency, count, {', '.join(Statistic.STATE_COLUMNS)}"
 _MERGE_SQL = f"""INSERT INTO webhooks_app_statistic (endpoint_id, at, {_COLUMNS})
@@ -24,7 +24,7 @@ SELECT endpoint_id, %s, {_COLUMNS} FROM webhooks_app_statistic WHERE at = %s {AD
 
 def add_to_totals(run: PruneRun) -> None:
     """Update the totals before statistics are merged or deleted, in case the periodic sweep is behind."""
-    while run.should_continue() and add_up(run.alias):
+    while run.should_continue() and update_totals(run.alias):
         pass
 
 
@@ -32,9 +32,9 @@ def merge_minutes(run: PruneRun) -> None:
     """Merge each minute that is old enough into the row for the start of its hour."""
     rows, locks = Statistic.objects.using(run.alias), PipelineLock.objects.using(run.alias)
     last = _truncate_to_hour(run.now - MINUTE_RESOLUTION_PERIOD)
-    locks.get_or_create(name=MERGED)
+    locks.get_or_create(name=MERGE_LOCK)
     while run.should_continue():
-        merged = datetime.fromtimestamp(locks.get(name=MERGED).value, UTC)
+        merged = datetime.fromtimestamp(locks.get(name=MERGE_LOCK).value, UTC)
         oldest = rows.filter(at__gte=merged).aggregate(at=Min("at"))["at"]
         if oldest is None or oldest >= last:
             return
@@ -43,12 +43,12 @@ def merge_minutes(run: PruneRun) -> None:
 
 def _merge_minute(tx: Tx, minute: datetime) -> None:
     """Merge one minute. This has no effect if a concurrent run has already merged it."""
-    tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [MERGED])
+    tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [MERGE_LOCK])
     if minute != _truncate_to_hour(minute):
         tx.execute(_MERGE_SQL, [tx.dialect.time(_truncate_to_hour(minute)), tx.dialect.time(minute)])
         tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.time(minute)])
     until = int((minute + MINUTE).timestamp())
-    PipelineLock.objects.using(tx.alias).filter(name=MERGED, value__lt=until).update(value=until)
+    PipelineLock.objects.using(tx.alias).filter(name=MERGE_LOCK, value__lt=until).update(value=until)
 
 
 def prune_statistics(run: PruneRun) -> None:

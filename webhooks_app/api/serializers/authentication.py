@@ -2,7 +2,7 @@
 
 from rest_framework import serializers
 
-from ...actions.endpoints.authentication import MAX_KEY, MAX_PEM, MAX_TEXT
+from ...actions.endpoints.authentication import MAX_KEY_LENGTH, MAX_PEM_LENGTH, MAX_TEXT_LENGTH
 from .fields import StrictSerializer, Text, Timestamp
 
 MAX_URL_LENGTH = 2048
@@ -13,11 +13,11 @@ class ClientCertificate(StrictSerializer):
 
     required_fields = ("certificate",)
     certificate = Text(
-        max_length=MAX_PEM,
+        max_length=MAX_PEM_LENGTH,
         help_text="The PEM-encoded certificate, followed by any intermediate certificates.",
     )
     key = Text(
-        max_length=MAX_KEY,
+        max_length=MAX_KEY_LENGTH,
         write_only=True,
         help_text="The PEM-encoded private key. It is never returned. Omit to keep the stored one.",
     )
@@ -29,23 +29,27 @@ class OAuth(StrictSerializer):
 
     required_fields = ("token_url", "client_id")
     token_url = Text(max_length=MAX_URL_LENGTH, help_text="The https URL that issues access tokens.")
-    client_id = Text(max_length=MAX_TEXT, help_text="The client ID.")
+    client_id = Text(max_length=MAX_TEXT_LENGTH, help_text="The client ID.")
     client_secret = Text(
-        max_length=MAX_TEXT,
+        max_length=MAX_TEXT_LENGTH,
         write_only=True,
         help_text="The client secret. It is never returned. Omit to keep the stored one.",
     )
-    scope = Text(max_length=MAX_TEXT, help_text="The scopes to request, separated by spaces.")
-    audience = Text(max_length=MAX_TEXT, help_text="The `audience` to request, if the server needs one.")
+    scope = Text(max_length=MAX_TEXT_LENGTH, help_text="The scopes to request, separated by spaces.")
+    audience = Text(
+        max_length=MAX_TEXT_LENGTH, help_text="The `audience` to request, if the server needs one."
+    )
 
 
 class Login(StrictSerializer):
     """Credentials for a broker, queue or bucket."""
 
     required_fields = ()
-    username = Text(max_length=MAX_TEXT, allow_null=True, help_text="The user name or access key ID, if any.")
+    username = Text(
+        max_length=MAX_TEXT_LENGTH, allow_null=True, help_text="The user name or access key ID, if any."
+    )
     password = Text(
-        max_length=MAX_KEY,
+        max_length=MAX_KEY_LENGTH,
         trim_whitespace=False,
         write_only=True,
         help_text="The password, token or secret key. It is never returned. Omit to keep the stored one.",
@@ -60,7 +64,7 @@ class Authentication(StrictSerializer):
         allow_null=True, help_text="For receivers that require mutual TLS."
     )
     ca_certificates = Text(
-        max_length=MAX_PEM,
+        max_length=MAX_PEM_LENGTH,
         allow_null=True,
         help_text="PEM-encoded CA certificates that verify the receiver's certificate. They replace "
         "the public certificate authorities.",

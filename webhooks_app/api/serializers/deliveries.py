@@ -5,12 +5,12 @@ from typing import Any
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
-from ...actions.deliveries.replay import REASONS
+from ...actions.deliveries.replay import SKIP_REASONS
 from ...actions.deliveries.replay_selection import MAX_IDS, NEW, SAME, STATUSES
-from ...actions.endpoints.fields import MAX_ID
+from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
 from ...core.matching import MAX_PATTERN_LENGTH
-from ...core.states import DEAD, ERRORS, State
+from ...core.states import ERRORS, UNDELIVERED_STATES, State
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
 from .fields import (
@@ -48,8 +48,8 @@ class DeliveryQuery(TimeQuery):
 class AllDeliveriesQuery(DeliveryQuery):
     """Filters for the list of all deliveries."""
 
-    webhook_id = WebhookIdFilter(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
-    tenant_id = ExactText(max_length=MAX_ID, help_text="Only deliveries to this tenant's webhooks.")
+    webhook_id = WebhookIdFilter(max_length=MAX_ID_LENGTH, help_text="Only deliveries to this webhook.")
+    tenant_id = ExactText(max_length=MAX_ID_LENGTH, help_text="Only deliveries to this tenant's webhooks.")
 
 
 class Delivery(serializers.Serializer):
@@ -177,7 +177,7 @@ class MissedEvent(serializers.Serializer):
     )
     state = serializers.ChoiceField(
         source="delivery.state",
-        choices=sorted(state.value for state in DEAD),
+        choices=sorted(state.value for state in UNDELIVERED_STATES),
         read_only=True,
         allow_null=True,
         help_text="The delivery's final state. Null if there is no delivery.",
@@ -199,7 +199,7 @@ class BulkRetry(StrictSerializer):
     """Filters that select the deliveries to retry. All are optional."""
 
     required_fields = ()
-    webhook_id = Text(max_length=MAX_ID, help_text="Only deliveries to this webhook.")
+    webhook_id = Text(max_length=MAX_ID_LENGTH, help_text="Only deliveries to this webhook.")
     status = Choice(
         choices=list(RETRYABLE_STATUSES),
         help_text=f"{_STATUS_HELP}; or a specific final state. Default: `dead`, excluding `cancelled`.",
@@ -227,7 +227,7 @@ class Replay(StrictSerializer):
         choices=list(STATUSES), help_text=f"{_STATUS_HELP}; `succeeded`: delivered at least once."
     )
     to = Text(
-        max_length=MAX_ID,
+        max_length=MAX_ID_LENGTH,
         help_text="Another webhook of the same environment to send the events to. Its scope and filters "
         "apply; `status` refers to the deliveries of the webhook in the path.",
     )
@@ -243,7 +243,7 @@ class Skipped(serializers.Serializer):
 
     event_id = serializers.CharField()
     reason = serializers.ChoiceField(
-        choices=REASONS,
+        choices=SKIP_REASONS,
         help_text="`event_not_found`: you have no event with this ID; `not_subscribed`: the webhook does not "
         "subscribe to it; `event_unavailable`: expired, erased or past its retention; `is_copy`: made by an "
         "earlier replay, so replay the original; `delivery_in_flight`: it is being sent right now.",
@@ -263,7 +263,7 @@ class JobQuery(PageQuery):
     kind = Choice(choices=JobRow.Kind.values, help_text="Only jobs of this kind.")
     state = Choice(choices=JobRow.State.values, help_text="Only jobs in this state.")
     webhook_id = WebhookIdFilter(
-        max_length=MAX_ID, source="endpoint__public_id", help_text="Only jobs of this webhook."
+        max_length=MAX_ID_LENGTH, source="endpoint__public_id", help_text="Only jobs of this webhook."
     )
 
 

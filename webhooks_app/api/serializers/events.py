@@ -7,7 +7,7 @@ from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
-from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID
+from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
 from ...core.matching import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
@@ -185,8 +185,8 @@ class AuditQuery(TimeQuery):
     """Filters for the audit log."""
 
     action = ActionFilter(max_length=64, help_text="Only this action, such as `webhook.updated`.")
-    target_id = ExactText(max_length=MAX_ID, help_text="Only changes to this object.")
-    tenant_id = ExactText(max_length=MAX_ID, help_text="Only changes that concern this tenant.")
+    target_id = ExactText(max_length=MAX_ID_LENGTH, help_text="Only changes to this object.")
+    tenant_id = ExactText(max_length=MAX_ID_LENGTH, help_text="Only changes that concern this tenant.")
 
 
 class AuditActor(serializers.Serializer):

@@ -14,10 +14,10 @@ from django.utils import timezone
 from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
-from ...core.envelope import timestamp
-from ...core.faults import Fault
+from ...core.envelope import format_timestamp
 from ...core.times import parse_time
 from ...core.trimming import trim
+from ...core.validation import InvalidValue
 from ..exceptions import MAX_ERRORS, flatten_errors
 from ..pagination import DEFAULT_LIMIT, MAX_CURSOR_LENGTH, MAX_LIMIT
 
@@ -128,12 +128,12 @@ class Timestamp(serializers.DateTimeField):
             self.fail("invalid")
         try:
             return parse_time(value, now=timezone.now() if self.field_name in _TIME_SPAN else None)
-        except Fault as fault:
+        except InvalidValue as fault:
             raise serializers.ValidationError(f"{fault.message[0].upper()}{fault.message[1:]}.") from None
 
     def to_representation(self, value: datetime) -> str:
         """Format the timestamp as in event envelopes."""
-        return timestamp(value)
+        return format_timestamp(value)
 
 
 class Array(serializers.ListField):

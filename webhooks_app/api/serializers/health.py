@@ -6,7 +6,7 @@ from rest_framework import serializers
 
 from ...core.causes import FixedBy
 from ...models import Endpoint, EndpointState
-from ...ops.backlog import LIMITS
+from ...ops.backlog import RATE_LIMIT_NAMES
 from .fields import TextOrNull, Timestamp
 
 
@@ -111,7 +111,9 @@ class WebhookHealth(HealthFacts):
     ever_matched = serializers.BooleanField(help_text="Whether any event has ever matched the webhook.")
     backlog_seconds = serializers.FloatField(help_text="How long the oldest due delivery has been waiting.")
     limited_by = serializers.ChoiceField(
-        choices=LIMITS, allow_null=True, help_text="The rate limit that delays due deliveries. Null if none."
+        choices=RATE_LIMIT_NAMES,
+        allow_null=True,
+        help_text="The rate limit that delays due deliveries. Null if none.",
     )
     success_rate = serializers.FloatField(
         source="sample.success_rate", allow_null=True, help_text="From 0 to 1. Null without attempts."

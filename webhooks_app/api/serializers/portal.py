@@ -5,8 +5,8 @@ from typing import Any, ClassVar
 from rest_framework import serializers
 
 from ...actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ
-from ...actions.access.portal_links import LONGEST
-from ...actions.endpoints.fields import MAX_ID
+from ...actions.access.portal_links import MAX_LIFETIME_SECONDS
+from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...models import ApiKey
 from .fields import Array, Integer, StrictSerializer, Text, Timestamp
 
@@ -15,19 +15,22 @@ class PortalLinkCreate(StrictSerializer):
     """The scope, permissions and lifetime of a new portal link."""
 
     required_fields: ClassVar = ()
-    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
+    tenant_id = Text(max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Default: the key's tenant.")
     partner_id = Text(
-        max_length=MAX_ID, trim_whitespace=False, help_text="A partner to use instead of `tenant_id`."
+        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A partner to use instead of `tenant_id`."
     )
     permissions = Array(
-        child=Text(max_length=MAX_ID),
+        child=Text(max_length=MAX_ID_LENGTH),
         max_length=50,
         example=f'["{WEBHOOKS_MANAGE}"]',
         help_text=f"A subset of your API key's permissions. `{WEBHOOKS_READ}` allows viewing, and "
         f"`{WEBHOOKS_MANAGE}` also allows changes. Default: `{WEBHOOKS_READ}`.",
     )
     expires_in = Integer(
-        min_value=60, max_value=LONGEST, default=LONGEST, help_text="The link's lifetime in seconds."
+        min_value=60,
+        max_value=MAX_LIFETIME_SECONDS,
+        default=MAX_LIFETIME_SECONDS,
+        help_text="The link's lifetime in seconds.",
     )
 
 

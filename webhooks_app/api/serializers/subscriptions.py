@@ -6,11 +6,11 @@ from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
 from ...actions.endpoints import authentication
-from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID
+from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
 from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
 from ...models import TopicSubscription
 from ...topics.base import EARLIEST, LATEST
-from ...topics.subscriptions import MAX_ATTRIBUTE
+from ...topics.subscriptions import MAX_ATTRIBUTE_LENGTH
 from .authentication import MAX_URL_LENGTH, Authentication, AuthenticationShown
 from .fields import Boolean, Choice, ExactText, StrictSerializer, Text, TextOrNull, Timestamp
 
@@ -29,10 +29,10 @@ class SubscriptionInput(StrictSerializer):
         help_text="The event type for records that are not CloudEvents. If null, they are rejected.",
     )
     tenant_id = ExactText(
-        max_length=MAX_ID, allow_null=True, help_text="The tenant that all events belong to."
+        max_length=MAX_ID_LENGTH, allow_null=True, help_text="The tenant that all events belong to."
     )
     tenant_attribute = Text(
-        max_length=MAX_ATTRIBUTE,
+        max_length=MAX_ATTRIBUTE_LENGTH,
         pattern="[A-Za-z0-9]+",
         allow_null=True,
         help_text="The CloudEvents attribute with the tenant ID, such as `tenantid`. Replaces `tenant_id`.",
@@ -108,4 +108,4 @@ class Subscription(serializers.Serializer):
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, subscription: TopicSubscription) -> dict[str, Any] | None:
         """Return the authentication settings without secrets."""
-        return authentication.readable(subscription.authentication)
+        return authentication.redact_authentication(subscription.authentication)

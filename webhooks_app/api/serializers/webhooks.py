@@ -9,17 +9,17 @@ from rest_framework import serializers
 from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import (
     ENVIRONMENTS,
-    MAX_DESCRIPTION,
-    MAX_ID,
+    MAX_DESCRIPTION_LENGTH,
+    MAX_ID_LENGTH,
     MAX_IDENTITIES,
     METHODS,
-    readable,
+    redact_headers,
 )
-from ...actions.endpoints.formats import MAX_ACKNOWLEDGED, MAX_FIELDS, MAX_PATH, PAYLOAD_MODES
-from ...actions.endpoints.keys import schemes_of
+from ...actions.endpoints.formats import MAX_ACKNOWLEDGED, MAX_FIELDS, MAX_PATH_LENGTH, PAYLOAD_MODES
+from ...actions.endpoints.keys import get_current_schemes
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
-from ...core.headers import MAX_HEADERS, MAX_NAME, MAX_VALUE, NAME, VALUE
+from ...core.headers import MAX_HEADERS, MAX_NAME_LENGTH, MAX_VALUE_LENGTH, NAME, VALUE
 from ...core.matching import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
 from ...core.overrides import MAX_IN_FLIGHT
 from ...core.signing import SCHEMES
@@ -55,11 +55,13 @@ class HeaderInput(StrictSerializer):
 
     required_fields = ("name",)
     name = Text(
-        max_length=MAX_NAME,
+        max_length=MAX_NAME_LENGTH,
         pattern=NAME.pattern,
         help_text="Must not be a header that the sender sets itself.",
     )
-    value = Text(max_length=MAX_VALUE, pattern=VALUE.pattern, help_text="Omit to keep a stored secret value.")
+    value = Text(
+        max_length=MAX_VALUE_LENGTH, pattern=VALUE.pattern, help_text="Omit to keep a stored secret value."
+    )
     secret = Boolean(
         help_text="Whether to encrypt the value and never return it. Default: depends on the name."
     )
@@ -87,14 +89,14 @@ class WebhookInput(StrictSerializer):
         help_text='The event types to send, such as `order.paid` or `order.*`; `["*"]` sends all, `[]` none.',
     )
     identity_ids = Array(
-        child=Text(max_length=MAX_ID, trim_whitespace=False),
+        child=Text(max_length=MAX_ID_LENGTH, trim_whitespace=False),
         max_length=MAX_IDENTITIES,
         example='["42"]',
         allow_null=True,
         help_text="Only send events of these identities. Null sends all, `[]` none.",
     )
     description = Text(
-        max_length=MAX_DESCRIPTION,
+        max_length=MAX_DESCRIPTION_LENGTH,
         trim_whitespace=False,
         allow_blank=True,
         allow_null=True,
@@ -155,7 +157,7 @@ class WebhookInput(StrictSerializer):
         "only; `fat` sends everything and can be set only in an update.",
     )
     fields = Array(
-        child=Text(max_length=MAX_PATH),
+        child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_FIELDS,
         example='["order_id", "customer.name"]',
         help_text="The fields of a `snapshot`.",
@@ -166,10 +168,10 @@ class WebhookCreate(WebhookInput):
     """A new webhook. Without `tenant_id` and `partner_id` it belongs to the key's own scope."""
 
     tenant_id = Text(
-        max_length=MAX_ID, trim_whitespace=False, help_text="The tenant that the webhook belongs to."
+        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The tenant that the webhook belongs to."
     )
     partner_id = Text(
-        max_length=MAX_ID, trim_whitespace=False, help_text="The partner that the webhook belongs to."
+        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
     secret = Text(max_length=200, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
     signing = Array(
@@ -206,7 +208,7 @@ class WebhookUpdate(WebhookInput):
     }
     keywords: ClassVar = {"additionalProperties": False, "minProperties": 1}
     acknowledged_fields = Array(
-        child=Text(max_length=MAX_PATH),
+        child=Text(max_length=MAX_PATH_LENGTH),
         max_length=MAX_ACKNOWLEDGED,
         example='["order.paid:customer.email"]',
         help_text="The personal fields that you want to receive, as `type:path`. List all that `fat` "
@@ -253,7 +255,9 @@ class RotateSecret(StrictSerializer):
 class WebhookQuery(PageQuery):
     """Filters for the list of webhooks."""
 
-    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Only webhooks of this tenant.")
+    tenant_id = Text(
+        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Only webhooks of this tenant."
+    )
 
 
 class HeaderShown(serializers.Serializer):
@@ -329,17 +333,17 @@ class Webhook(serializers.Serializer):
     @extend_schema_field(HeaderShown(many=True))
     def get_headers(self, endpoint: Endpoint) -> list[dict[str, Any]]:
         """Return the headers without secret values."""
-        return readable(endpoint.headers)
+        return redact_headers(endpoint.headers)
 
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, endpoint: Endpoint) -> dict[str, Any] | None:
         """Return the authentication settings without secrets."""
-        return authentication.readable(endpoint.authentication)
+        return authentication.redact_authentication(endpoint.authentication)
 
     @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
     def get_signing(self, endpoint: Endpoint) -> list[str]:
         """Return the signature schemes of the keys that have no expiry time."""
-        return list(schemes_of(endpoint.secrets.all()))
+        return list(get_current_schemes(endpoint.secrets.all()))
 
     def get_receipts(self, endpoint: Endpoint) -> bool:
         """Return whether receipts are required. The column is null in rows from earlier versions."""
@@ -436,8 +440,10 @@ class MatchRequest(StrictSerializer):
 
     required_fields = ("type",)
     type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
-    tenant_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="Default: the key's tenant.")
-    identity_id = Text(max_length=MAX_ID, trim_whitespace=False, help_text="A user or account of the tenant.")
+    tenant_id = Text(max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Default: the key's tenant.")
+    identity_id = Text(
+        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A user or account of the tenant."
+    )
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
     def validate_type(self, value: str) -> str:

@@ -5,8 +5,8 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.visible import owners_of, visible_audit
-from ...db.keyset import look_at_each, look_at_most
+from ...actions.access.visible import get_visible_owners, visible_audit
+from ...db.keyset import limit_scan, limit_scan_per_owner
 from ...models import AuditEntry
 from ..schema import Operation
 from ..serializers import events as serializers
@@ -23,11 +23,11 @@ class AuditViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List the audit log."""
         actor, rows = self.actor, AuditEntry.objects.using(conf.current().DATABASE)
-        owners = owners_of(actor)
+        owners = get_visible_owners(actor)
         self.paginator.part = (
-            look_at_each(AuditEntry, owners, "id", is_filtered=bool(self.filters))
+            limit_scan_per_owner(AuditEntry, owners, "id", is_filtered=bool(self.filters))
             if owners
-            else look_at_most(rows, "pk")
+            else limit_scan(rows, "pk")
         )
         found = self.paginate_queryset(visible_audit(actor).filter(**self.filters))
         return self.respond_with_page(found, operator=actor.is_operator)

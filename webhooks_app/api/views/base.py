@@ -17,8 +17,8 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 from rest_framework.viewsets import GenericViewSet
 
-from ...actions.access.actor import Actor, require, require_django
-from ...actions.access.quotas import Places
+from ...actions.access.actor import Actor, require, require_django_permissions
+from ...actions.access.quotas import RequestSlots
 from ...ids import new_id
 from .. import idempotency
 from ..authentication import KeyAuthentication, ResolverAuthentication, StaffAuthentication
@@ -35,7 +35,7 @@ MAX_REQUEST_BYTES = 256 * 1024
 # and parsing blocks other threads.
 LARGE_BODY_BYTES = 320 * 1024
 MAX_LARGE_BODIES = 2
-_large_bodies = Places("Too many large bodies are being read; smaller ones are accepted")
+_large_bodies = RequestSlots("Too many large bodies are being read; smaller ones are accepted")
 
 
 class BaseView(APIView):
@@ -131,7 +131,7 @@ class ApiViewSet(BaseView, GenericViewSet):
         A staff session needs the Django permissions of the admin instead.
         """
         if isinstance(request.successful_authenticator, StaffAuthentication):
-            require_django(request.auth, self.operation.staff)
+            require_django_permissions(request.auth, self.operation.staff)
         else:
             require(request.auth, self.operation.permission)
 

@@ -14,7 +14,7 @@ from rest_framework.request import Request
 from ... import __version__
 from ...core.schema_refs import Schema, unique_name
 from ...core.type_names import from_url_name
-from ...event_types import EventType, event_types, known_type
+from ...event_types import EventType, event_types, get_event_type
 from ...pages.event_catalog import describe_event_type, group_event_types
 from ...pages.event_schemas import HEADERS, OPERATIONAL_TYPES, envelope_example, envelope_schemas
 from ..exceptions import ApiError
@@ -35,7 +35,7 @@ class EventDataSchema(PublicView):
 
     def get(self, request: Request, name: str) -> HttpResponse:
         """Return the schema, or a 404 if the type is unknown or has no schema."""
-        event_type = known_type(from_url_name(name))
+        event_type = get_event_type(from_url_name(name))
         if event_type is None or event_type.schema is None:
             raise ApiError("not_found")
         return self.respond(_render_schema(event_type), "application/schema+json")
@@ -47,7 +47,7 @@ class EventCatalog(PublicView):
     def get(self, request: Request) -> HttpResponse:
         """Return the page for all types, or for the one in the `type` parameter."""
         name = request.query_params.get("type")
-        selected = known_type(name) if name else None
+        selected = get_event_type(name) if name else None
         if name and selected is None:
             raise ApiError("not_found")
         scripts = (static("webhooks_app/copy.js"), static("webhooks_app/search.js"))

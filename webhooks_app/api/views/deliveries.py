@@ -20,25 +20,25 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import WEBHOOKS_REPLAY
 from ...actions.access.visible import (
+    find_hidden_responses,
     get_attempt,
     get_delivery,
     get_endpoint,
     get_job,
-    owners_of,
+    get_visible_owners,
     visible_endpoints,
     visible_jobs,
-    withheld_replies,
 )
 from ...actions.deliveries.attempt import resend
 from ...actions.deliveries.cancel import cancel
-from ...actions.deliveries.missed import missed
-from ...actions.deliveries.newest import look_at_newest, newest_of
+from ...actions.deliveries.missed import list_missed_events
+from ...actions.deliveries.newest import limit_delivery_scan, limit_scan_per_endpoint
 from ...actions.deliveries.replay_selection import STATUSES
 from ...actions.jobs.bulk_retry import bulk_retry
 from ...actions.jobs.job import cancel_job
 from ...actions.jobs.recover import recover
-from ...core.states import DEAD
-from ...db.keyset import Key, look_at_each
+from ...core.states import UNDELIVERED_STATES
+from ...db.keyset import Key, limit_scan_per_owner
 from ...models import Attempt, Delivery, Event, Job
 from ..schema import Operation
 from ..serializers import deliveries as serializers
@@ -67,7 +67,7 @@ class DeliveryViewSet(ApiViewSet):
         columns = {"webhook_id": "public_id", "tenant_id": "tenant_id"}
         lookups = {columns[name]: filters.pop(name) for name in columns if name in filters}
         endpoints = visible_endpoints(self.actor).filter(**lookups)
-        self.paginator.part = newest_of(
+        self.paginator.part = limit_delivery_scan(
             endpoints, is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
         )
         rows = Delivery.objects.using(conf.current().DATABASE).filter(
@@ -109,7 +109,7 @@ class DeliveryViewSet(ApiViewSet):
         delivery = get_delivery(self.actor, id)
         self.validated_data()
         attempt = resend(self.actor, delivery)
-        return self.respond(attempt, withheld=withheld_replies(self.actor, [attempt]))
+        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
 
     @Operation(
         "cancelDelivery",
@@ -164,7 +164,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def deliveries(self, request: Request, id: str) -> Response:
         """List a webhook's deliveries."""
         endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.part = look_at_newest(
+        self.paginator.part = limit_scan_per_endpoint(
             [endpoint.pk], "event_id", is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
         )
         rows = endpoint.deliveries.using(conf.current().DATABASE)
@@ -182,7 +182,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def attempts(self, request: Request, id: str) -> Response:
         """List a webhook's attempts."""
         endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.part = look_at_each(
+        self.paginator.part = limit_scan_per_owner(
             Attempt,
             {"endpoint_id": [endpoint.pk]},
             "id",
@@ -196,7 +196,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         )
         rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
         page = self.paginate_queryset(rows.select_related("delivery"))
-        return self.respond_with_page(page, withheld=withheld_replies(self.actor, page))
+        return self.respond_with_page(page, withheld=find_hidden_responses(self.actor, page))
 
     @Operation(
         "listMissedEvents",
@@ -216,7 +216,9 @@ class WebhookDeliveryViewSet(ApiViewSet):
         span = {"since": self.filters.get("occurred_at__gte"), "until": self.filters.get("occurred_at__lt")}
 
         def read(last: Key | None, limit: int) -> tuple[Sequence[Any], Key | None]:
-            page = missed(self.actor, endpoint, cursor=last[0] if last else None, limit=limit, **span)
+            page = list_missed_events(
+                self.actor, endpoint, cursor=last[0] if last else None, limit=limit, **span
+            )
             return page.rows, None if page.cursor is None else [page.cursor]
 
         return self.respond_with_page(self.paginator.paginate(read, request, self))
@@ -251,7 +253,7 @@ class AttemptViewSet(ApiViewSet):
     def retrieve(self, request: Request, id: str) -> Response:
         """Get an attempt."""
         attempt = get_attempt(self.actor, id)
-        return self.respond(attempt, withheld=withheld_replies(self.actor, [attempt]))
+        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
 
 
 @extend_schema(tags=["Jobs"])
@@ -261,8 +263,10 @@ class JobViewSet(ApiViewSet):
     @Operation("listJobs", staff=("view_job",), query=serializers.JobQuery, response=serializers.Job)
     def list(self, request: Request) -> Response:
         """List jobs."""
-        owners, filters = owners_of(self.actor), self.filters
-        self.paginator.part = look_at_each(Job, owners, "id", is_filtered=bool(filters)) if owners else None
+        owners, filters = get_visible_owners(self.actor), self.filters
+        self.paginator.part = (
+            limit_scan_per_owner(Job, owners, "id", is_filtered=bool(filters)) if owners else None
+        )
         rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")
         return self.respond_with_page(self.paginate_queryset(rows))
 
@@ -302,7 +306,7 @@ def build_delivery_filter(filters: Mapping[str, Any]) -> Q:
 
 
 def _selects_dead_deliveries(filters: Mapping[str, Any]) -> bool:
-    return filters.get("status") == "dead" or filters.get("state") in DEAD
+    return filters.get("status") == "dead" or filters.get("state") in UNDELIVERED_STATES
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:

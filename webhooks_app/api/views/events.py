@@ -10,21 +10,17 @@ from rest_framework.response import Response
 
 from ... import conf
 from ...actions.access.actor import EVENTS_WRITE, Actor
-from ...actions.access.visible import (
-    get_event,
-    require_for_events,
-    visible_events,
-)
-from ...actions.deliveries.evidence import evidence_of
+from ...actions.access.visible import get_event, require_event_type_permissions, visible_events
+from ...actions.deliveries.evidence import export_evidence
 from ...core.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
 from ...core.json_numbers import loads_exact
-from ...db.keyset import look_at_most
+from ...db.keyset import limit_scan
 from ...event_types import event_types
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
 from ...pipeline.send import read_payloads
-from ...tenancy import partner_of
+from ...tenancy import load_partner_id
 from .. import cloudevents
 from ..ingest import Recorded, ingest, ingest_many
 from ..parsers import get_media_type
@@ -59,7 +55,7 @@ class EventViewSet(ApiViewSet):
         platform-wide list by creation order. New events appear after a short delay.
         """
         scan, keys = plan_event_scan(self.actor, self.filters)
-        self.paginator.part = look_at_most(scan, *keys)
+        self.paginator.part = limit_scan(scan, *keys)
         # Exclude the copies that replays create.
         rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
         return self.respond_with_page(self.paginate_queryset(rows.order_by(*(f"-{key}" for key in keys))))
@@ -168,7 +164,7 @@ class EventViewSet(ApiViewSet):
         `webhooks_verify`. The chain is empty if the operator has not enabled evidence.
         """
         event, _ = find_event(self.actor, id)
-        return self.respond(evidence_of(self.actor, event))
+        return self.respond(export_evidence(self.actor, event))
 
 
 @extend_schema(tags=["Events"])
@@ -218,12 +214,12 @@ def find_event(actor: Actor, public_id: str) -> tuple[Event, bytes | None]:
         if pending is None or not _is_visible(actor, pending):
             raise
         if not Event.objects.using(conf.current().DATABASE).filter(public_id=public_id).exists():
-            require_for_events(actor, [pending.type])
+            require_event_type_permissions(actor, [pending.type])
             return pending, bytes(pending.body or b"")
         # Either fan-out has just created the event, or it belongs to another scope because its tenant has
         # moved. Check visibility again.
         event = get_event(actor, public_id)
-    require_for_events(actor, [event.type])
+    require_event_type_permissions(actor, [event.type])
     content = read_payloads(conf.current().DATABASE, [event.pk]).get(event.pk)
     return event, content.body if content else None
 
@@ -236,7 +232,7 @@ def _find_outbox_event(public_id: str) -> Event | None:
         entry = OutboxEntry.objects.using(alias).filter(event_id=public_id).first()
         if entry is not None:
             tenant_id, alias = entry.tenant_id, conf.current().DATABASE
-            partner_id = None if tenant_id is None else partner_of(alias, tenant_id)
+            partner_id = None if tenant_id is None else load_partner_id(alias, tenant_id)
             values = {name: getattr(entry, name) for name in _SHARED_COLUMNS}
             return Event(public_id=entry.event_id, partner_id=partner_id, **values)
     return None

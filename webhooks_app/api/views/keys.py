@@ -7,8 +7,8 @@ from django.http import HttpResponse
 from rest_framework.request import Request
 
 from ... import conf
-from ...actions.endpoints.keys import live_secrets
-from ...core.envelope import timestamp
+from ...actions.endpoints.keys import load_active_keys
+from ...core.envelope import format_timestamp
 from ...core.ids import parse_id
 from ...core.signing.keys import jwk
 from ...models import Endpoint
@@ -32,7 +32,7 @@ class KeysView(PublicView):
             raise ApiError("webhook_not_found")
         keys = [
             self.serialize_key(row.public_key, f"{id}.{row.version}", row)
-            for row in live_secrets(endpoint)
+            for row in load_active_keys(endpoint)
             if row.public_key
         ]
         return self.respond(dumps({"keys": keys}).encode(), self.media_type)
@@ -55,7 +55,7 @@ class PublicKeys(KeysView):
 
     def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return the key with its signature schemes."""
-        expires_at = None if row.expires_at is None else timestamp(row.expires_at)
+        expires_at = None if row.expires_at is None else format_timestamp(row.expires_at)
         return {"id": key_id, "signing": row.scheme.split(), "public_key": public, "expires_at": expires_at}
 
 

@@ -8,7 +8,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.actor import READING
+from ...actions.access.actor import VIEW_PERMISSIONS
 from ...actions.access.portal_links import create_link, revoke_link
 from ...routing import reverse_url
 from ..exceptions import ApiError
@@ -23,7 +23,7 @@ class PortalLinkViewSet(ApiViewSet):
 
     @Operation(
         "createPortalLink",
-        staff=("change_endpoint", *sorted(READING)),
+        staff=("change_endpoint", *sorted(VIEW_PERMISSIONS)),
         request=serializers.PortalLinkCreate,
         response=serializers.PortalLink,
         status=201,

@@ -9,12 +9,12 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.quotas import searching
+from ...actions.access.quotas import limit_search
 from ...actions.access.visible import get_endpoint, visible_endpoints
 from ...db import transactions
 from ...exceptions import InvalidRequest
 from ...models import Statistic
-from ...ops.statistics import TooMuch, statistics
+from ...ops.statistics import TooManyGroups, aggregate_statistics
 from ..schema import Operation
 from ..serializers.stats import Figures, StatsQuery
 from .base import ApiViewSet
@@ -31,13 +31,13 @@ class StatsViewSet(ApiViewSet):
         Returns attempt counts, response times and finished deliveries by final state. Statistics are stored
         per minute, later aggregated per hour, and retained as long as events. Tests and pings are excluded.
         """
-        with searching(self.actor, "since"):
+        with limit_search(self.actor, "since"):
             try:
                 span, by = self.query.get("interval"), self.query["group_by"]
                 return self.respond_with_page(
-                    statistics(self._filter_statistics(), span=span, by=by, bounded=True)
+                    aggregate_statistics(self._filter_statistics(), span=span, by=by, bounded=True)
                 )
-            except TooMuch:
+            except TooManyGroups:
                 message = "selects too much data; choose a shorter range, longer intervals or fewer groups"
                 raise InvalidRequest([("since", message)]) from None
 

@@ -12,22 +12,22 @@ from rest_framework.response import Response
 from ... import conf
 from ...actions.access.actor import WEBHOOKS_READ, WEBHOOKS_REPLAY, WEBHOOKS_SECRETS
 from ...actions.access.audit import Check
-from ...actions.access.visible import get_endpoint, visible_endpoints, withheld_replies
+from ...actions.access.visible import find_hidden_responses, get_endpoint, visible_endpoints
 from ...actions.deliveries.attempt import send_test
 from ...actions.deliveries.eligible import match_event
 from ...actions.deliveries.replay import replay
-from ...actions.endpoints.advice import about_events, about_ids, about_policy
-from ...actions.endpoints.keys import NewKeys, live_secrets
+from ...actions.endpoints.advice import get_event_warnings, get_id_warnings, get_policy_warnings
+from ...actions.endpoints.keys import NewKeys, load_active_keys
 from ...actions.endpoints.lifecycle import delete_endpoint, pause, resume
 from ...actions.endpoints.register import register_endpoint
 from ...actions.endpoints.secrets import rotate_secret
 from ...actions.endpoints.update import update_endpoint
-from ...core.matching import EventFacts
+from ...core.matching import EventAttributes
 from ...db import transactions
 from ...models import Endpoint, EndpointSecret, EndpointState
 from ...ops.health import Health
 from ...routing import reverse_url
-from ...tenancy import partner_of
+from ...tenancy import load_partner_id
 from ..exceptions import ApiError
 from ..ingest import resolve_environment, resolve_tenant
 from ..renderers import ApiRenderer, digest, is_unchanged, parse_etag_header
@@ -109,10 +109,10 @@ class WebhookViewSet(ApiViewSet):
         update_endpoint(self.actor, endpoint, changes, check=if_match(request._request))
         endpoint = get_endpoint(self.actor, id)
         self.headers["ETag"] = compute_etag(endpoint)
-        warnings = about_events(endpoint.events) if "events" in changes else []
-        warnings += about_ids("identity", changes.get("identity_ids"))
+        warnings = get_event_warnings(endpoint.events) if "events" in changes else []
+        warnings += get_id_warnings("identity", changes.get("identity_ids"))
         if changes.keys() & {"policy", "policy_overrides"}:
-            warnings += about_policy(endpoint)
+            warnings += get_policy_warnings(endpoint)
         return self.respond(endpoint, warnings=warnings)
 
     @Operation(
@@ -164,7 +164,7 @@ class WebhookViewSet(ApiViewSet):
         Returns when each key was created, when it expires and when it was last used. Secret values are never
         included.
         """
-        return self.respond({"data": live_secrets(get_endpoint(self.actor, id))})
+        return self.respond({"data": load_active_keys(get_endpoint(self.actor, id))})
 
     @Operation("pauseWebhook", response=serializers.Webhook, errors=("webhook_not_found",))
     @action(detail=True, methods=["post"])
@@ -208,7 +208,7 @@ class WebhookViewSet(ApiViewSet):
         """
         endpoint = get_endpoint(self.actor, id)
         attempt = send_test(self.actor, endpoint, **self.validated_data())
-        return self.respond(attempt, withheld=withheld_replies(self.actor, [attempt]))
+        return self.respond(attempt, withheld=find_hidden_responses(self.actor, [attempt]))
 
     @Operation(
         "replayWebhook",
@@ -278,10 +278,10 @@ class WebhookViewSet(ApiViewSet):
         """
         values = self.validated_data()
         tenant_id = resolve_tenant(self.actor, values.get("tenant_id"))
-        event = EventFacts(
+        event = EventAttributes(
             type=values["type"],
             tenant_id=tenant_id,
-            partner_id=None if tenant_id is None else partner_of(conf.current().DATABASE, tenant_id),
+            partner_id=None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id),
             identity_id=values.get("identity_id"),
             environment=resolve_environment(self.actor, values.get("environment")),
         )

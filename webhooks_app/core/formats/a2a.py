@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from .base import Content, Event, Shape
+from .base import Content, Event, FormatOptions
 
 MEDIA_TYPE: Final = "application/a2a+json"
 
 
-def notification(event: Event, shape: Shape) -> Content:
+def render_notification(event: Event, shape: FormatOptions) -> Content:
     """Return the data as it was emitted (section 4.3.3)."""
     return Content(event.data, MEDIA_TYPE)

@@ -18,7 +18,7 @@ _HEAD: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class FormatOptions:
     """An endpoint's format and payload options.
 
     Attributes:
@@ -98,4 +98,4 @@ class Event:
         return replace(self, envelope=before + data + after)
 
 
-Render: TypeAlias = Callable[[Event, Shape], Content]
+Render: TypeAlias = Callable[[Event, FormatOptions], Content]

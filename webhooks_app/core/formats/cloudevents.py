@@ -11,7 +11,7 @@ from json.encoder import encode_basestring as _quoted
 from typing import Final
 from urllib.parse import quote
 
-from .base import JSON, Content, Event, Shape
+from .base import JSON, Content, Event, FormatOptions
 
 STRUCTURED: Final = "application/cloudevents+json"
 BATCH: Final = "application/cloudevents-batch+json"
@@ -23,36 +23,36 @@ _FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef\ufffe\uffff]")
 _HEADER_SAFE_CHARACTERS: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 
 
-def structured(event: Event, shape: Shape) -> Content:
+def render_structured(event: Event, shape: FormatOptions) -> Content:
     """Render the event as one JSON object with `data` unchanged."""
     attributes = {**_build_attributes(event, shape), "datacontenttype": JSON}
     fields = ",".join([f'"{name}":{_quoted(value)}' for name, value in attributes.items()])
     return Content(b'{%b,"data":%b}' % (fields.encode(), event.data), STRUCTURED)
 
 
-def binary(event: Event, shape: Shape) -> Content:
+def render_binary(event: Event, shape: FormatOptions) -> Content:
     """Render the event's data as the body and its attributes as headers."""
     attributes = _build_attributes(event, shape)
-    headers = tuple((f"ce-{name}", header_value(value)) for name, value in attributes.items())
+    headers = tuple((f"ce-{name}", encode_header_value(value)) for name, value in attributes.items())
     return Content(event.data, JSON, headers)
 
 
-def extended(content: Content, attributes: Mapping[str, str | int]) -> Content:
+def prepend_attributes(content: Content, attributes: Mapping[str, str | int]) -> Content:
     """Prepend attributes to a structured event."""
     return Content(b"%b,%b" % (dumps(attributes).encode()[:-1], content.body[1:]), STRUCTURED)
 
 
-def header_value(text: str) -> str:
+def encode_header_value(text: str) -> str:
     """Percent-encode an attribute value for an HTTP or NATS header."""
     return quote(text, safe=_HEADER_SAFE_CHARACTERS)
 
 
-def batch(bodies: Iterable[bytes]) -> Content:
+def render_batch(bodies: Iterable[bytes]) -> Content:
     """Combine structured events into a JSON array, for receivers that accept batches."""
     return Content(b"[%b]" % b",".join(bodies), BATCH)
 
 
-def _build_attributes(event: Event, shape: Shape) -> dict[str, str]:
+def _build_attributes(event: Event, shape: FormatOptions) -> dict[str, str]:
     id, event_type, occurred_at, sequence = event.labels
     attributes = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
     if event.schema_url:

@@ -6,19 +6,21 @@ the same body. The cursor is stored as the endpoint's `source`.
 
 from typing import Final
 
-from ..matching import GIVEN_UP
-from .base import Content, Event, Shape
+from ..matching import ATTEMPT_EXHAUSTED
+from .base import Content, Event, FormatOptions
 
-CURSOR: Final = "cursor_"
+CURSOR_PREFIX: Final = "cursor_"
 # These errors cause no gap, because the receiver declined the event or gets it when the subscription resumes.
-NO_GAP: Final = frozenset({"status_410", "aborted_by_consumer", "endpoint_disabled", "endpoint_deleted"})
+NO_GAP_ERRORS: Final = frozenset(
+    {"status_410", "aborted_by_consumer", "endpoint_disabled", "endpoint_deleted"}
+)
 
 
-def occurrence(event: Event, shape: Shape) -> Content:
+def render_occurrence(event: Event, shape: FormatOptions) -> Content:
     """Render the event with its data unchanged. Only endpoints that are MCP subscriptions have a cursor."""
     id, event_type, occurred_at, _ = event.labels
-    cursor = f',"cursor":"{shape.source}"' if shape.source.startswith(CURSOR) else ""
-    if cursor and event_type == GIVEN_UP:
+    cursor = f',"cursor":"{shape.source}"' if shape.source.startswith(CURSOR_PREFIX) else ""
+    if cursor and event_type == ATTEMPT_EXHAUSTED:
         return Content(f'{{"type":"gap"{cursor}}}'.encode())
     head = f'{{"eventId":"{id}","name":"{event_type}","timestamp":"{occurred_at}"{cursor},"data":'
     return Content(b"%b%b}" % (head.encode(), event.data))

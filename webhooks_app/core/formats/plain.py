@@ -1,13 +1,13 @@
 """The `envelope` format, which wraps the data with its ID, type and time, and the `raw` format."""
 
-from .base import Content, Event, Shape
+from .base import Content, Event, FormatOptions
 
 
-def envelope(event: Event, shape: Shape) -> Content:
+def render_envelope(event: Event, shape: FormatOptions) -> Content:
     """Return the stored bytes."""
     return Content(event.envelope)
 
 
-def raw(event: Event, shape: Shape) -> Content:
+def render_raw(event: Event, shape: FormatOptions) -> Content:
     """Return only the data. The request headers identify the event."""
     return Content(event.data)

@@ -5,7 +5,7 @@ from typing import Final
 
 from ..headers import SIGNATURE
 from . import rfc9421, sha256, v1, v1a
-from .base import Headers, Scheme, SigningError, SigningKey, Unsigned
+from .base import Headers, Scheme, SigningError, SigningKey, UnsignedRequest
 from .keys import KEYS, Key
 
 SCHEMES: Final[Mapping[str, Scheme]] = {
@@ -13,7 +13,7 @@ SCHEMES: Final[Mapping[str, Scheme]] = {
 }
 
 
-def sign_request(request: Unsigned, keys: Sequence[SigningKey]) -> Headers:
+def sign_request(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Headers:
     """Return the signature headers for every scheme of `keys`, which must be ordered newest first.
 
     Standard Webhooks signatures share one header and are separated by spaces. Other repeated headers are
@@ -33,7 +33,7 @@ def sign_request(request: Unsigned, keys: Sequence[SigningKey]) -> Headers:
     return tuple(headers.items())
 
 
-def key_kinds(schemes: Sequence[str]) -> dict[str, list[str]]:
+def group_by_key_type(schemes: Sequence[str]) -> dict[str, list[str]]:
     """Group schemes by the type of key that they need, preserving their order."""
     kinds: dict[str, list[str]] = {}
     for name in schemes:
@@ -43,7 +43,7 @@ def key_kinds(schemes: Sequence[str]) -> dict[str, list[str]]:
 
 def new_key(schemes: Sequence[str], random: bytes) -> Key:
     """Generate a key for schemes that use the same key type."""
-    (kind,) = key_kinds(schemes)
+    (kind,) = group_by_key_type(schemes)
     return KEYS[kind].made_from(random)
 
 
@@ -60,8 +60,8 @@ __all__ = [
     "Key",
     "SigningError",
     "SigningKey",
-    "Unsigned",
-    "key_kinds",
+    "UnsignedRequest",
+    "group_by_key_type",
     "new_key",
     "sign_request",
 ]

@@ -26,7 +26,7 @@ class SigningError(ValueError):
 
 
 @dataclass(slots=True)
-class Unsigned:
+class UnsignedRequest:
     """A request to be signed.
 
     Attributes:
@@ -74,4 +74,4 @@ class Scheme(NamedTuple):
 
     name: str
     kind: str
-    sign: Callable[[Unsigned, Sequence[SigningKey]], Iterable[tuple[str, str]]]
+    sign: Callable[[UnsignedRequest, Sequence[SigningKey]], Iterable[tuple[str, str]]]

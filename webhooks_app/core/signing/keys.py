@@ -73,7 +73,10 @@ class Ed25519:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
         self._private = Ed25519PrivateKey.from_private_bytes(seed)
-        self.text, self.public = self.PREFIX + _encode_base64(seed), public_text(self._private.public_key())
+        self.text, self.public = (
+            self.PREFIX + _encode_base64(seed),
+            format_public_key(self._private.public_key()),
+        )
 
     @classmethod
     def made_from(cls, random: bytes) -> Self:
@@ -107,7 +110,10 @@ class Es256:
         from cryptography.hazmat.primitives.asymmetric import ec
 
         self._private = ec.derive_private_key(int.from_bytes(scalar), ec.SECP256R1())
-        self.text, self.public = self.PREFIX + _encode_base64(scalar), public_text(self._private.public_key())
+        self.text, self.public = (
+            self.PREFIX + _encode_base64(scalar),
+            format_public_key(self._private.public_key()),
+        )
 
     @classmethod
     def made_from(cls, random: bytes) -> Self:
@@ -124,7 +130,7 @@ class Es256:
         from cryptography.hazmat.primitives.asymmetric import ec
         from cryptography.hazmat.primitives.hashes import SHA256
 
-        return plain_es256(self._private.sign(content, ec.ECDSA(SHA256())))
+        return to_raw_es256(self._private.sign(content, ec.ECDSA(SHA256())))
 
 
 _P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
@@ -149,7 +155,7 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
     raise SecretError(f"a secret must start with {Secret.PREFIX}, and a private key with {Ed25519.PREFIX}")
 
 
-def plain_es256(signature: bytes) -> bytes:
+def to_raw_es256(signature: bytes) -> bytes:
     """Convert an ECDSA signature to two 32-byte integers. Key services usually return DER."""
     from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
@@ -158,7 +164,7 @@ def plain_es256(signature: bytes) -> bytes:
     return b"".join(number.to_bytes(32) for number in decode_dss_signature(signature))
 
 
-def public_text(key: object) -> str:
+def format_public_key(key: object) -> str:
     """Format a public key for display: `whpk_…` for Ed25519, or base64 DER for P-256.
 
     `key` is a `cryptography` key object, DER or PEM. Raises SecretError for other key types.

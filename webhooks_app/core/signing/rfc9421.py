@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from ..headers import ID
-from .base import Scheme, SigningError, SigningKey, Unsigned
+from .base import Scheme, SigningError, SigningKey, UnsignedRequest
 from .keys import ED25519 as ED25519_KEYS
 from .keys import ES256 as ES256_KEYS
 
@@ -52,7 +52,7 @@ def _build_signer(kind: str) -> "HTTPMessageSigner":
     return HTTPMessageSigner(signature_algorithm=algorithm_by_kind[kind])
 
 
-def _sign(request: Unsigned, keys: Sequence[SigningKey], kind: str) -> Iterator[tuple[str, str]]:
+def _sign(request: UnsignedRequest, keys: Sequence[SigningKey], kind: str) -> Iterator[tuple[str, str]]:
     signer = _build_signer(kind)
     input_headers = {"content-type": request.content_type, ID: request.id}
     # The query is not signed, and the library rejects some common query strings.

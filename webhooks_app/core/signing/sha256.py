@@ -7,14 +7,14 @@ the secret's literal string, including its prefix.
 import hmac
 from collections.abc import Iterator, Sequence
 
-from .base import Scheme, SigningKey, Unsigned
+from .base import Scheme, SigningKey, UnsignedRequest
 from .keys import SECRET
 
 # The header holds only one signature, so the previous key uses a second header during a rotation.
 NAMES = ("{}", "{}-Previous")
 
 
-def _sign(request: Unsigned, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+def _sign(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
     for name, each in zip(NAMES, keys, strict=False):
         digest = hmac.digest(each.key.text.encode(), request.body, "sha256").hex()
         yield name.format(request.hash_header), f"sha256={digest}"

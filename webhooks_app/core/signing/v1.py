@@ -4,11 +4,11 @@ import binascii
 from collections.abc import Iterator, Sequence
 
 from ..headers import SIGNATURE
-from .base import Scheme, SigningKey, Unsigned
+from .base import Scheme, SigningKey, UnsignedRequest
 from .keys import SECRET
 
 
-def _sign(request: Unsigned, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+def _sign(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
     content = request.content
     for each in keys:
         raw = each.key.sign(content)

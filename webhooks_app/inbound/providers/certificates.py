@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from django.core.cache import cache
 
-from ...destinations.network import net_options
+from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
 from .base import CertificateUnavailable
@@ -117,7 +117,7 @@ def _parse_public_key(pem: bytes) -> rsa.RSAPublicKey:
 
 def fetch_certificate(url: str) -> bytes:
     """Download a PEM certificate. Raises CertificateUnavailable."""
-    transport = build_transport(net_options())
+    transport = build_transport(get_net_options())
     try:
         result = transport.post(
             Request(

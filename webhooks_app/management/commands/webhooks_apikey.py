@@ -10,7 +10,7 @@ from ...actions.access.actor import PERMISSIONS, SCOPES, operator
 from ...actions.access.api_keys import create_api_key, revoke_api_key
 from ...actions.access.visible import visible_api_keys
 from ...core.trimming import trim
-from ...core.untrusted import printable
+from ...core.untrusted import escape_unprintable
 from ...models import ApiKey
 from ..base import DatabaseCommand
 
@@ -68,7 +68,7 @@ class Command(DatabaseCommand):
 
     def _list(self, options: dict[str, Any]) -> None:
         for row in visible_api_keys(ACTOR).order_by("-pk"):
-            self.stdout.write("\t".join(map(printable, _format_columns(row))))
+            self.stdout.write("\t".join(map(escape_unprintable, _format_columns(row))))
 
     def _revoke(self, options: dict[str, Any]) -> None:
         row = revoke_api_key(ACTOR, options["id"])

@@ -4,7 +4,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from ...core.untrusted import printable
+from ...core.untrusted import escape_unprintable
 from ...ops.doctor import Level, run_diagnostics
 
 _LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "WARN", Level.FAILED: "FAIL", Level.SKIPPED: "-"}
@@ -23,10 +23,10 @@ class Command(BaseCommand):
         for finding in run_diagnostics():
             failures += finding.level is Level.FAILED
             self.stdout.write(
-                printable(f"{_LEVEL_LABELS[finding.level]:<5} {finding.subject}: {finding.message}")
+                escape_unprintable(f"{_LEVEL_LABELS[finding.level]:<5} {finding.subject}: {finding.message}")
             )
             if finding.fix:
-                self.stdout.write(printable(f"      -> {finding.fix}"))
+                self.stdout.write(escape_unprintable(f"      -> {finding.fix}"))
             self.stdout.flush()
         if failures:
             raise CommandError(f"{failures} of the checks failed. Fix the problems marked FAIL.")

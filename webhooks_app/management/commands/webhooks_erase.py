@@ -5,7 +5,7 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 
 from ...actions.access.actor import operator
-from ...actions.retention.erase import erasable, erase
+from ...actions.retention.erase import count_erasable, erase
 from ...exceptions import InvalidRequest
 from ..base import DatabaseCommand, run_job
 
@@ -34,7 +34,7 @@ class Command(DatabaseCommand):
             raise CommandError("Specify at least one of --tenant, --identity and --subject.")
         try:
             if not yes:
-                count = erasable(ACTOR, **filters)
+                count = count_erasable(ACTOR, **filters)
                 self.stdout.write(f"{count} events have payloads; repeat with --yes to remove them")
                 return
             job = erase(ACTOR, **filters)

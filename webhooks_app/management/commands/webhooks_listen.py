@@ -10,15 +10,15 @@ from urllib.parse import urlencode
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from ...conf import current
-from ...core.faults import Fault
 from ...core.headers import ID
 from ...core.matching import check_patterns, matches
-from ...core.signing import SigningKey, Unsigned, sign_request
+from ...core.signing import SigningKey, UnsignedRequest, sign_request
 from ...core.signing.keys import RANDOM_BYTES, Secret, SecretError, parse_key
 from ...core.strict_json import encode
 from ...core.trimming import trim
-from ...core.untrusted import printable
-from ...net.plain import Unreachable, ask
+from ...core.untrusted import escape_unprintable
+from ...core.validation import InvalidValue
+from ...net.plain import Unreachable, send_request
 
 API_KEY_VARIABLE = "WEBHOOKS_API_KEY"
 POLL_SECONDS = 2.0
@@ -62,7 +62,7 @@ class Command(BaseCommand):
         key = key or trim(os.environ.get(API_KEY_VARIABLE, ""))
         try:
             check_patterns([options["events"]])
-        except Fault as fault:
+        except InvalidValue as fault:
             raise CommandError(f"--events {fault.message}") from None
         if not key:
             raise CommandError(
@@ -95,18 +95,20 @@ class Command(BaseCommand):
     def _forward(self, to: str, event: dict[str, Any], key: SigningKey) -> None:
         envelope = {name: event[name] for name in ENVELOPE_FIELDS}
         body = encode({**envelope, "api_version": current().API_VERSION})
-        request = Unsigned(event["id"], int(time.time()), body)
+        request = UnsignedRequest(event["id"], int(time.time()), body)
         headers = {
             "Content-Type": "application/json",
             ID: event["id"],
             "webhook-timestamp": str(request.timestamp),
         }
         try:
-            status, response = ask("POST", to, {**headers, **dict(sign_request(request, [key]))}, body)
+            status, response = send_request(
+                "POST", to, {**headers, **dict(sign_request(request, [key]))}, body
+            )
             result = f"{status} {response[:100].decode(errors='replace')}"
         except Unreachable as error:
             result = f"cannot be reached: {error}"
-        self.stdout.write(printable(f"{event['type']} {event['id']} → {result}"))
+        self.stdout.write(escape_unprintable(f"{event['type']} {event['id']} → {result}"))
 
 
 class _EventsClient:
@@ -139,7 +141,7 @@ class _EventsClient:
             query["cursor"] = page["next_cursor"]
 
     def _get(self, path: str, **query: Any) -> dict[str, Any]:
-        status, body = ask("GET", f"{self._root}/v1/{path}?{urlencode(query)}", self._headers)
+        status, body = send_request("GET", f"{self._root}/v1/{path}?{urlencode(query)}", self._headers)
         response: dict[str, Any] = loads(body)
         if status != 200:
             raise ValueError(response.get("detail", f"status {status}"))

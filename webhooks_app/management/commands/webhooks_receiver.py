@@ -11,13 +11,13 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from ... import conf
-from ...core import verifying
+from ...core import verification
+from ...core.encryption import EncryptionError
 from ...core.headers import ENDPOINT_ID
-from ...core.sealing import SealingError
 from ...core.signing.keys import SecretError
 from ...core.trimming import trim
-from ...core.untrusted import printable
-from ...destinations.sealing import open_secret
+from ...core.untrusted import escape_unprintable
+from ...destinations.encryption import decrypt_secret
 from ...models import EndpointSecret
 from ..base import DatabaseCommand
 
@@ -48,7 +48,7 @@ class Command(DatabaseCommand):
         self.secret, self.status = secret, status
         try:
             if secret:
-                verifying.check_keys(secret, verifying.STANDARD)
+                verification.check_keys(secret, verification.STANDARD)
             else:
                 # Report missing migrations now instead of at the first request.
                 EndpointSecret.objects.using(conf.current().DATABASE).exists()
@@ -69,17 +69,17 @@ class Command(DatabaseCommand):
     def _receive(self, method: str, path: str, headers: Mapping[str, str], body: bytes) -> int:
         """Verify and print a request, and return the response status."""
         try:
-            received = verifying.verify(
+            received = verification.verify(
                 body,
                 headers,
                 self.secret or _load_keys(headers.get(ENDPOINT_ID, "")),
                 now=time(),
-                schemes=verifying.SCHEMES,
+                schemes=verification.SCHEMES,
                 hash_header=conf.current().SHA256_HEADER,
                 method=method,
                 url=f"http://{headers.get('host')}{path}",
             )
-        except (verifying.VerificationError, SecretError, SealingError) as error:
+        except (verification.VerificationError, SecretError, EncryptionError) as error:
             self._print(f"{method} {path} 401 Rejected: {error}")
             return HTTPStatus.UNAUTHORIZED
         self._print(
@@ -88,17 +88,17 @@ class Command(DatabaseCommand):
         return self.status
 
     def _print(self, *lines: str) -> None:
-        self.stdout.write("\n".join(map(printable, lines)))
+        self.stdout.write("\n".join(map(escape_unprintable, lines)))
         self.stdout.flush()
 
 
 def _load_keys(endpoint_id: str) -> list[str]:
     """Return the secrets and public keys of an endpoint."""
     rows = EndpointSecret.objects.using(conf.current().DATABASE).filter(
-        endpoint__public_id=printable(endpoint_id)
+        endpoint__public_id=escape_unprintable(endpoint_id)
     )
     try:
-        keys = [row.public_key or open_secret(endpoint_id, row.version, row.sealed) for row in rows]
+        keys = [row.public_key or decrypt_secret(endpoint_id, row.version, row.sealed) for row in rows]
     finally:
         connections.close_all()  # Each request has its own thread and therefore its own connection.
     if not keys:

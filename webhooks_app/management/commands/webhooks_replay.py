@@ -8,7 +8,7 @@ from ...actions.access.actor import operator
 from ...actions.access.visible import get_endpoint
 from ...actions.deliveries.replay import replay
 from ...core.trimming import trim
-from ...core.untrusted import printable
+from ...core.untrusted import escape_unprintable
 from ..base import TIME_OPTION_HELP, DatabaseCommand, parse_time_option
 
 ACTOR = operator("command", "webhooks_replay")
@@ -51,4 +51,4 @@ class Command(DatabaseCommand):
         result = replay(ACTOR, endpoint, to=to, webhook_id=options["webhook_id"], **selection)
         self.stdout.write(f"queued: {result.queued}")
         for each in result.skipped:
-            self.stdout.write(f"left out: {printable(each.event_id)} ({each.reason})")
+            self.stdout.write(f"left out: {escape_unprintable(each.event_id)} ({each.reason})")

@@ -4,7 +4,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from ...actions.endpoints.secrets import reseal
+from ...actions.endpoints.secrets import reencrypt_secrets
 from ..base import DatabaseCommand
 
 EXIT_DECRYPTION_FAILED = 1
@@ -27,7 +27,7 @@ class Command(DatabaseCommand):
             raise CommandError("--limit and --batch must be at least 1")
         total = 0
         while True:
-            step = reseal(limit=batch if limit is None else min(batch, limit - total))
+            step = reencrypt_secrets(limit=batch if limit is None else min(batch, limit - total))
             total += step.done
             self.stderr.write(f"{total} resealed, {step.remaining} remain")
             if not step.done or step.remaining == step.failed or total == limit:

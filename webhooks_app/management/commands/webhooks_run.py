@@ -12,7 +12,7 @@ from django.db import connections
 from ...actions.retention.prune import prune
 from ...conf import current
 from ...models import Endpoint
-from ...ops.alerts.sending import tell_people
+from ...ops.alerts.sending import send_alerts
 from ...worker import standalone
 from ..base import DatabaseCommand
 
@@ -56,7 +56,7 @@ class Command(DatabaseCommand):
             ),
             _start_periodic_task(
                 stop,
-                tell_people,
+                send_alerts,
                 first=min(FIRST_ALERT_DELAY_SECONDS, ALERT_INTERVAL_SECONDS),
                 every=ALERT_INTERVAL_SECONDS,
             ),

@@ -7,8 +7,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from ...core.schema_changes import breaking
-from ...event_types import promises
+from ...core.schema_changes import find_breaking_changes
+from ...event_types import get_published_schemas
 
 DEFAULT_LOCK_FILE = "webhooks-schemas.json"
 ERROR_HEADING = "These schema changes would break receivers:"
@@ -33,7 +33,7 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, verb: str, file: Path, **options: Any) -> None:
         """Write or check the lock file."""
-        current = loads(dumps(promises()))
+        current = loads(dumps(get_published_schemas()))
         if verb == "lock":
             try:
                 file.write_text(dumps(current, indent=2, sort_keys=True, ensure_ascii=False) + "\n", "utf-8")
@@ -72,4 +72,4 @@ def _find_breaking_changes(locked: dict[str, Any], current: dict[str, Any]) -> A
         elif new["version"] < old["version"]:
             yield f"{name}: the version decreased from {old['version']} to {new['version']}"
         elif new["version"] == old["version"]:
-            yield from (f"{name}: {change}" for change in breaking(old["schema"], new["schema"]))
+            yield from (f"{name}: {change}" for change in find_breaking_changes(old["schema"], new["schema"]))

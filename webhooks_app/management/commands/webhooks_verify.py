@@ -6,8 +6,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
-from ...core.evidence import faults_in
-from ...core.untrusted import printable
+from ...core.evidence import find_evidence_errors
+from ...core.untrusted import escape_unprintable
 
 
 class Command(BaseCommand):
@@ -24,11 +24,11 @@ class Command(BaseCommand):
         """Verify the file's hash chain."""
         try:
             document = loads(file.read_bytes())
-            errors = list(faults_in(document))
+            errors = list(find_evidence_errors(document))
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"{file} is not a valid evidence file: {type(error).__name__}") from None
         if errors:
-            raise CommandError("\n".join(printable(message) for message in errors))
+            raise CommandError("\n".join(escape_unprintable(message) for message in errors))
         if not document["hops"]:
             raise CommandError(f"{file} contains no entries to verify.")
         self.stdout.write(f"{len(document['hops'])} entries verified. The hash chain is intact.")

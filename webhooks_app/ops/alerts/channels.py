@@ -11,8 +11,8 @@ from django.core import mail
 from django.urls import NoReverseMatch, get_resolver, reverse
 
 from ...conf import current
-from ...core.alerts import for_chat, split_for_chat
-from ...destinations.network import net_options
+from ...core.alerts import escape_for_chat, split_for_chat
+from ...destinations.network import get_net_options
 from ...net.request import Request
 from ...net.transport import build_transport
 
@@ -65,7 +65,7 @@ def _send_email(subject: str, text: str, links: Collection[str] = ()) -> None:
 
 
 def _send_chat(subject: str, text: str, links: Collection[str] = ()) -> None:
-    for part in split_for_chat(for_chat(text, links) + _format_overview_link()):
+    for part in split_for_chat(escape_for_chat(text, links) + _format_overview_link()):
         _post_to_chat(part)
 
 
@@ -79,7 +79,7 @@ def _post_to_chat(text: str) -> None:
         total_timeout=TIMEOUT_SECONDS,
         reply_bytes=0,
     )
-    options = net_options()
+    options = get_net_options()
     # The chat server may have a private address. Allow it for this request only, not for endpoints.
     host = urlsplit(url).hostname or ""
     rules = replace(options.rules, ports=range(1, 65_536), allow_hosts=(host,), deny_hosts=())

@@ -11,21 +11,21 @@ from django.utils.text import capfirst
 from django.utils.timezone import localtime
 
 from ...core import alerts
-from ...core.alerts import AFTER, Affected, News, Story
-from ...core.causes import Cause, cause_of
+from ...core.alerts import ALERT_DELAY, Affected, AlertAction, AlertSection
+from ...core.causes import Cause, explain_failure
 from ...core.states import AttemptResult
-from ...core.untrusted import shown
+from ...core.untrusted import format_field_name
 from ...models import Alert, Delivery, Endpoint
 from ...models.endpoint import FAILING, IGNORED
-from ...tenancy import names_of
+from ...tenancy import load_tenant_names
 from ..doctor.environment import check_master_keys
 from ..doctor.finding import Level
 from ..doctor.flow import check_outbox, check_set_aside, check_tick
 from ..failures import UNRESOLVED
-from ..health import Situation, situation_of
+from ..health import EndpointStatus, get_endpoint_status
 from ..overview import (
     DAY,
-    MOST_COUNTED,
+    MAX_COUNTED_DELIVERIES,
     REPORTED_DISABLED,
     REPORTED_FAILING,
     Undelivered,
@@ -61,9 +61,9 @@ def detect_alerts(alias: str, now: datetime, start: datetime, until: datetime) -
 
     groups = _get_failing_endpoints(alias, now).values_list("tenant_id", "partner_id", "state__last_error")
     for tenant_id, partner_id, error, since in groups.annotate(Min("state__first_failure_at")):
-        record(tenant_id, partner_id, alerts.kind_of(error), since).failing_at = now
+        record(tenant_id, partner_id, alerts.get_failure_kind(error), since).failing_at = now
     for tenant_id, partner_id, error, state, since, count in _count_failed_deliveries(alias, start, until):
-        record(tenant_id, partner_id, alerts.kind_of(error, state), since).lost += count
+        record(tenant_id, partner_id, alerts.get_failure_kind(error, state), since).lost += count
     for cause in _find_internal_problems(alias, now):
         record(None, None, cause, now).failing_at = now
     return detected
@@ -79,7 +79,7 @@ def _get_failing_endpoints(alias: str, now: datetime) -> QuerySet[Endpoint]:
     return _get_monitored_endpoints(alias).filter(
         REPORTED_FAILING,
         state__consecutive_failures__gte=MIN_CONSECUTIVE_FAILURES,
-        state__first_failure_at__lte=now - AFTER,
+        state__first_failure_at__lte=now - ALERT_DELAY,
         state__last_failure_at__gt=now - MAX_FAILURE_AGE,
     )
 
@@ -93,11 +93,11 @@ def _count_failed_deliveries(
     return groups.annotate(Min("finished_at"), Count("pk"))
 
 
-def _find_internal_problems(alias: str, now: datetime) -> dict[str, Story]:
+def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection]:
     """Return the problems on the sending side that a running worker can detect, by alert cause."""
     # Check names and subjects are stored in `Alert.cause`, so they must not change.
     problems = {
-        f"{check.__name__} {finding.subject}": Story(
+        f"{check.__name__} {finding.subject}": AlertSection(
             f"{capfirst(finding.subject)}: {finding.message}.", finding.fix
         )
         for check in (check_tick, check_outbox, check_set_aside, check_master_keys)
@@ -114,23 +114,23 @@ def _find_internal_problems(alias: str, now: datetime) -> dict[str, Story]:
             for each in subscriptions
         ]
         headline = f"Topic subscriptions: {len(affected):,} failing."
-        problems["check_topics topic subscriptions"] = Story(headline, subscriptions[0].fix, affected)
+        problems["check_topics topic subscriptions"] = AlertSection(headline, subscriptions[0].fix, affected)
     return problems
 
 
-def describe_alert(alias: str, alert: Alert, news: News, now: datetime) -> list[Story]:
+def describe_alert(alias: str, alert: Alert, news: AlertAction, now: datetime) -> list[AlertSection]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
     if alert.cause.startswith("check_"):
-        resolved = Story(f"{capfirst(alert.cause.partition(' ')[2])}: resolved.")
+        resolved = AlertSection(f"{capfirst(alert.cause.partition(' ')[2])}: resolved.")
         return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
     description = _Description(alias, alert, now)
-    if news is News.OVER:
+    if news is AlertAction.OVER:
         description.add_working()
     elif alert.failing_at == now:
         description.add_failing()
     if alert.lost:
         description.add_failed_deliveries()
-    if news is News.OVER:
+    if news is AlertAction.OVER:
         description.add_disabled()
     return description.stories
 
@@ -140,25 +140,27 @@ class _Description:
 
     def __init__(self, alias: str, alert: Alert, now: datetime) -> None:
         self.alias, self.alert, self.now = alias, alert, now
-        tenant_name = names_of({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
-        self.owner = shown(tenant_name or alert.tenant_id or alert.partner_id or "")
+        tenant_name = load_tenant_names({alert.tenant_id}).get(alert.tenant_id) if alert.tenant_id else None
+        self.owner = format_field_name(tenant_name or alert.tenant_id or alert.partner_id or "")
         self.name = self.owner or "Platform"
         self.remaining = _get_monitored_endpoints(alias).filter(
             tenant_id=alert.tenant_id, partner_id=alert.partner_id
         )
-        self.stories: list[Story] = []
+        self.stories: list[AlertSection] = []
 
     def add_failing(self) -> None:
         """Describe the endpoints that are failing with this cause now."""
         alert = self.alert
-        if endpoints := self._select(REPORTED_FAILING, state__last_error__in=alerts.errors_of(alert.cause)):
+        if endpoints := self._select(
+            REPORTED_FAILING, state__last_error__in=alerts.get_error_codes(alert.cause)
+        ):
             count = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since)
             counts = (
                 f"{_format_capped_count(count.waiting)} waiting, {_format_capped_count(count.missing)} "
                 "failed permanently"
             )
             cause = _get_cause(self.alias, alert.cause, self.owner, endpoints[0])
-            story = alerts.fails(
+            story = alerts.describe_failures(
                 self.name, cause, _format_time(alert.since), webhooks=len(endpoints), counts=counts
             )
             self._add(story, endpoints)
@@ -168,7 +170,7 @@ class _Description:
         alert = self.alert
         if endpoints := self._select(~FAILING, state__enabled=True, state__last_failure_at__gte=alert.since):
             missing = _sum_undelivered(self.alias, [each.pk for each in endpoints], alert.since).missing
-            story = alerts.works_again(
+            story = alerts.describe_recovery(
                 self.name, _format_time(alert.failing_at), _format_capped_count(missing) if missing else ""
             )
             if failing := self.remaining.filter(REPORTED_FAILING).count():
@@ -179,11 +181,11 @@ class _Description:
 
     def add_disabled(self) -> None:
         """Describe the endpoints that stopped failing only because they were disabled."""
-        errors, since = alerts.errors_of(self.alert.cause), self.alert.since
+        errors, since = alerts.get_error_codes(self.alert.cause), self.alert.since
         if endpoints := self._select(
             REPORTED_DISABLED, state__last_error__in=errors, state__disabled_at__gte=since
         ):
-            self._add(alerts.disabled(self.name, len(endpoints)), endpoints)
+            self._add(alerts.describe_disabled(self.name, len(endpoints)), endpoints)
 
     def add_failed_deliveries(self) -> None:
         """Describe the deliveries that failed with this cause, unless they were reported or recovered."""
@@ -199,13 +201,13 @@ class _Description:
         counts: Counter[int] = Counter()
         latest: dict[int, datetime] = {}
         for endpoint_id, error, state, count, finished_at in groups:
-            if alerts.kind_of(error, state) == alert.cause:
+            if alerts.get_failure_kind(error, state) == alert.cause:
                 counts[endpoint_id] += count
                 latest[endpoint_id] = max(finished_at, latest.get(endpoint_id, finished_at))
         if endpoints := self._select(pk__in=[key for key, _ in counts.most_common(MAX_LISTED_ENDPOINTS)]):
             unfixed = [each for each in endpoints if not _has_worked_since(each, latest[each.pk])]
             cause = _get_cause(self.alias, alert.cause, self.owner, (unfixed or endpoints)[0])
-            story = alerts.gives_up(
+            story = alerts.describe_lost_events(
                 self.name,
                 cause,
                 _format_time(since),
@@ -218,20 +220,22 @@ class _Description:
         rows = self.remaining.filter(*conditions, **lookups).select_related("state")
         return list(rows.order_by("-state__last_failure_at", "pk")[:MAX_LISTED_ENDPOINTS])
 
-    def _add(self, story: Story, endpoints: Sequence[Endpoint]) -> None:
+    def _add(self, story: AlertSection, endpoints: Sequence[Endpoint]) -> None:
         self.stories.append(replace(story, affected=[_describe_endpoint(each) for each in endpoints]))
         self.remaining = self.remaining.exclude(pk__in=[each.pk for each in endpoints])
 
 
 def _has_worked_since(endpoint: Endpoint, failed_at: datetime) -> bool:
     successes = endpoint.state.last_success_at, endpoint.state.tested_at
-    return situation_of(endpoint) is Situation.WORKING and any(at and at > failed_at for at in successes)
+    return get_endpoint_status(endpoint) is EndpointStatus.WORKING and any(
+        at and at > failed_at for at in successes
+    )
 
 
 def _describe_endpoint(endpoint: Endpoint) -> Affected:
     """Name an endpoint by its ID. Its description and URL are untrusted and may contain secrets."""
-    situation = situation_of(endpoint)
-    status = "is disabled." if situation is Situation.OFF else f"is {situation.lower()}."
+    situation = get_endpoint_status(endpoint)
+    status = "is disabled." if situation is EndpointStatus.OFF else f"is {situation.lower()}."
     if is_auto_disabled(endpoint):
         status = "was disabled automatically and receives no events until it is enabled."
     return Affected(f"{endpoint.public_id} {status}", admin_url("webhooks_app_endpoint_change", endpoint.pk))
@@ -246,9 +250,9 @@ def _sum_undelivered(alias: str, endpoint_ids: Sequence[int], since: datetime) -
 def _get_cause(alias: str, kind: str, owner: str, endpoint: Endpoint) -> Cause:
     """Return the cause, with the details of the endpoint's latest failure if that is of the same kind."""
     latest = get_latest_failure(alias, endpoint)
-    result = latest if latest.error in alerts.errors_of(kind) else AttemptResult(error=kind)
+    result = latest if latest.error in alerts.get_error_codes(kind) else AttemptResult(error=kind)
     # Omit the host name. A spam filter could reject the whole email because of one listed domain.
-    cause = cause_of(result, whose=f"{owner}'s" if owner else "The receiver's")
+    cause = explain_failure(result, whose=f"{owner}'s" if owner else "The receiver's")
     return cause or Cause(kind, "", "")
 
 
@@ -262,4 +266,8 @@ def _format_event_count(count: int) -> str:
 
 def _format_capped_count(count: int) -> str:
     """Format a result of `count_undelivered()`, which stops counting at a limit."""
-    return f"at least {_format_event_count(count)}" if count >= MOST_COUNTED else _format_event_count(count)
+    return (
+        f"at least {_format_event_count(count)}"
+        if count >= MAX_COUNTED_DELIVERIES
+        else _format_event_count(count)
+    )

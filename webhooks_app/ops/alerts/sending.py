@@ -16,7 +16,7 @@ from django.db.models import F
 
 from ...conf import current
 from ...core import alerts
-from ...core.alerts import MOST_TOLD, News
+from ...core.alerts import MAX_CAUSES_PER_MESSAGE, AlertAction
 from ...db import transactions
 from ...models import Alert, PipelineLock
 from ..overview import DAY
@@ -31,7 +31,7 @@ CLAIM_DURATION: Final = timedelta(minutes=5)
 MIN_MESSAGE_INTERVAL: Final = timedelta(minutes=15)
 
 
-def tell_people() -> None:
+def send_alerts() -> None:
     """Send pending alerts to the configured email and chat channels.
 
     Workers can call this concurrently because each alert is claimed before it is sent.
@@ -40,12 +40,12 @@ def tell_people() -> None:
     for channel, send in get_channels().items():
         now = transactions.db_now(alias)
         # Alerts that do not fit in this message are sent after their claims expire.
-        claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MOST_TOLD]
+        claimed = order_alerts(_claim_due_alerts(alias, channel, now))[:MAX_CAUSES_PER_MESSAGE]
         due = [(alert, news, describe_alert(alias, alert, news, now)) for alert, news in claimed]
         if stories := [story for _, _, paragraphs in due for story in paragraphs]:
             links = {each.url for story in stories for each in story.affected}
             try:
-                send(alerts.subject_of(stories), alerts.text_of(stories), links)
+                send(alerts.format_subject(stories), alerts.format_body(stories), links)
             except Exception as error:  # Log only the type. An email backend's error can contain a password.
                 logger.warning(
                     "Could not send an alert by %s (%s). It will be retried.", channel, type(error).__name__
@@ -59,7 +59,7 @@ def tell_people() -> None:
             _release_claim(alias, alert, news, now, was_sent=bool(paragraphs))
 
 
-def order_alerts(due: Sequence[tuple[Alert, News]]) -> list[tuple[Alert, News]]:
+def order_alerts(due: Sequence[tuple[Alert, AlertAction]]) -> list[tuple[Alert, AlertAction]]:
     """Order alerts with internal problems first, then round-robin by customer."""
     counts: Counter[tuple[str | None, str | None]] = Counter()
     ranks = []
@@ -70,7 +70,7 @@ def order_alerts(due: Sequence[tuple[Alert, News]]) -> list[tuple[Alert, News]]:
     return [due[index] for index in sorted(range(len(due)), key=ranks.__getitem__)]
 
 
-def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Alert, News]]:
+def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Alert, AlertAction]]:
     """Detect and store alerts, then claim and return those that are due."""
     locks = PipelineLock.objects.using(alias)
     name, until = f"alerts:{channel}", int((now - COMMIT_GRACE_PERIOD).timestamp())
@@ -93,7 +93,7 @@ def _claim_due_alerts(alias: str, channel: str, now: datetime) -> list[tuple[Ale
 
 def _store_alerts(
     alias: str, channel: str, detected: DetectedAlerts, now: datetime
-) -> list[tuple[Alert, News]]:
+) -> list[tuple[Alert, AlertAction]]:
     """Merge detected alerts into the stored ones. Return those that are due and not claimed."""
     rows = Alert.objects.using(alias).filter(place=channel).select_for_update()
     stored = {(row.tenant_id, row.partner_id, row.cause): row for row in rows}
@@ -105,22 +105,22 @@ def _store_alerts(
                 alert.since = new.since
             alert.failing_at = new.failing_at or alert.failing_at
             alert.lost += new.lost
-    due: list[tuple[Alert, News]] = []
+    due: list[tuple[Alert, AlertAction]] = []
     for alert in stored.values():
-        news = alerts.news(alert, now)
-        if news is News.FORGET:
+        news = alerts.decide_alert(alert, now)
+        if news is AlertAction.FORGET:
             alert.delete()
             continue
         alert.save(using=alias)
-        if news is not News.NONE and (alert.claimed_until is None or alert.claimed_until <= now):
+        if news is not AlertAction.NONE and (alert.claimed_until is None or alert.claimed_until <= now):
             due.append((alert, news))
     return due
 
 
-def _release_claim(alias: str, alert: Alert, news: News, now: datetime, *, was_sent: bool) -> None:
+def _release_claim(alias: str, alert: Alert, news: AlertAction, now: datetime, *, was_sent: bool) -> None:
     """Record the result and release the claim, unless another worker has claimed the alert since."""
     claimed = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
-    if was_sent and news is News.OVER:
+    if was_sent and news is AlertAction.OVER:
         claimed.filter(lost=alert.lost).delete()
     elif was_sent:
         claimed.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)

@@ -11,15 +11,15 @@ from django.http import parse_cookie
 from django.utils.http import parse_header_parameters
 
 from ...conf import current
+from ...core.encryption import EncryptionError
 from ...core.extras import install_command
-from ...core.sealing import SealingError
 from ...core.ssrf import Refused, check_addresses, check_url
-from ...destinations.network import net_options
-from ...destinations.sealing import CREDENTIALS, open_credential, open_header, open_secret
+from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, decrypt_header, decrypt_secret
+from ...destinations.network import get_net_options
 from ...models import Endpoint, EndpointSecret
-from ...net.guard import ResolutionError, resolve, static_addresses, target_of
-from ...net.proxy import proxy_at
-from ...net.transport import NOT_INSTALLED, curl_lacks, uses_curl
+from ...net.guard import ResolutionError, get_static_addresses, resolve, validate_url
+from ...net.proxy import get_proxy
+from ...net.transport import NOT_INSTALLED, get_curl_problem, uses_curl
 from ...pipeline import publisher
 from .finding import Finding, failed, ok, warning
 
@@ -67,13 +67,13 @@ def check_master_keys() -> Iterator[Finding]:
     for secret in secrets:
         tried += 1
         public_id = secret.endpoint.public_id
-        if not _can_decrypt(open_secret, public_id, secret.version, secret.sealed):
+        if not _can_decrypt(decrypt_secret, public_id, secret.version, secret.sealed):
             broken.append(public_id)
     endpoints = Endpoint.objects.using(alias).exclude(headers=[]).order_by("-pk")[:SAMPLE_SIZE]
     for endpoint in endpoints:
         sealed = [header for header in endpoint.headers if "sealed" in header]
         tried += len(sealed)
-        if not all(_can_decrypt(open_header, endpoint.public_id, h["name"], h["sealed"]) for h in sealed):
+        if not all(_can_decrypt(decrypt_header, endpoint.public_id, h["name"], h["sealed"]) for h in sealed):
             broken.append(endpoint.public_id)
     authenticated = (
         Endpoint.objects.using(alias).filter(authentication__isnull=False).order_by("-pk")[:SAMPLE_SIZE]
@@ -81,11 +81,13 @@ def check_master_keys() -> Iterator[Finding]:
     for endpoint in authenticated:
         credentials = {
             name: (endpoint.authentication or {})[part]["sealed"]
-            for part, name in CREDENTIALS.items()
+            for part, name in CREDENTIAL_FIELDS.items()
             if part in (endpoint.authentication or {})
         }
         tried += len(credentials)
-        if not all(_can_decrypt(open_credential, endpoint.public_id, *each) for each in credentials.items()):
+        if not all(
+            _can_decrypt(decrypt_credential, endpoint.public_id, *each) for each in credentials.items()
+        ):
             broken.append(endpoint.public_id)
     if broken:
         message = (
@@ -99,7 +101,7 @@ def check_master_keys() -> Iterator[Finding]:
 def _can_decrypt(decrypt: Callable[..., str], *sealed: Any) -> bool:
     try:
         decrypt(*sealed)
-    except SealingError:
+    except EncryptionError:
         return False
     return True
 
@@ -137,16 +139,16 @@ def _ping(errors: list[Exception], finished: threading.Event) -> None:
 
 def check_transport() -> Iterator[Finding]:
     """Report the HTTP transport in use, and check the proxy if one is configured."""
-    options = net_options()
+    options = get_net_options()
     if uses_curl(options):
         yield ok("transport", "libcurl")
-    elif curl_lacks() == NOT_INSTALLED:
+    elif get_curl_problem() == NOT_INSTALLED:
         yield ok("transport", f"requests; for twice the throughput, run: {install_command('curl')}")
     else:
         yield ok("transport", "requests")
     if options.proxy is None:
         return
-    if proxy_at(options.proxy).probe():
+    if get_proxy(options.proxy).probe():
         fix = "Start the proxy, or correct PROXY_URL. Events are delayed but not lost."
         yield failed("proxy", "the proxy at PROXY_URL is not responding", fix)
     else:
@@ -167,21 +169,21 @@ def check_dns() -> Iterator[Finding]:
 
 
 def _get_newest_host() -> str | None:
-    options = net_options()
+    options = get_net_options()
     endpoints = Endpoint.objects.using(current().DATABASE).filter(deleted_at__isnull=True)
     for url in endpoints.order_by("-pk").values_list("url", flat=True)[:20]:
         try:
-            host = target_of(url, options).host
+            host = validate_url(url, options).host
         except Refused:
             continue
-        if static_addresses(host, options.static_hosts) is None:
+        if get_static_addresses(host, options.static_hosts) is None:
             return host
     return None
 
 
 def check_guard() -> Iterator[Finding]:
     """Check that the SSRF rules block loopback and cloud metadata addresses. No request is sent."""
-    rules = net_options().rules
+    rules = get_net_options().rules
     fix = "Remove the network from ALLOW_NETWORKS."
     if _is_allowed(lambda: check_url("https://127.0.0.1/", rules)):
         yield failed("guard", "a URL with an IP address is allowed", "Report this as a security problem.")

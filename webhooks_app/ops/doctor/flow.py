@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 from django.db.models import Count, Max, Min
 
 from ...conf import current
-from ...core.untrusted import printable
+from ...core.untrusted import escape_unprintable
 from ...db import transactions
-from ...db.locks import TICK
+from ...db.locks import SWEEP_LOCK
 from ...models import (
     Endpoint,
     EndpointState,
@@ -20,7 +20,7 @@ from ...models import (
 )
 from ...models.endpoint import UNPROVEN
 from ...pipeline import publisher
-from ...pipeline.fan_out.entries import waiting_since
+from ...pipeline.fan_out.entries import get_oldest_pending_time
 from ..backlog import find_limiting_rate, find_oldest_due
 from .database import get_aliases
 from .finding import Finding, failed, ok, warning
@@ -57,7 +57,7 @@ def check_outbox() -> Iterator[Finding]:
     """Check how long the oldest outbox entry has been waiting for fan-out."""
     for alias in current().OUTBOX_DATABASES:
         subject = f"outbox {alias}"
-        oldest = waiting_since(alias)
+        oldest = get_oldest_pending_time(alias)
         age = timedelta(0) if oldest is None else transactions.db_now(alias) - oldest
         message = f"the oldest waiting event was recorded {age.total_seconds():.0f} s ago"
         if oldest is None:
@@ -119,7 +119,9 @@ _RATE_LIMIT_HINTS = {
 def check_tick(now: datetime | None = None) -> Iterator[Finding]:
     """Check when the periodic sweep last ran. Passing `now` saves a query."""
     alias = current().DATABASE
-    last_run = PipelineLock.objects.using(alias).filter(name=TICK).values_list("value", flat=True).first()
+    last_run = (
+        PipelineLock.objects.using(alias).filter(name=SWEEP_LOCK).values_list("value", flat=True).first()
+    )
     message = "the scheduler has never run"
     if last_run:
         age = (now or transactions.db_now(alias)) - datetime.fromtimestamp(last_run, UTC)
@@ -182,7 +184,7 @@ def check_topics() -> Iterator[Finding]:
     if unclaimed := subscriptions.filter(next_at__lte=overdue).first():
         yield failed("topics", f"no worker is reading {unclaimed}", _format_worker_hint(settings.QUEUE_NAME))
     elif broken := subscriptions.exclude(error="").first():
-        message = f"{broken} cannot be read: {printable(broken.error)}"
+        message = f"{broken} cannot be read: {escape_unprintable(broken.error)}"
         yield warning("topics", message, "Check its URL and credentials, and that the broker is running.")
     else:
         yield ok("topics", f"{subscriptions.count()} being read")

@@ -15,12 +15,12 @@ from itertools import chain
 
 from ...conf import current
 from ...db import transactions
-from ...db.locks import fan_out_lock, try_lock
+from ...db.locks import get_fan_out_lock_name, try_lock
 from ...db.transactions import Tx, close_if_broken, reading, run_transaction
 from .. import listeners, tracing
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
-from ..quotas import ROW, charge_deliveries, key_of, read_left
+from ..quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
 from ..scheduler_state import SchedulerState, inline_state
 from ..scheduling import mark_endpoints_due
 from ..states import States, lock_states
@@ -35,7 +35,7 @@ from .entries import (
     read_entry,
     select_entries,
 )
-from .faults import collect_errors, partner_lookups, postponed_tenants, record_errors, run_control
+from .errors import collect_errors, partner_lookups, postponed_tenants, record_errors, run_control
 from .match import (
     MAX_DELIVERIES,
     Item,
@@ -47,7 +47,13 @@ from .match import (
     read_subscribers,
 )
 from .subjects import number_subjects
-from .write import ExistingEvent, read_existing_events, read_unfanned, write_deliveries, write_events
+from .write import (
+    ExistingEvent,
+    read_existing_events,
+    read_operational_events,
+    write_deliveries,
+    write_events,
+)
 
 OPERATIONAL_LOCK_NAME = "own events"
 # A batch with at most this many new deliveries claims them in the same transaction, which saves a commit.
@@ -116,7 +122,7 @@ def fan_out_batch(
     return batch
 
 
-def fan_out_own(alias: str) -> FanOutResult:
+def fan_out_operational(alias: str) -> FanOutResult:
     """Fan out the next batch of operational events, and charge the storage to the receiving owners."""
     counts: Counter[int] = Counter()
     batch = run_transaction(
@@ -131,16 +137,16 @@ def fan_out_own(alias: str) -> FanOutResult:
 
 def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
     counts.clear()
-    now = try_lock(tx, fan_out_lock(OPERATIONAL_LOCK_NAME))
+    now = try_lock(tx, get_fan_out_lock_name(OPERATIONAL_LOCK_NAME))
     if now is None:
         return FanOutResult(locked=False)
     # No quota was charged for operational events. Each failed delivery can create one, so those need free
     # quota at their receivers. The other types are rare, so they go first and are not charged.
-    if health_events := read_unfanned(tx, MAX_EVENTS, exhausted=False):
+    if health_events := read_operational_events(tx, MAX_EVENTS, exhausted=False):
         _, batch = _match_and_write(tx, "", health_events, now)
         batch.more = True
         return batch
-    items = read_unfanned(tx, MAX_EVENTS, exhausted=True)
+    items = read_operational_events(tx, MAX_EVENTS, exhausted=True)
     if not items:
         return FanOutResult()
     planned, batch = _match_and_write(tx, "", items, now, check_quota=True)
@@ -229,7 +235,7 @@ def _trace(events: Sequence[PlannedEvent], began: int) -> None:
 def _fan_out(
     tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None, *, after: str | None
 ) -> FanOutResult:
-    now = try_lock(tx, fan_out_lock(outbox_alias))
+    now = try_lock(tx, get_fan_out_lock_name(outbox_alias))
     if now is None:
         return FanOutResult(locked=False)
     selection = _read_outbox(tx, outbox_alias, only, after)
@@ -363,9 +369,9 @@ def _load_subscribers(
 
 def _filter_by_quota(tx: Tx, scope: str, ids: Collection[str], now: datetime) -> set[str]:
     """Return the tenants or partners whose remaining storage quota covers a full batch."""
-    keys = {each: key_of(f"webhooks:{scope}", each) for each in ids}
-    remaining = read_left(tx, keys.values(), now)
-    return {each for each, key in keys.items() if remaining.get(key, math.inf) >= MAX_DELIVERIES * ROW}
+    keys = {each: get_quota_key(f"webhooks:{scope}", each) for each in ids}
+    remaining = read_remaining(tx, keys.values(), now)
+    return {each for each, key in keys.items() if remaining.get(key, math.inf) >= MAX_DELIVERIES * ROW_BYTES}
 
 
 def _get_next_cursor(selection: Selection, items: Sequence[Item], planned: Plan) -> str | None:

@@ -167,7 +167,7 @@ SELECT min(first) FROM (SELECT {_FIRST.format(which=_FOR_TENANT.format(tenant="f
 FROM found WHERE tenant_id IS NOT NULL UNION ALL SELECT {_FIRST.format(which=_NO_TENANT)}) AS firsts"""
 
 
-def waiting_since(alias: str) -> datetime | None:
+def get_oldest_pending_time(alias: str) -> datetime | None:
     """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
     with reading(alias) as tx:
         tx.execute(_OLDEST)

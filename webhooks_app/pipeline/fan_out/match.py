@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from django.db import DatabaseError, InterfaceError
 
 from ...conf import current
-from ...core.matching import NONE, EventFacts, Subscription, wants
-from ...core.stored import members, texts, texts_or_none
+from ...core.matching import NONE, EventAttributes, Subscription, is_subscribed
+from ...core.stored_json import read_object, read_optional_strings, read_strings
 from ...db.transactions import Tx, logger, reading
 from .entries import Entry
 
@@ -27,7 +27,7 @@ class Item:
     """
 
     public_id: str
-    facts: EventFacts
+    facts: EventAttributes
     occurred_at: str
     recorded_at: str
     expires_at: str | None = None
@@ -38,7 +38,7 @@ class Item:
     @classmethod
     def of(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
         """Build the item for an outbox entry whose tenant belongs to `partner_id`."""
-        facts = EventFacts(
+        facts = EventAttributes(
             type=entry.type,
             tenant_id=entry.tenant_id,
             partner_id=partner_id,
@@ -85,7 +85,7 @@ class EndpointCreation(NamedTuple):
         return recorded_at < self.at and is_finished_in(self.snapshot, item.entry.transaction)
 
 
-def snapshots() -> dict[str, str]:
+def read_snapshots() -> dict[str, str]:
     """Return the current transaction snapshot of each outbox database.
 
     An unavailable database is omitted. A new endpoint then receives all events pending there, which is safer
@@ -154,21 +154,23 @@ class Subscribers:
         """The IDs of partner and platform endpoints, which receive the events of several tenants."""
         return {key for group in (self.platform, *self.by_partner.values()) for key, _ in group}
 
-    def of(self, event: EventFacts) -> list[int]:
+    def of(self, event: EventAttributes) -> list[int]:
         """Return the sorted IDs of the endpoints that subscribe to the event."""
         in_scope = [
             *self.by_tenant.get(event.tenant_id or "", ()),
             *self.by_partner.get(event.partner_id or "", ()),
             *self.platform,
         ]
-        return sorted(endpoint_id for endpoint_id, subscription in in_scope if wants(subscription, event))
+        return sorted(
+            endpoint_id for endpoint_id, subscription in in_scope if is_subscribed(subscription, event)
+        )
 
     def is_earlier(self, item: Item, endpoint_id: int) -> bool:
         """Return whether the event was committed before the endpoint was created."""
         creation = self.creations.get(endpoint_id)
         return creation is not None and creation.is_after(item)
 
-    def find_partner_changed(self, events: Iterable[EventFacts]) -> list[int]:
+    def find_partner_changed(self, events: Iterable[EventAttributes]) -> list[int]:
         """Return the endpoints whose URL was chosen by a partner that their tenant has left."""
         if not self.chosen:
             return []
@@ -207,7 +209,7 @@ def read_subscribers(
     rows = list(map(_EndpointRow._make, tx.rows()))
     result = _group_by_scope(rows)
     for row in rows:
-        created_at, snapshots = tx.dialect.moment(row.created_at), members(loads(row.snapshots or "{}"))
+        created_at, snapshots = tx.dialect.moment(row.created_at), read_object(loads(row.snapshots or "{}"))
         if created_at is not None and outbox_alias in snapshots:
             result.creations[row.id] = EndpointCreation(created_at, snapshots[outbox_alias])
     return result
@@ -243,13 +245,13 @@ def _compile_cached(row: tuple[Any, ...]) -> Subscription:
 
 def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
     endpoint_id, tenant_id, partner_id, environment, events, identity_ids, chosen_by_partner = row
-    identities = None if identity_ids is None else texts_or_none(loads(identity_ids))
+    identities = None if identity_ids is None else read_optional_strings(loads(identity_ids))
     return Subscription(
         scope="tenant" if tenant_id is not None else "partner" if partner_id is not None else "platform",
         tenant_id=tenant_id,
         partner_id=partner_id,
         environment=environment,
-        events=tuple(texts(loads(events))),
+        events=tuple(read_strings(loads(events))),
         identity_ids=None if identities is None else tuple(identities),
         endpoint_id=str(endpoint_id),
         chosen_by_partner=chosen_by_partner,

@@ -7,10 +7,10 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from ...core.matching import GIVEN_UP, EventFacts, lane_of
+from ...core.matching import ATTEMPT_EXHAUSTED, EventAttributes, get_ordering_group
 from ...core.ordering import ordering_owner
-from ...db.dialect import Dialect, types_of
-from ...db.locks import next_positions
+from ...db.dialect import Dialect, get_column_types
+from ...db.locks import reserve_positions
 from ...db.transactions import Tx
 from ...models import Delivery, Event
 from ..operational_events import PARTNER_UNKNOWN
@@ -20,7 +20,7 @@ from .match import Item, PlannedEvent, Subscribers
 ROWS_PER_STATEMENT = 3_600
 
 _COLUMNS = "endpoint_id, event_id, position, lane, occurred_at, expires_at, started_at, priority, turn"
-_COLUMN_TYPES = types_of(Delivery, _COLUMNS)
+_COLUMN_TYPES = get_column_types(Delivery, _COLUMNS)
 _POSITION_INDEX, _LANE_INDEX = map(_COLUMNS.split(", ").index, ("position", "lane"))
 _LIVE, _ORDERED = int(Delivery.Priority.LIVE), int(Delivery.Priority.ORDERED)
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
@@ -68,7 +68,7 @@ def write_deliveries(
             rest = _LIVE if lane is None else _ORDERED, turn if endpoint_id in shared else None
             rows.append([endpoint_id, keys[item.public_id], 0, lane, *times, *rest])
     if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
-        for position, row in enumerate(ordered, next_positions(tx.cursor, len(ordered))):
+        for position, row in enumerate(ordered, reserve_positions(tx.cursor, len(ordered))):
             row[_POSITION_INDEX] = position
     # Sort by endpoint and event, so that concurrent fan-outs lock rows in the same order.
     rows.sort(key=itemgetter(0, 1))
@@ -92,7 +92,7 @@ def _get_lane(ordering: str, item: Item) -> str | None:
         if entry
         else (None, None)
     )
-    return lane_of(ordering, tenant_id=item.facts.tenant_id, owner_kind=kind, owner_id=owner_id)
+    return get_ordering_group(ordering, tenant_id=item.facts.tenant_id, owner_kind=kind, owner_id=owner_id)
 
 
 PENDING_OPERATIONAL_SQL = (
@@ -128,7 +128,7 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
     }
 
 
-def read_unfanned(tx: Tx, limit: int, *, exhausted: bool) -> list[Item]:
+def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item]:
     """Read the operational events that have not been fanned out, oldest first.
 
     Args:
@@ -139,7 +139,7 @@ def read_unfanned(tx: Tx, limit: int, *, exhausted: bool) -> list[Item]:
     tx.execute(
         f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
         {carried("occurred_at")}, {carried("recorded_at")}, id, fan_out_cursor
-        FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL} AND type {operator} '{GIVEN_UP}'
+        FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL} AND type {operator} '{ATTEMPT_EXHAUSTED}'
         ORDER BY id LIMIT %s""",
         [limit],
     )
@@ -160,7 +160,7 @@ class _EventRow(NamedTuple):
 
 
 def _build_operational_item(row: _EventRow) -> Item:
-    facts = EventFacts(
+    facts = EventAttributes(
         type=row.type,
         tenant_id=row.tenant_id,
         partner_id=row.partner_id,
@@ -179,7 +179,7 @@ def _build_operational_item(row: _EventRow) -> Item:
     )
 
 
-_TYPES = types_of(
+_TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,

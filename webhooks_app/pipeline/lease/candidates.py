@@ -14,16 +14,16 @@ from math import ceil
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from ...core.decide import end_before_attempt
+from ...core.decide import check_deadlines
 from ...core.states import DEAD_LETTERED, EXHAUSTED, EXPIRED
-from ...db.dialect import Dialect, literal
+from ...db.dialect import Dialect, format_array_literal
 from ...db.transactions import Tx
 from ..admission import EndpointSnapshot
-from ..ending import end_unsent
+from ..ending import finish_without_request
 from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, park_blocked, read_heads
 from ..scheduler_state import SchedulerState
 from ..states import EPOCH
-from ..work import ClaimedDelivery, Ended, SendGroup
+from ..work import ClaimedDelivery, FailedDelivery, SendGroup
 
 MAX_FINISHED_PER_LEASE = 500
 SECONDS_PER_DAY = 86_400.0
@@ -90,7 +90,7 @@ class Candidates:
     """
 
     by_endpoint: dict[int, list[list[SendGroup]]] = field(default_factory=dict)
-    ended: list[Ended] = field(default_factory=list)
+    ended: list[FailedDelivery] = field(default_factory=list)
     waiting: set[int] = field(default_factory=set)
     poll_again: set[int] = field(default_factory=set)
     due_times: dict[int, dict[int, float]] = field(default_factory=dict)
@@ -211,7 +211,7 @@ def _get_final_state(
         return DEAD_LETTERED, "endpoint_deleted" if endpoint.deleted else "endpoint_disabled"
     if endpoint.wants_receipts and delivery.step > len(endpoint.policy.waits):
         return EXHAUSTED, ""  # No receipt arrived for the last attempt.
-    state = end_before_attempt(
+    state = check_deadlines(
         endpoint.policy,
         started=delivery.started,
         held=delivery.held,
@@ -308,9 +308,9 @@ def _read_earliest(
     }
     if tx.dialect.at_once:
         arrays = (
-            literal("bigint", sizes),
-            literal("timestamptz", since.values()),
-            literal("int", [size + 1 for size in sizes.values()]),
+            format_array_literal("bigint", sizes),
+            format_array_literal("timestamptz", since.values()),
+            format_array_literal("int", [size + 1 for size in sizes.values()]),
         )
         tx.execute(_LATERAL.format(columns=columns, free=_UNCLAIMED), [*arrays, now])
         yield from tx.rows()
@@ -414,7 +414,9 @@ def _finish_unsendable(
         )
     for (state, error), ids in ids_by_state.items():
         promote_limit = MAX_FINISHED_PER_LEASE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
-        ended, notified_ids = end_unsent(tx, ids, now, state=state, error=error, promote_limit=promote_limit)
+        ended, notified_ids = finish_without_request(
+            tx, ids, now, state=state, error=error, promote_limit=promote_limit
+        )
         candidates.ended += ended
         candidates.poll_again |= notified_ids
         for key in notified_ids:

@@ -10,8 +10,8 @@ from ...models import Delivery
 from ..admission import MAX_LEASE_SIZE, MAX_REQUESTS_PER_ENDPOINT, Capacity, EndpointSnapshot
 from ..limits import Buckets
 from ..work import MAX_GROUP_SECONDS, SendGroup
+from .buffering import build_batch, is_buffering
 from .candidates import MAX_FINISHED_PER_LEASE, Candidates
-from .objects import build_batch, is_buffering
 from .probes import build_ping
 
 BULK = int(Delivery.Priority.BULK)

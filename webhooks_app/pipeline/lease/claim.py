@@ -13,26 +13,26 @@ from typing import NamedTuple
 from uuid import UUID
 
 from ...conf import node_name
-from ...core import stored
+from ...core import stored_json
 from ...core.breaker import begin_probe
-from ...core.retry import with_span
+from ...core.retry import add_hold_span
 from ...db.transactions import Tx, run_transaction
-from ...destinations.kinds import batches_of
-from ...destinations.policy import resolve
+from ...destinations.kinds import get_batch_limits
+from ...destinations.policy import resolve_policy
 from ...ids import new_token
 from ...models import EndpointState
-from ...tenancy import UNKNOWN_RETENTION_DAYS, days_of, has_left, is_suspended
+from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, resolve_retention_days
 from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
 from ..backoff import Backoff
-from ..limits import Buckets, read_buckets, resolve_rate, save_buckets, shared_limits
+from ..limits import Buckets, get_shared_limits, read_buckets, resolve_rate, save_buckets
 from ..operational_events import write_audit
 from ..scheduler_state import SchedulerState, inline_state
-from ..scheduling import BLOCKED_POLL_INTERVAL, get_next_poll_time, live_claims
+from ..scheduling import BLOCKED_POLL_INTERVAL, get_active_claims, get_next_poll_time
 from ..states import EPOCH, States, lock_due_states, lock_states
 from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
+from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
 from .choice import Choice, choose_groups, get_read_limits
-from .objects import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 
 LEASE_MARGIN = timedelta(seconds=15)
 MAX_LAPSES = 3
@@ -96,10 +96,12 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
     def look_up(owner: EndpointOwner) -> _Tenancy:
         rows = by_owner[owner]
         partner_changed = [
-            row.id for row in rows if has_left(row.tenant_id, row.chosen_by, row.tenant_partner_id)
+            row.id for row in rows if has_left_partner(row.tenant_id, row.chosen_by, row.tenant_partner_id)
         ]
         return _Tenancy(
-            is_suspended(*owner), days_of(rows[0].tenant_id, rows[0].retention_days), partner_changed
+            is_suspended(*owner),
+            resolve_retention_days(rows[0].tenant_id, rows[0].retention_days),
+            partner_changed,
         )
 
     if hold_on_error:
@@ -117,8 +119,8 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
 def _build_snapshot(
     state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
 ) -> EndpointSnapshot:
-    claims, live = state.claims or {}, live_claims(state, now)
-    max_batch_size, buffer_seconds = batches_of(row.url)
+    claims, live = state.claims or {}, get_active_claims(state, now)
+    max_batch_size, buffer_seconds = get_batch_limits(row.url)
     return EndpointSnapshot(
         state=state,
         public_id=row.public_id,
@@ -132,7 +134,7 @@ def _build_snapshot(
         ordering=row.ordering,
         max_in_flight=row.max_in_flight,
         revision=row.revision,
-        policy=resolve(row.policy, row.overrides),
+        policy=resolve_policy(row.policy, row.overrides),
         retention_days=tenancy.retention_days,
         in_flight=sum(count for _, count in live.values()),
         has_expired_claim=len(live) < len(claims),
@@ -141,7 +143,7 @@ def _build_snapshot(
         buffer_seconds=buffer_seconds,
         atomic_batches=buffer_seconds is not None,
         rate=None if row.rate is None else resolve_rate(row.rate),
-        shared=shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
+        shared=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
 
 
@@ -230,7 +232,7 @@ def _track_hold(endpoint: EndpointSnapshot, now: datetime) -> None:
     if endpoint.held:
         state.held_from = state.held_from or now
     elif state.held_from is not None:
-        state.held_spans = with_span(stored.spans(state.held_spans), state.held_from, now)
+        state.held_spans = add_hold_span(stored_json.read_spans(state.held_spans), state.held_from, now)
         state.held_from = None
 
 
@@ -324,7 +326,7 @@ def _schedule_polls(
         state = endpoint.state
         if key in sizes:
             state.due_at = candidates.next_due(key, claimed_ids)
-            live = live_claims(state, now)
+            live = get_active_claims(state, now)
             if counts[key]:
                 live[lease.token.hex] = (lease.until.timestamp(), counts[key])
             state.claims = live

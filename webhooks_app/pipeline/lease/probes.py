@@ -7,13 +7,13 @@ no result is recorded, the token expires with the lease.
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 
-from ...core.breaker import due_again
+from ...core.breaker import get_probe_retry_time
 from ...core.policies import Policy
 from ...db.transactions import Tx
 from ...ids import new_id
 from ...models import Delivery
 from ..admission import EndpointSnapshot
-from ..operational_events import own_body
+from ..operational_events import build_operational_body
 from ..scheduling import mark_endpoints_due
 from ..work import ClaimedDelivery, Payload, SendGroup
 
@@ -55,7 +55,7 @@ def build_ping_payloads(
 
 def _build_payload(endpoint: EndpointSnapshot, at: datetime) -> Payload:
     event_id, data = new_id("evt"), {"webhook_id": endpoint.public_id}
-    body = own_body(event_id, PING, data, tenant_id=endpoint.tenant_id, at=at)
+    body = build_operational_body(event_id, PING, data, tenant_id=endpoint.tenant_id, at=at)
     return Payload(event_id, PING, body)
 
 
@@ -65,10 +65,10 @@ _FAILED_PROBES_SQL = """SELECT id FROM (
 SELECT id, attempts, step, deferrals, lease_token FROM webhooks_app_delivery
 WHERE endpoint_id = %s AND state = 'pending' AND priority = %s AND due_at > %s AND due_at <= %s
 ORDER BY due_at, id LIMIT %s) AS soon WHERE attempts > step + deferrals AND lease_token IS NULL"""
-AT_ONCE = 1_000
+MAX_SCANNED_RETRIES = 1_000
 
 
-def bring_back(tx: Tx, policies: Mapping[int, Policy], now: datetime) -> None:
+def resume_failed_probes(tx: Tx, policies: Mapping[int, Policy], now: datetime) -> None:
     """Make deliveries that were postponed after a failed probe due now, because their endpoints recovered.
 
     `policies` maps each endpoint ID to the policy under which it was probed.
@@ -76,10 +76,10 @@ def bring_back(tx: Tx, policies: Mapping[int, Policy], now: datetime) -> None:
     for endpoint_id, policy in policies.items():
         rule = policy.breaker
         if rule is not None:
-            start, end = tx.dialect.time(now), tx.dialect.time(due_again(rule, now))
+            start, end = tx.dialect.time(now), tx.dialect.time(get_probe_retry_time(rule, now))
             delivery_ids: list[int] = []
             for priority in Delivery.Priority.values:
-                tx.execute(_FAILED_PROBES_SQL, [endpoint_id, priority, start, end, AT_ONCE])
+                tx.execute(_FAILED_PROBES_SQL, [endpoint_id, priority, start, end, MAX_SCANNED_RETRIES])
                 delivery_ids += [delivery_id for (delivery_id,) in tx.rows()]
             condition, values = tx.dialect.among("id", delivery_ids)
             mark_endpoints_due(tx, [endpoint_id], now)

@@ -14,18 +14,18 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from ...core.histogram import step_of
-from ...db.dialect import Dialect, types_of
+from ...core.histogram import get_bucket
+from ...db.dialect import Dialect, get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt
 from .. import statistics
-from ..quotas import ROW, charge, get_owner_key
+from ..quotas import ROW_BYTES, charge, get_owner_key
 from ..statistics import DELIVERED, FAILED, RETRIED, Group, add_counts
 from ..work import Lease
 from .outcomes import EvaluatedAttempt
 
 # The stored size of a response body, except for a failed first attempt.
-BEGINNING: Final = 1_024
+TRUNCATED_BODY_BYTES: Final = 1_024
 # After this many attempts, a failure stores no response or signature unless it is the last attempt.
 DETAILED_ATTEMPTS: Final = 3
 
@@ -33,7 +33,7 @@ DETAILED_ATTEMPTS: Final = 3
 StoredResponse = tuple[str, bytes]
 _NO_RESPONSE: Final[StoredResponse] = ("[]", b"")
 
-_TYPES = types_of(
+_TYPES = get_column_types(
     Attempt,
     """id, delivery_id, endpoint_id, event_id, event_type, number, trigger, status, error, detail,
     http_status, duration_ms, url, target_ip, body_sha256, signature, reply_headers, reply_body,
@@ -86,14 +86,14 @@ def _get_quota_key(lease: Lease, attempt: EvaluatedAttempt) -> str | None:
 def _get_cost(attempt: EvaluatedAttempt, response: StoredResponse) -> int:
     """Return the bytes of an attempt that have not been charged yet.
 
-    The first attempt of a schedule, with `ROW` bytes of its response, was charged with the event or the
+    The first attempt of a schedule, with `ROW_BYTES` bytes of its response, was charged with the event or the
     replay. A permanent failure costs one more row for its operational event.
     """
     delivery, size = attempt.delivery, len(response[0]) + len(response[1])
     is_first = delivery.trigger == "schedule" and not delivery.step and not delivery.deferrals
-    cost = max(0, size - ROW) if is_first else size + ROW
+    cost = max(0, size - ROW_BYTES) if is_first else size + ROW_BYTES
     creates_event = attempt.ends and not attempt.succeeded and not attempt.done.is_operational
-    return cost + ROW if creates_event else cost
+    return cost + ROW_BYTES if creates_event else cost
 
 
 def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
@@ -118,7 +118,9 @@ def _get_stored_response(attempt: EvaluatedAttempt) -> StoredResponse:
         and not attempt.delivery.is_ping
         and not attempt.done.is_operational
     )
-    return _as_json(attempt.result.headers), attempt.result.body[: None if keep_full_body else BEGINNING]
+    return _as_json(attempt.result.headers), attempt.result.body[
+        : None if keep_full_body else TRUNCATED_BODY_BYTES
+    ]
 
 
 @lru_cache(maxsize=256)
@@ -188,5 +190,5 @@ def _get_group(attempt: EvaluatedAttempt) -> Group:
         DELIVERED if attempt.succeeded else FAILED if attempt.ends else RETRIED,
         attempt.outcome.error,
         result.http_status or 0,
-        step_of(result.duration_ms),
+        get_bucket(result.duration_ms),
     )

@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from ...conf import current
-from ...core.envelope import timestamp
-from ...core.evidence import SALT_BYTES, START, canonical, commitment, link
+from ...core.envelope import format_timestamp
+from ...core.evidence import INITIAL_HASH, SALT_BYTES, compute_commitment, hash_entry, serialize_entry
 from ...core.ids import delivery_id, format_id
-from ...db.dialect import types_of
+from ...db.dialect import get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt, Evidence, Receipt
 from ..work import Lease
@@ -17,9 +17,9 @@ from .outcomes import EvaluatedAttempt
 
 # The number and the hash of an entry.
 ChainPosition = tuple[int, bytes]
-CHAIN_START: ChainPosition = (0, START)
+CHAIN_START: ChainPosition = (0, INITIAL_HASH)
 
-_TYPES = types_of(Evidence, "delivery_id, event_id, number, entry, salt, hash, created_at")
+_TYPES = get_column_types(Evidence, "delivery_id, event_id, number, entry, salt, hash, created_at")
 
 
 def append_evidence(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime) -> None:
@@ -39,7 +39,7 @@ def append_evidence(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
             "webhook_id": lease.endpoints[delivery.endpoint_id].public_id,
             "delivery_id": delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC)),
             "attempt": delivery.number,
-            "at": timestamp(attempt.done.finished_at),
+            "at": format_timestamp(attempt.done.finished_at),
             "status": attempt.outcome.attempt_status,
             "http_status": attempt.result.http_status,
         }
@@ -65,7 +65,7 @@ def append_receipt(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime) ->
         "webhook_id": delivery.endpoint.public_id,
         "delivery_id": delivery.public_id,
         "attempt": attempt.number,
-        "at": timestamp(now),
+        "at": format_timestamp(now),
         "status": "receipt",
         "signed": {
             "delivery_id": format_id("att", receipt.attempt_id.int),
@@ -84,10 +84,10 @@ def _build_entry(
     """Return the column values of the entry that follows `previous`."""
     previous_number, previous_hash = previous
     number, salt = previous_number + 1, os.urandom(SALT_BYTES)
-    text = canonical(
-        {**entry, "number": number, "payload": None if digest is None else commitment(salt, digest)}
+    text = serialize_entry(
+        {**entry, "number": number, "payload": None if digest is None else compute_commitment(salt, digest)}
     )
-    return entry["event_id"], number, text, salt, link(previous_hash, text)
+    return entry["event_id"], number, text, salt, hash_entry(previous_hash, text)
 
 
 def _read_last_positions(tx: Tx, delivery_ids: Sequence[int]) -> dict[int, ChainPosition]:

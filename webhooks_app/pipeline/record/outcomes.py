@@ -8,21 +8,21 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from ...conf import current
-from ...core.breaker import CLOSED, OPEN, BreakerFacts, after, due_again
-from ...core.decide import Facts, Outcome, decide, taken
+from ...core.breaker import CLOSED, OPEN, BreakerSnapshot, apply_attempt, get_probe_retry_time
+from ...core.decide import DeliveryContext, Outcome, decide, get_success_outcome
 from ...core.health import (
-    FIRST_WINDOW,
-    TOO_MANY,
-    Pace,
-    begins_redirecting,
-    next_warning,
-    next_window,
-    pace_of,
+    INITIAL_CONCURRENCY,
+    TOO_MANY_REQUESTS,
+    Responsiveness,
+    adjust_concurrency,
+    classify_responsiveness,
+    get_next_warning_time,
+    get_worst_responsiveness,
+    is_new_redirect,
     should_disable,
-    worst,
 )
 from ...core.ids import delivery_id
-from ...core.retry import control_of, jitter_of
+from ...core.retry import compute_jitter, parse_control_header
 from ...core.states import AttemptResult
 from ...models import EndpointState
 from ..admission import EndpointSnapshot
@@ -45,7 +45,7 @@ class EvaluatedAttempt:
     done: SendResult
     outcome: Outcome
     result: AttemptResult
-    pace: Pace
+    pace: Responsiveness
     due_at: datetime | None = None
 
     @property
@@ -83,10 +83,10 @@ def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: flo
     receipt_within = (
         current().RECEIPT_SECONDS if endpoint.wants_receipts and not done.is_operational else None
     )
-    if result.ok and receipt_within is None and control_of(result, policy) is None:
-        outcome = taken(delivery.step, delivery.deferrals)
-        return EvaluatedAttempt(delivery, done, outcome, result, pace_of(result))
-    facts = Facts(
+    if result.ok and receipt_within is None and parse_control_header(result, policy) is None:
+        outcome = get_success_outcome(delivery.step, delivery.deferrals)
+        return EvaluatedAttempt(delivery, done, outcome, result, classify_responsiveness(result))
+    facts = DeliveryContext(
         trigger=delivery.trigger,
         step=delivery.step,
         deferrals=delivery.deferrals,
@@ -101,12 +101,12 @@ def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: flo
     jitter = chance
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
         name = delivery_id(delivery.id, datetime.fromtimestamp(delivery.created, UTC))
-        jitter = jitter_of(policy, delivery=name, step=delivery.step, chance=chance)
+        jitter = compute_jitter(policy, delivery=name, step=delivery.step, chance=chance)
     outcome = decide(policy, facts, result, now=done.finished_at, jitter=jitter)
     due_at = outcome.due_at
     if due_at is None and outcome.attempt_status != "awaiting_receipt":
         due_at = _get_probe_retry_time(done, endpoint)
-    return EvaluatedAttempt(delivery, done, outcome, result, pace_of(result), due_at)
+    return EvaluatedAttempt(delivery, done, outcome, result, classify_responsiveness(result), due_at)
 
 
 def _accepts_other_events(endpoint: EndpointSnapshot, now: datetime) -> bool:
@@ -119,7 +119,7 @@ def _get_probe_retry_time(done: SendResult, endpoint: EndpointSnapshot) -> datet
     breaker = endpoint.policy.breaker
     if done.delivery.trigger != "probe" or breaker is None:
         return None
-    return due_again(breaker, done.finished_at)
+    return get_probe_retry_time(breaker, done.finished_at)
 
 
 def _to_datetime(seconds: float) -> datetime:
@@ -170,8 +170,10 @@ class _HealthUpdater:
     def apply(self, outcomes: Sequence[EvaluatedAttempt]) -> None:
         """Apply outcomes of the endpoint's current generation."""
         state, generation = self._state, self._state.generation
-        state.window = next_window(
-            state.window, worst(attempt.pace for attempt in outcomes), self._gate.max_in_flight
+        state.window = adjust_concurrency(
+            state.window,
+            get_worst_responsiveness(attempt.pace for attempt in outcomes),
+            self._gate.max_in_flight,
         )
         disabling = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
         for attempt in outcomes:
@@ -198,7 +200,7 @@ class _HealthUpdater:
         """
         hold_until = self._state.hold_until
         on_hold = hold_until is not None and attempt.done.finished_at < hold_until
-        return on_hold and attempt.result.http_status == TOO_MANY
+        return on_hold and attempt.result.http_status == TOO_MANY_REQUESTS
 
     def _update_health(self, attempt: EvaluatedAttempt) -> None:
         state, health = self._state, attempt.outcome.health
@@ -217,7 +219,7 @@ class _HealthUpdater:
         state.consecutive_failures, state.failing_from = facts.consecutive, facts.failing_from
         state.first_failure_at, state.last_failure_at = facts.first_failure_at, facts.last_failure_at
         state.last_error = attempt.outcome.error
-        state.warn_at = next_warning(self._policy, facts, state.warnings)
+        state.warn_at = get_next_warning_time(self._policy, facts, state.warnings)
 
     def _warn_of_redirects(self, attempt: EvaluatedAttempt) -> None:
         """Warn if the endpoint has started to redirect.
@@ -225,7 +227,7 @@ class _HealthUpdater:
         Call this before the previous failure is overwritten.
         """
         state = self._state
-        begins = begins_redirecting(
+        begins = is_new_redirect(
             state.health_warning,
             last_error=state.last_error,
             last_failure_at=state.last_failure_at,
@@ -237,7 +239,7 @@ class _HealthUpdater:
 
     def _update_breaker(self, attempt: EvaluatedAttempt) -> None:
         state, before = self._state, self._state.circuit
-        updated = after(
+        updated = apply_attempt(
             self._policy.breaker,
             before,
             health=attempt.outcome.health,
@@ -253,12 +255,12 @@ class _HealthUpdater:
             self._start_generation(updated, attempt, before)
 
     def _start_generation(
-        self, updated: BreakerFacts, attempt: EvaluatedAttempt, before: BreakerFacts
+        self, updated: BreakerSnapshot, attempt: EvaluatedAttempt, before: BreakerSnapshot
     ) -> None:
         """Start a generation, which ignores earlier requests and resets the concurrency limit."""
         state = self._state
         state.generation += 1
-        state.window = FIRST_WINDOW
+        state.window = INITIAL_CONCURRENCY
         state.probe_token = state.probe_until = None
         self._add_change(
             attempt, _KINDS.get(updated.state, "webhook.breaker_half_opened"), updated.error or before.error

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from django.db.models import F
 
-from ...core.receipts import Effect, effect_of
+from ...core.receipts import Effect, get_receipt_effect
 from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
@@ -19,15 +19,15 @@ from ..operational_events import write_failure_events
 from ..ordering import promote_heads
 from ..scheduling import mark_endpoints_due
 from ..statistics import count_delivered, count_finished_without_request
-from ..work import Ended, Lease
+from ..work import FailedDelivery, Lease
 from .evidence import append_receipt
 from .outcomes import EvaluatedAttempt
 
 MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
 
 
-def take_receipt(
-    tx: Tx, receipt: Receipt, now: datetime, *, ended: list[Ended], is_recorded: bool = False
+def apply_receipt(
+    tx: Tx, receipt: Receipt, now: datetime, *, ended: list[FailedDelivery], is_recorded: bool = False
 ) -> Effect:
     """Apply a receipt, or store it if it may apply later. The caller holds the lock on the state row.
 
@@ -42,7 +42,7 @@ def take_receipt(
         attempts = Attempt.objects.using(tx.alias).filter(delivery=delivery)
         digests = {bytes(each) for each in attempts.values_list("body_sha256", flat=True) if each is not None}
         accepted = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
-        effect = effect_of(
+        effect = get_receipt_effect(
             state=delivery.state,
             is_taken=accepted is not None,
             # An erased event has no digests to compare with.
@@ -63,17 +63,17 @@ def take_receipt(
 
 def apply_stored_receipts(
     tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime
-) -> list[Ended]:
+) -> list[FailedDelivery]:
     """Apply the receipts that arrived before these attempts were recorded.
 
     Return the deliveries that failed.
     """
     delivery_ids = [each.delivery.id for each in _filter_needing_receipts(lease, evaluated)]
-    ended = list[Ended]()
+    ended = list[FailedDelivery]()
     for receipt in (
         Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
     ):
-        if take_receipt(tx, receipt, now, ended=ended, is_recorded=True) != "waits":
+        if apply_receipt(tx, receipt, now, ended=ended, is_recorded=True) != "waits":
             receipt.delete(using=tx.alias)
     return ended
 
@@ -103,7 +103,7 @@ def _filter_needing_receipts(lease: Lease, evaluated: Sequence[EvaluatedAttempt]
 
 
 def _finish_delivery(
-    tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended: list[Ended] | None
+    tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime, *, ended: list[FailedDelivery] | None
 ) -> None:
     """Mark the delivery as delivered or, if `ended` is a list, as failed with a mismatched receipt."""
     delivery = cast(Delivery, attempt.delivery)
@@ -126,7 +126,7 @@ def _finish_delivery(
         state.update(failed=F("failed") + 1, dead_lettered=F("dead_lettered") + 1)
         keys = delivery.pk, delivery.endpoint_id, delivery.event_id
         times = delivery.occurred_at.timestamp(), delivery.created_at.timestamp()
-        ended.append(Ended(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
+        ended.append(FailedDelivery(*keys, FAILED_PERMANENT, MISMATCH, delivery.attempts, *times))
         count_finished_without_request(tx, ended[-1:])
         write_failure_events(tx, ended[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)

@@ -11,21 +11,21 @@ from datetime import UTC, datetime, timedelta
 from random import random
 from typing import Any
 
-from ...core.health import next_latency
+from ...core.health import smooth_latency
 from ...core.states import PENDING
 from ...db.dialect import Dialect
 from ...db.transactions import Tx, run_transaction
 from ...models import EndpointState
 from ...models.delivery import KEEP_FAILURE_TIME
 from ..admission import EndpointSnapshot
-from ..lease.probes import bring_back
+from ..lease.probes import resume_failed_probes
 from ..limits import refund_tokens
 from ..operational_events import write_changes, write_failure_events
 from ..ordering import promote_heads
 from ..scheduler_state import SchedulerState
 from ..scheduling import get_next_poll_time, release_claim
 from ..states import EPOCH, States, lock_states
-from ..work import ClaimedDelivery, Ended, HealthChange, Lease, SendResult
+from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
 from .attempts import count_attempts, insert_attempts
 from .evidence import append_evidence
 from .outcomes import EvaluatedAttempt, apply_outcomes, evaluate_result
@@ -48,7 +48,7 @@ class Recorded:
 
     attempts: list[EvaluatedAttempt] = field(default_factory=list)
     released: int = 0
-    ended: list[Ended] = field(default_factory=list)
+    ended: list[FailedDelivery] = field(default_factory=list)
     changes: list[HealthChange] = field(default_factory=list)
     events: bool = False
     more: bool = False
@@ -238,7 +238,9 @@ def update_endpoints(
         states, lease, recorded, [delivery for delivery in deliveries if delivery.trigger == "probe"]
     )
     recorded.ended = [
-        Ended.from_claimed(each.delivery, str(each.outcome.state), each.outcome.error, each.delivery.number)
+        FailedDelivery.from_claimed(
+            each.delivery, str(each.outcome.state), each.outcome.error, each.delivery.number
+        )
         for each in attempts
         if each.ends
     ]
@@ -247,7 +249,7 @@ def update_endpoints(
         _lower_due_time(states.rows[key], now)
     recorded.events = bool(recorded.changes or recorded.ended)
     resumed = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
-    bring_back(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
+    resume_failed_probes(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
     resumed |= promote_heads(
         tx,
         {(delivery.endpoint_id, delivery.lane) for delivery in deliveries if delivery.lane is not None},
@@ -283,7 +285,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
     for each in outcomes:
         is_stale = each.delivery.generation != state.generation
         if not is_stale and (each.result.http_status is not None or each.succeeded or each.pace == "silent"):
-            state.latency_ms = next_latency(state.latency_ms, each.result.duration_ms)
+            state.latency_ms = smooth_latency(state.latency_ms, each.result.duration_ms)
         # An attempt that awaits a receipt is counted when it arrives.
         if each.delivery.is_ping or each.awaits_receipt:
             continue

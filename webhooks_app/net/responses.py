@@ -9,7 +9,13 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ..core.ssrf import Refused
-from ..core.untrusted import HIDDEN, SEARCHED, Part, is_searchable, repeats
+from ..core.untrusted import (
+    MAX_SEARCH_BYTES,
+    REDACTED_RESPONSE,
+    SecretFragment,
+    is_searchable,
+    may_contain_secret,
+)
 from . import sockets
 from .guard import ResolutionError
 from .proxy import TunnelRefused
@@ -187,8 +193,8 @@ class Body:
     note: str = ""
 
 
-def kept_headers(
-    headers: Iterable[tuple[str, str]], hidden: Sequence[Part] = ()
+def sanitize_headers(
+    headers: Iterable[tuple[str, str]], hidden: Sequence[SecretFragment] = ()
 ) -> tuple[tuple[str, str], ...]:
     """Return up to 64 headers, 1 kB in total, with secrets redacted and control characters replaced."""
     received = tuple(headers)
@@ -216,8 +222,8 @@ def _is_low_priority(header: tuple[str, str]) -> bool:
     return name.lower() not in _PRIORITY_HEADERS
 
 
-def _redact(text: str, hidden: Sequence[Part]) -> str:
-    return HIDDEN if repeats(text.encode(), hidden) else text
+def _redact(text: str, hidden: Sequence[SecretFragment]) -> str:
+    return REDACTED_RESPONSE if may_contain_secret(text.encode(), hidden) else text
 
 
 def _sanitize_text(value: str) -> str:
@@ -228,7 +234,7 @@ def _measure_headers(rows: Sequence[tuple[str, str]]) -> int:
     return sum(len(name) + len(value) for name, value in rows)
 
 
-def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[Part] = ()) -> Body:
+def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[SecretFragment] = ()) -> Body:
     """Read up to `max_bytes` of the raw body. The connection is reused only if the whole body was read.
 
     If the request contains secrets (`hidden`), the body is stored only if it is complete and contains none of
@@ -242,7 +248,7 @@ def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[Part] =
     complete, note = False, ""
     try:
         complete = _read_into(
-            raw, data, max(max_bytes, SEARCHED) if max_bytes and hidden else max_bytes, budget
+            raw, data, max(max_bytes, MAX_SEARCH_BYTES) if max_bytes and hidden else max_bytes, budget
         )
     except Exception as error:
         failure = classify_network_error(error, budget)
@@ -264,15 +270,15 @@ def read_body(raw: Any, budget: Budget, max_bytes: int, hidden: Sequence[Part] =
 def sanitize_body(
     data: bytearray,
     max_bytes: int,
-    hidden: Sequence[Part],
+    hidden: Sequence[SecretFragment],
     *,
     is_complete: bool,
     is_compressed: bool,
     note: str,
 ) -> Body:
     """Return the part of a body that can be stored, or a placeholder if it might contain a secret."""
-    if hidden and (not is_complete or is_compressed or repeats(bytes(data), hidden)):
-        return Body(HIDDEN.encode()[:max_bytes], complete=False)
+    if hidden and (not is_complete or is_compressed or may_contain_secret(bytes(data), hidden)):
+        return Body(REDACTED_RESPONSE.encode()[:max_bytes], complete=False)
     return Body(bytes(data[:max_bytes]), is_complete and len(data) <= max_bytes, note)
 
 

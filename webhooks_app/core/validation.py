@@ -1,7 +1,7 @@
 """The validation error that core modules raise, and shared validators."""
 
 
-class Fault(ValueError):
+class InvalidValue(ValueError):
     """An invalid value.
 
     Attributes:
@@ -20,18 +20,18 @@ class Fault(ValueError):
         return f"{self.path}: {self.message}" if self.path else self.message
 
 
-def number(path: str, value: object, low: float, high: float) -> float:
+def check_number(path: str, value: object, low: float, high: float) -> float:
     """Validate a JSON number. The range is checked first, so NaN fails and a huge integer cannot overflow."""
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise Fault(path, "must be a number")
+        raise InvalidValue(path, "must be a number")
     if not low <= value <= high:
         nearest = high if value > high else low
-        raise Fault(path, f"must be from {low:.12g} to {high:.12g}", nearest=nearest)
+        raise InvalidValue(path, f"must be from {low:.12g} to {high:.12g}", nearest=nearest)
     return float(value)
 
 
-def choice(path: str, value: object, choices: tuple[str, ...]) -> str:
+def check_choice(path: str, value: object, choices: tuple[str, ...]) -> str:
     """Validate that `value` is one of the allowed strings."""
     if not isinstance(value, str) or value not in choices:
-        raise Fault(path, f"must be one of {', '.join(choices)}")
+        raise InvalidValue(path, f"must be one of {', '.join(choices)}")
     return value

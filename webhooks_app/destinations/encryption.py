@@ -9,17 +9,17 @@ from functools import lru_cache
 from typing import Final
 
 from ..conf import current
-from ..core.sealing import KEY_BYTES, NONCE_BYTES, Fingerprints, Keyring, SealingError, aad
+from ..core.encryption import KEY_BYTES, NONCE_BYTES, EncryptionError, Fingerprints, Keyring, aad
 from ..exceptions import ConfigurationError
 
 # The name of the secret field in each section of an endpoint's `authentication`.
-CREDENTIALS: Final = {"client_certificate": "key", "oauth": "client_secret", "login": "password"}
+CREDENTIAL_FIELDS: Final = {"client_certificate": "key", "oauth": "client_secret", "login": "password"}
 
 
 def get_keyring() -> Keyring:
     """Return the keyring. Its first key encrypts, and all of its keys can decrypt.
 
-    Raises SealingError (`bad_key`) if MASTER_KEYS is empty.
+    Raises EncryptionError (`bad_key`) if MASTER_KEYS is empty.
     """
     return _build_keyring(current().encryption_keys)
 
@@ -29,7 +29,7 @@ def _build_keyring(keys: tuple[bytes, ...]) -> Keyring:
     return Keyring(keys)
 
 
-def fingerprints(purpose: str) -> Fingerprints:
+def get_fingerprints(purpose: str) -> Fingerprints:
     """Return the object that computes and verifies keyed fingerprints for a purpose.
 
     If there is no master key, each process uses a random one and recognizes only its own fingerprints.
@@ -42,33 +42,33 @@ def _build_fingerprints(keys: tuple[bytes, ...], purpose: str) -> Fingerprints:
     return Fingerprints(keys or (os.urandom(KEY_BYTES),), purpose)
 
 
-def seal_secret(endpoint_public_id: str, version: int, secret: str) -> str:
+def encrypt_secret(endpoint_public_id: str, version: int, secret: str) -> str:
     """Encrypt a signing secret. Raises ConfigurationError if MASTER_KEYS is empty."""
     return _encrypt(secret, _build_secret_aad(endpoint_public_id, version))
 
 
-def open_secret(endpoint_public_id: str, version: int, sealed: str) -> str:
-    """Decrypt a signing secret. Raises SealingError."""
+def decrypt_secret(endpoint_public_id: str, version: int, sealed: str) -> str:
+    """Decrypt a signing secret. Raises EncryptionError."""
     return _decrypt(sealed, _build_secret_aad(endpoint_public_id, version))
 
 
-def seal_header(endpoint_public_id: str, name: str, value: str) -> str:
+def encrypt_header(endpoint_public_id: str, name: str, value: str) -> str:
     """Encrypt the value of a secret header. Raises ConfigurationError."""
     return _encrypt(value, _build_header_aad(endpoint_public_id, name))
 
 
-def open_header(endpoint_public_id: str, name: str, sealed: str) -> str:
-    """Decrypt the value of a secret header. Raises SealingError."""
+def decrypt_header(endpoint_public_id: str, name: str, sealed: str) -> str:
+    """Decrypt the value of a secret header. Raises EncryptionError."""
     return _decrypt(sealed, _build_header_aad(endpoint_public_id, name))
 
 
-def seal_credential(endpoint_public_id: str, name: str, value: str) -> str:
+def encrypt_credential(endpoint_public_id: str, name: str, value: str) -> str:
     """Encrypt a private key, client secret or password. Raises ConfigurationError."""
     return _encrypt(value, _build_credential_aad(endpoint_public_id, name))
 
 
-def open_credential(endpoint_public_id: str, name: str, sealed: str) -> str:
-    """Decrypt a private key, client secret or password. Raises SealingError."""
+def decrypt_credential(endpoint_public_id: str, name: str, sealed: str) -> str:
+    """Decrypt a private key, client secret or password. Raises EncryptionError."""
     return _decrypt(sealed, _build_credential_aad(endpoint_public_id, name))
 
 
@@ -84,17 +84,17 @@ def _build_header_aad(endpoint_public_id: str, name: str) -> bytes:
     return aad("webhooks_app_endpoint", "headers", f"{endpoint_public_id}/{name.lower()}")
 
 
-def sealing_keyring() -> Keyring:
+def require_keyring() -> Keyring:
     """Return the keyring for encryption. Raises ConfigurationError if MASTER_KEYS is empty."""
     try:
         return get_keyring()
-    except SealingError:
+    except EncryptionError:
         message = 'WEBHOOKS["MASTER_KEYS"] is empty, so secrets cannot be encrypted; see `manage.py check`'
         raise ConfigurationError(message) from None
 
 
 def _encrypt(plaintext: str, associated_data: bytes) -> str:
-    return sealing_keyring().seal(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
+    return require_keyring().seal(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
 
 
 def _decrypt(sealed: str, associated_data: bytes) -> str:

@@ -6,54 +6,56 @@ The delivery pipeline is stricter: an endpoint with malformed headers receives n
 from collections.abc import Mapping
 from typing import Any
 
-from .faults import Fault
 from .formats import FORMATS
 from .rate import parse_rate
+from .validation import InvalidValue
 
 
-def texts(value: object) -> list[str]:
+def read_strings(value: object) -> list[str]:
     """Return the strings in a list."""
     return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
-def texts_or_none(value: object) -> list[str] | None:
+def read_optional_strings(value: object) -> list[str] | None:
     """Return the strings in a list. Return None only for null, which means no filter."""
-    return None if value is None else texts(value)
+    return None if value is None else read_strings(value)
 
 
-def members(value: object) -> dict[str, Any]:
+def read_object(value: object) -> dict[str, Any]:
     """Return `value` if it is a dict, or an empty dict otherwise."""
     return value if isinstance(value, dict) else {}
 
 
-def headers(value: object) -> list[dict[str, Any]]:
+def read_headers(value: object) -> list[dict[str, Any]]:
     """Return the entries of a list that have a name."""
     entries = value if isinstance(value, list) else []
     return [entry for entry in entries if isinstance(entry, dict) and isinstance(entry.get("name"), str)]
 
 
-def authentication(value: object) -> dict[str, Any] | None:
+def read_authentication(value: object) -> dict[str, Any] | None:
     """Return an endpoint's well-formed authentication settings, or None if it has none."""
-    parsed = members(value)
+    parsed = read_object(value)
     objects = {
-        name: parsed[name] for name in ("client_certificate", "oauth", "login") if members(parsed.get(name))
+        name: parsed[name]
+        for name in ("client_certificate", "oauth", "login")
+        if read_object(parsed.get(name))
     }
     text = parsed.get("ca_certificates")
     return {**objects, **({"ca_certificates": text} if isinstance(text, str) else {})} or None
 
 
-def pairs(value: object) -> list[list[Any]]:
+def read_pairs(value: object) -> list[list[Any]]:
     """Return the two-item lists in a list."""
     entries = value if isinstance(value, list) else []
     return [entry for entry in entries if isinstance(entry, list) and len(entry) == 2]
 
 
-def spans(value: object) -> list[list[float]]:
+def read_spans(value: object) -> list[list[float]]:
     """Return the numeric (start, end) pairs in a list."""
-    return [pair for pair in pairs(value) if all(isinstance(end, int | float) for end in pair)]
+    return [pair for pair in read_pairs(value) if all(isinstance(end, int | float) for end in pair)]
 
 
-def formats(value: object) -> list[dict[str, Any]]:
+def read_formats(value: object) -> list[dict[str, Any]]:
     """Return the entries of a format history that have a start time and a known format."""
     entries = value if isinstance(value, list) else []
     return [_normalize_format(entry) for entry in entries if isinstance(entry, dict) and _is_format(entry)]
@@ -66,14 +68,14 @@ def _normalize_format(entry: Mapping[str, Any]) -> dict[str, Any]:
         # An unknown mode falls back to "thin", so that it cannot expose personal data.
         "payload_mode": mode if mode in ("fat", "snapshot") else "thin",
         "source": entry.get("source", ""),
-        "fields": texts(entry.get("fields")),
-        "acknowledged_fields": texts(entry.get("acknowledged_fields")),
+        "fields": read_strings(entry.get("fields")),
+        "acknowledged_fields": read_strings(entry.get("acknowledged_fields")),
     }
 
 
-def formats_or_none(value: object) -> list[dict[str, Any]] | None:
+def read_optional_formats(value: object) -> list[dict[str, Any]] | None:
     """Return the valid entries of a format history. Return None only for null."""
-    return None if value is None else formats(value)
+    return None if value is None else read_formats(value)
 
 
 def _is_format(entry: Mapping[str, Any]) -> bool:
@@ -82,10 +84,10 @@ def _is_format(entry: Mapping[str, Any]) -> bool:
     return is_number and isinstance(source, str) and entry.get("format") in tuple(FORMATS)
 
 
-def rate(value: object) -> Mapping[str, Any] | None:
+def read_rate(value: object) -> Mapping[str, Any] | None:
     """Return a rate limit including its burst. An invalid value means no limit, as in the pipeline."""
     try:
         parsed = parse_rate(value)
-    except Fault:
+    except InvalidValue:
         return None
-    return None if parsed is None else {"burst": parsed.burst, **members(value)}
+    return None if parsed is None else {"burst": parsed.burst, **read_object(value)}

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from django.db import InterfaceError, InternalError, OperationalError, ProgrammingError
 
-from ...core.untrusted import printable
+from ...core.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.transactions import Tx, logger, run_transaction
 from ...ids import new_id
@@ -79,7 +79,7 @@ def run_control(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) 
     except _PassedError:
         return True
     except Exception as error:  # The error does not depend on the entry's content.
-        tenant = printable(str(entry.tenant_id))
+        tenant = escape_unprintable(str(entry.tenant_id))
         logger.exception(
             "No event can be fanned out for tenant %s (%s). The worker retries later.",
             tenant,

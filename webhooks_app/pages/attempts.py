@@ -10,17 +10,17 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext
 
 from ..core import headers as names
-from ..core.causes import Cause, cause_of, status_name
+from ..core.causes import Cause, explain_failure, format_status
 from ..core.formats import MCP, Content
 from ..core.ids import message_id
 from ..core.states import AttemptResult
-from ..core.untrusted import printable
-from ..destinations.config import shape_of
-from ..destinations.https import signature_headers
+from ..core.untrusted import escape_unprintable
+from ..destinations.config import get_shape
+from ..destinations.https import format_signature_headers
 from ..models import Attempt, Delivery
 from ..pipeline.send import read_payloads
 from . import texts
-from .deliveries import ANSWERS
+from .deliveries import ERROR_LABELS
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class AttemptDetails:
     request: str = ""
 
 
-def try_of(attempt: Attempt, whose: str, *, may_read: bool) -> AttemptDetails:
+def describe_attempt(attempt: Attempt, whose: str, *, may_read: bool) -> AttemptDetails:
     """Prepare an attempt for display. `whose` is the possessive in failure messages, such as `Your`."""
     headers = tuple((name, value) for name, value in attempt.reply_headers)
     result = AttemptResult(
@@ -49,20 +49,25 @@ def try_of(attempt: Attempt, whose: str, *, may_read: bool) -> AttemptDetails:
         duration_ms=attempt.duration_ms,
         headers=headers,
     )
-    cause = cause_of(result, whose=whose)
-    answer = str(ANSWERS.get(attempt.error, attempt.error))
+    cause = explain_failure(result, whose=whose)
+    answer = str(ERROR_LABELS.get(attempt.error, attempt.error))
     if not attempt.error and attempt.http_status is None:
         answer = gettext("Stored")
     if attempt.http_status:
-        answer = texts.isolated(status_name(attempt.http_status))
+        answer = texts.isolate_bidi(format_status(attempt.http_status))
     if not may_read:
         return AttemptDetails(attempt, cause, answer)
-    response_headers = "\n".join(printable(f"{name}: {value}") for name, value in headers)
+    response_headers = "\n".join(escape_unprintable(f"{name}: {value}") for name, value in headers)
     request_lines = [texts.host(attempt.url), f"{names.ID}: {_get_webhook_id(attempt)}"]
-    request_lines += signature_headers(attempt.signature)
-    body = texts.pretty(attempt.reply_body) if attempt.reply_body else ""
+    request_lines += format_signature_headers(attempt.signature)
+    body = texts.render_body(attempt.reply_body) if attempt.reply_body else ""
     return AttemptDetails(
-        attempt, cause, answer, response_headers, body, printable("\n".join(request_lines), keep="\n")
+        attempt,
+        cause,
+        answer,
+        response_headers,
+        body,
+        escape_unprintable("\n".join(request_lines), keep="\n"),
     )
 
 
@@ -84,20 +89,21 @@ class RequestPreview:
     command: str
 
 
-def request_of(alias: str, delivery: Delivery, attempts: Sequence[Attempt]) -> RequestPreview | None:
+def preview_request(alias: str, delivery: Delivery, attempts: Sequence[Attempt]) -> RequestPreview | None:
     """Return a preview of a delivery's request, or None if the event is no longer stored."""
     payload = read_payloads(alias, [delivery.event_id]).get(delivery.event_id)
     if payload is None or payload.body is None:
         return None
     try:
-        content = payload.content(shape_of(delivery.endpoint, delivery.created_at.timestamp()))
+        content = payload.content(get_shape(delivery.endpoint, delivery.created_at.timestamp()))
     except ValueError:  # The stored body is invalid, which only happens after a manual edit.
         return None
     signed = next((each for each in attempts if each.signature), None)
     is_short = len(content.body) <= MAX_CURL_BODY_BYTES
     supports_curl = signed is not None and is_short and signed.url.startswith("http")
     return RequestPreview(
-        texts.pretty(content.body), _build_curl_command(signed, content) if signed and supports_curl else ""
+        texts.render_body(content.body),
+        _build_curl_command(signed, content) if signed and supports_curl else "",
     )
 
 
@@ -108,9 +114,11 @@ def _build_curl_command(attempt: Attempt, content: Content) -> str:
         f"Content-Type: {content.media_type}",
         f"{names.ID}: {_get_webhook_id(attempt)}",
         f"{names.TIMESTAMP}: {int(started_at.timestamp())}",
-        *(line for line in signature_headers(attempt.signature) if not line.endswith("…")),
+        *(line for line in format_signature_headers(attempt.signature) if not line.endswith("…")),
         *(f"{name}: {value}" for name, value in content.headers),
     ]
     parts = [f"curl {quote(attempt.url)}", *(f"-H {quote(each)}" for each in headers)]
     body = quote(content.body.decode("utf-8", "replace"))
-    return " \\\n  ".join([*(printable(part) for part in parts), f"--data-binary {printable(body)}"])
+    return " \\\n  ".join(
+        [*(escape_unprintable(part) for part in parts), f"--data-binary {escape_unprintable(body)}"]
+    )

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from .headers import ID, SIGNATURE, TIMESTAMP
 from .signing import sha256
-from .signing.base import Unsigned
+from .signing.base import UnsignedRequest
 from .signing.keys import PUBLIC_PREFIX, Secret, SecretError
 from .standard_webhooks import MAX_SIGNATURES, TOLERANCE_SECONDS, find_valid_scheme
 from .trimming import trim
@@ -31,7 +31,7 @@ SCHEMES: Final = (*STANDARD, HASH, MESSAGE)
 # `int()` alone would also accept signs and non-ASCII digits.
 _TIMESTAMP: Final = re.compile("[0-9]{1,12}")
 _TAG: Final = re.compile(r'tag="(webhook[a-z0-9-]*)"')
-MAX_ID: Final = 256
+MAX_ID_LENGTH: Final = 256
 
 
 class VerificationError(ValueError):
@@ -70,7 +70,7 @@ def verify(
     lowercase_headers = {name.lower(): value for name, value in headers.items()}
     verifier = check_keys(keys, schemes)
     event_id = lowercase_headers.get(ID, "")
-    if not event_id or len(event_id) > MAX_ID:
+    if not event_id or len(event_id) > MAX_ID_LENGTH:
         raise VerificationError("missing_header", f"the header {ID} is missing or too long")
     results: list[str | None] = []
     if set(schemes) & set(STANDARD) and SIGNATURE in lowercase_headers:
@@ -107,7 +107,7 @@ def check_keys(keys: str | Sequence[str], schemes: Sequence[str]) -> "_Verifier"
     return _Verifier([keys] if isinstance(keys, str) else keys)
 
 
-def _parse_request(id: str, headers: Mapping[str, str], body: bytes, now: float) -> Unsigned:
+def _parse_request(id: str, headers: Mapping[str, str], body: bytes, now: float) -> UnsignedRequest:
     timestamp = headers.get(TIMESTAMP, "")
     if not _TIMESTAMP.fullmatch(timestamp):
         raise VerificationError(
@@ -120,7 +120,7 @@ def _parse_request(id: str, headers: Mapping[str, str], body: bytes, now: float)
     if int(timestamp) > now + TOLERANCE_SECONDS:
         raise VerificationError("too_new", "the request's timestamp is in the future; check the clocks")
     try:
-        return Unsigned(id, int(timestamp), body)
+        return UnsignedRequest(id, int(timestamp), body)
     except ValueError:
         raise VerificationError("invalid_header", f"the header {ID} is not a valid ID") from None
 
@@ -136,7 +136,7 @@ class _Verifier:
         if not keys:
             raise SecretError("at least one verification key is required")
 
-    def verify_standard(self, request: Unsigned, header: str, schemes: Sequence[str]) -> str | None:
+    def verify_standard(self, request: UnsignedRequest, header: str, schemes: Sequence[str]) -> str | None:
         """Return the scheme of the first valid Standard Webhooks signature, or None."""
         signers = [key.sign for key in self._secrets] if "v1" in schemes else []
         verifiers = [partial(_verify_ed25519, key) for key in self._public_keys] if "v1a" in schemes else []

@@ -22,7 +22,7 @@ NONCE_BYTES: Final = 12
 _ENCRYPTED_VALUE: Final = re.compile(r"whs1\.([0-9a-f]{16})\.([A-Za-z0-9_-]{16})\.([A-Za-z0-9_-]{22,})")
 
 
-class SealingError(ValueError):
+class EncryptionError(ValueError):
     """Encryption or decryption failed. The error never contains a key, plaintext or ciphertext.
 
     `code` is one of:
@@ -38,13 +38,13 @@ class SealingError(ValueError):
 
 
 def aad(table: str, column: str, row_id: str | int) -> bytes:
-    """Return the associated data `whs1|table|column|row id`. Raises `SealingError` for a `|` in a name."""
+    """Return the associated data `whs1|table|column|row id`. Raises `EncryptionError` for a `|` in a name."""
     if "|" in table or "|" in column:
-        raise SealingError("bad_context")
+        raise EncryptionError("bad_context")
     return f"{VERSION}|{table}|{column}|{row_id}".encode()
 
 
-def kid_of(key: bytes) -> str:
+def get_key_id(key: bytes) -> str:
     """Return the id of a master key."""
     return hashlib.sha256(key).digest()[:8].hex()
 
@@ -52,8 +52,8 @@ def kid_of(key: bytes) -> str:
 def _index_keys(keys: Sequence[bytes]) -> Mapping[str, bytes]:
     """Validate the master keys and index them by key ID."""
     if not keys or any(len(key) != KEY_BYTES for key in keys):
-        raise SealingError("bad_key")
-    return {kid_of(key): key for key in keys}
+        raise EncryptionError("bad_key")
+    return {get_key_id(key): key for key in keys}
 
 
 class Keyring:
@@ -62,12 +62,12 @@ class Keyring:
     __slots__ = ("_ciphers", "kid")
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        """Raise `SealingError` `bad_key` when there is no key or one is not 32 bytes long."""
+        """Raise `EncryptionError` `bad_key` when there is no key or one is not 32 bytes long."""
         # The library is imported on first use, because most management commands never need it.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         self._ciphers = {kid: AESGCM(key) for kid, key in _index_keys(keys).items()}
-        self.kid = kid_of(keys[0])
+        self.kid = get_key_id(keys[0])
 
     def __repr__(self) -> str:
         return f"<Keyring {', '.join(self._ciphers)}>"
@@ -75,25 +75,25 @@ class Keyring:
     def seal(self, plaintext: bytes, aad: bytes, nonce: bytes) -> str:
         """Encrypt `plaintext` with the associated data `aad`. `nonce` must be 12 new random bytes."""
         if len(nonce) != NONCE_BYTES:
-            raise SealingError("bad_nonce")
+            raise EncryptionError("bad_nonce")
         ciphertext = self._ciphers[self.kid].encrypt(nonce, plaintext, aad)
         return f"{VERSION}.{self.kid}.{_encode_base64url(nonce)}.{_encode_base64url(ciphertext)}"
 
     def open(self, text: str, aad: bytes) -> bytes:
-        """Return the plaintext. Raises `SealingError`: `malformed`, `unknown_key` or `unreadable`."""
+        """Return the plaintext. Raises `EncryptionError`: `malformed`, `unknown_key` or `unreadable`."""
         match = _ENCRYPTED_VALUE.fullmatch(text)
         if match is None:
-            raise SealingError("malformed")
+            raise EncryptionError("malformed")
         nonce, ciphertext = _decode_base64url(match[2]), _decode_base64url(match[3])
         cipher = self._ciphers.get(match[1])
         if cipher is None:
-            raise SealingError("unknown_key")
+            raise EncryptionError("unknown_key")
         from cryptography.exceptions import InvalidTag
 
         try:
             return cipher.decrypt(nonce, ciphertext, aad)
         except InvalidTag:
-            raise SealingError("unreadable") from None
+            raise EncryptionError("unreadable") from None
 
 
 class Fingerprints:
@@ -105,7 +105,7 @@ class Fingerprints:
     __slots__ = ("_keys", "_kid")
 
     def __init__(self, keys: Sequence[bytes], purpose: str) -> None:
-        """Raise `SealingError` `bad_key` when there is no key or one is not 32 bytes long."""
+        """Raise `EncryptionError` `bad_key` when there is no key or one is not 32 bytes long."""
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
@@ -114,7 +114,7 @@ class Fingerprints:
             kid: HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=context).derive(key)
             for kid, key in _index_keys(keys).items()
         }
-        self._kid = kid_of(keys[0])
+        self._kid = get_key_id(keys[0])
 
     def of(self, message: bytes) -> str:
         """Return the 60-character fingerprint of a message."""
@@ -137,9 +137,9 @@ def _decode_base64url(text: str) -> bytes:
     try:
         raw = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     except ValueError:
-        raise SealingError("malformed") from None
+        raise EncryptionError("malformed") from None
     if (
         _encode_base64url(raw) != text
     ):  # Unused trailing bits would allow several encodings of one ciphertext.
-        raise SealingError("malformed")
+        raise EncryptionError("malformed")
     return raw

@@ -26,8 +26,8 @@ __all__ = [
 __getattr__ = build_getattr(
     __name__,
     {
-        "Received": "..core.verifying",
-        "VerificationError": "..core.verifying",
+        "Received": "..core.verification",
+        "VerificationError": "..core.verification",
         "WebhookMixin": ".decorators",
         "webhook": ".decorators",
         "InboundWebhook": ".handlers",

@@ -77,8 +77,8 @@ def _empty(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
     made = event_type("order.paid", schema=source, example=GOOD)
     assert made.schema is not None
-    assert made.fault_in(GOOD) is None
-    fault = made.fault_in({**GOOD, "id": "S3CRET"})
+    assert made.find_schema_error(GOOD) is None
+    fault = made.find_schema_error({**GOOD, "id": "S3CRET"})
     assert fault is not None
     assert (fault.path, fault.rule) == ("/id", "type")
     assert "S3CRET" not in str(fault)
@@ -94,7 +94,7 @@ def test_schema_is_derived_from_each_supported_source(source: Any) -> None:
         ({"schema": {"properties": {"a": {"$ref": "https://example.com/a.json"}}}}, "put it into"),
         ({"schema": {"properties": {"a": {"$ref": "file:///etc/passwd"}}}}, "put it into"),
         ({"schema": {"const": Decimal(1)}}, "is not valid JSON"),
-        ({"schema": Order, "example": {"id": 7}}, "example of order.paid does not fit"),
+        ({"schema": Order, "example": {"id": 7}}, "example for order.paid does not match"),
         ({"schema": Order, "personal": ["lines.skuu"]}, "lines.skuu"),
         ({"personal": "email"}, "must be a list"),
         ({"version": 0}, "version"),

@@ -271,7 +271,7 @@ def test_every_hint_is_self_contained() -> None:
 
 def test_unset_variable_is_reported() -> None:
     [message] = run({"MASTER_KEYS": [os.environ.get("NOWHERE_SET"), KEY]})
-    assert "environment variable that it is read from is not set" in message.msg
+    assert "check that its environment variable is set" in message.msg
 
 
 def test_reference_documents_exactly_the_existing_checks() -> None:

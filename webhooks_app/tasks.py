@@ -42,7 +42,7 @@ def tick() -> None:
 
 @shared_task(name=PRUNE, ignore_result=True, acks_late=False)
 def prune() -> None:
-    """Delete data older than the retention period, for at most a minute. The next run continues."""
+    """Delete data older than the retention period, for at most a minute. The next run resumes from there."""
     from .actions.retention.prune import prune as remove_old
 
     remove_old(max_seconds=PRUNE_SECONDS)

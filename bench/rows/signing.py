@@ -23,7 +23,7 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
     from webhooks_app.event_types.schemas import compile_schema
 
     body, seconds = sample.body(EVENT_ID), count(1_700_000_000)
-    secret, pair = (KEYS[kind].made_from(os.urandom(48)) for kind in ("secret", "ed25519"))
+    secret, pair = (KEYS[kind].from_random_bytes(os.urandom(48)) for kind in ("secret", "ed25519"))
 
     def product(scheme: str, key: object, shape: FormatOptions) -> Callable[[], None]:
         keys = [SigningKey((scheme,), key)]  # type: ignore[arg-type]
@@ -45,8 +45,8 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
         "v1_envelope": product("v1", secret, FormatOptions()),
         "bare_ed25519": bare(pair.sign),
         "v1a_cloudevents": product("v1a", pair, FormatOptions("cloudevents", "/orders")),
-        "schema": lambda: checked.fault_in(data),
-        "schema_with_parsing": lambda: checked.fault_in(loads(body)["data"]),
+        "schema": lambda: checked.find_schema_error(data),
+        "schema_with_parsing": lambda: checked.find_schema_error(loads(body)["data"]),
     }
     times = _alternate(work, run.size(100, 30))
     figures = {f"{name}_us": round(spent, 2) for name, spent in times.items()}

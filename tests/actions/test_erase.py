@@ -185,7 +185,7 @@ def test_failed_job_clears_its_criteria(monkeypatch):
     def fail(*_: object) -> None:
         raise ValueError("a slip")
 
-    monkeypatch.setattr(erase_module.EraseSteps, "look", fail)
+    monkeypatch.setattr(erase_module.EraseSteps, "find_batch", fail)
     assert (finished(job).state, finished(job).params) == ("failed", {})
 
 

@@ -155,7 +155,7 @@ def test_job_from_an_earlier_version_uses_its_creation_time():
     Job.objects.update(params={"identity_id": "ann"})
     waiting_entry("new", recorded_at=timezone.now() + timedelta(seconds=1))
     job.refresh_from_db()
-    assert Progress.of(job).before == job.created_at
+    assert Progress.from_job(job).before == job.created_at
     finished(job)
     assert OutboxEntry.objects.get().event_id == "new"
 
@@ -242,7 +242,7 @@ def test_unreachable_outbox_is_tried_once_and_reported(second_is_down, monkeypat
 def test_the_error_fits_its_column():
     job = Job(params={"unreachable": {f"outbox{number}": "OperationalError" for number in range(20)}})
     job.created_at = timezone.now()
-    error = Progress.of(job).error()
+    error = Progress.from_job(job).error()
     assert len(error) <= MAX_ERROR_LENGTH
     assert error.endswith("erase again")
 

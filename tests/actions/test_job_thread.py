@@ -38,7 +38,7 @@ def begin() -> Iterator[Callable[..., JobThread]]:
     threads: list[JobThread] = []
 
     def one(every: float = 600.0) -> JobThread:
-        threads.append(JobThread(every=every))
+        threads.append(JobThread(interval=every))
         return threads[-1]
 
     yield one

@@ -30,10 +30,10 @@ def test_every_row_comes_once_and_in_order(keys: set[int], limit: int, last: int
     after = 0
     while after < last:
         found = scan_key_ranges(read, int, after=after, last=last, limit=limit)
-        assert found.reached > after
+        assert found.cursor > after
         assert len(found.rows) <= limit
         seen += found.rows
-        after = found.reached
+        after = found.cursor
     assert seen == [key for key in sorted(keys) if key <= last]
 
 
@@ -61,4 +61,4 @@ def test_scan_stops_at_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[tuple[int, int]] = []
     found = scan_key_ranges(reader([], asked), int, after=5, last=10**9, limit=500)
     assert (found.rows, len(asked)) == ([], 1)
-    assert found.reached == 5 + rows.INITIAL_RANGE_SIZE
+    assert found.cursor == 5 + rows.INITIAL_RANGE_SIZE

@@ -96,11 +96,11 @@ def test_plan_for_a_hasten_batch(endpoint: Endpoint) -> None:
     job = Job.objects.get()
     for _ in range(2):
         with explained(analyze=True) as plans:
-            portion = HastenSteps().look("default", job)
+            portion = HastenSteps().find_batch("default", job)
         assert len(portion.rows) == BATCH_SIZE
         # A scan of the global index also reads the other endpoint's rows.
         assert plans.most_read(DELIVERY) <= 2 * BATCH_SIZE
-        job.cursor = portion.reached
+        job.cursor = portion.cursor
 
 
 def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) -> None:

@@ -69,7 +69,7 @@ def test_recovery_batch_plan(endpoint: Endpoint):
     Job.objects.filter(pk=job.pk).update(cursor=job.params["last"] - EVENTS // 2)
     job.refresh_from_db()
     with explained(analyze=True) as plans:
-        portion = RecoverSteps().look("default", job)
+        portion = RecoverSteps().find_batch("default", job)
     assert len(portion.rows) == (48 if endpoint.tenant_id == "few" else BATCH_SIZE)
     bounded(plans, rows.INITIAL_RANGE_SIZE * rows.GROWTH_FACTOR)
 

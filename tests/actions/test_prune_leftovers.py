@@ -55,7 +55,9 @@ def test_rows_are_deleted_in_batches():
         RateBucket.objects.create(key=f"host:{place}", tokens=1, updated_at=timezone.now() - 2 * DAY)
         job(state="succeeded", finished_at=timezone.now() - 40 * DAY)
     told = []
-    assert prune(batch=2, tell=lambda counts: told.append(dict(counts))) == PruneResult(jobs=5, buckets=5)
+    assert prune(batch=2, on_progress=lambda counts: told.append(dict(counts))) == PruneResult(
+        jobs=5, buckets=5
+    )
     assert {counts.get("jobs", 0) for counts in told} >= {2, 4, 5}
 
 

@@ -71,13 +71,13 @@ def test_undecryptable_values_are_counted_and_unchanged(endpoint, network):
 
 def test_a_value_that_changed_meanwhile_is_not_overwritten(endpoint, network, monkeypatch):
     network(MASTER_KEYS=[NEW, OLD])
-    real = Keyring.open
+    real = Keyring.decrypt
 
     def open_while_somebody_writes(self, text, aad):
         EndpointSecret.objects.filter(sealed=text).update(sealed=text + "A")
         return real(self, text, aad)
 
-    monkeypatch.setattr(Keyring, "open", open_while_somebody_writes)
+    monkeypatch.setattr(Keyring, "decrypt", open_while_somebody_writes)
     assert reencrypt_secrets().done == 1
     monkeypatch.undo()
     assert all(sealed.endswith("A") for sealed in EndpointSecret.objects.values_list("sealed", flat=True))

@@ -170,7 +170,7 @@ def test_recording_is_retried_after_an_error(error, endpoint, receiver, monkeypa
 
 def test_recording_is_retried_only_until_the_lease_expires(endpoint, receiver, monkeypatch):
     def record(batch, *args):
-        batch.lease.mark -= 60
+        batch.lease.monotonic_start -= 60
         raise OperationalError("away")
 
     monkeypatch.setattr(InFlight, "record", record)

@@ -89,16 +89,16 @@ def test_crash_loses_only_the_current_batch(broken, monkeypatch):
 
 def test_worker_with_an_expired_claim_writes_nothing(monkeypatch):
     job = recovery(endpoint_with_dead(8))
-    look = recover_module.RecoverSteps.look
+    look = recover_module.RecoverSteps.find_batch
 
     def sleepy(self, alias, claimed):
         portion = look(self, alias, claimed)
-        monkeypatch.setattr(recover_module.RecoverSteps, "look", look)
+        monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", look)
         Job.objects.update(claimed_until=timezone.now() - DAY)
         assert counts(one_batch(job)) == ("running", 8, 3, 0)
         return portion
 
-    monkeypatch.setattr(recover_module.RecoverSteps, "look", sleepy)
+    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", sleepy)
     assert run_batch("default", job.pk)
     assert queued() == 3
     assert counts(finished(job)) == ("succeeded", 8, 8, 0)
@@ -115,13 +115,13 @@ def test_a_worker_is_woken_when_the_job_is_committed(django_capture_on_commit_ca
 @pytest.mark.once
 def test_owners_are_served_round_robin(monkeypatch):
     order = []
-    look = recover_module.RecoverSteps.look
+    look = recover_module.RecoverSteps.find_batch
 
     def noted(self, alias, job):
         order.append(job.tenant_id)
         return look(self, alias, job)
 
-    monkeypatch.setattr(recover_module.RecoverSteps, "look", noted)
+    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", noted)
     rows = [endpoint_with_dead(5, "big") for _ in range(3)] + [endpoint_with_dead(5, "small")]
     for row in rows:
         recovery(row)
@@ -179,7 +179,7 @@ def test_transient_database_error_does_not_fail_the_job(monkeypatch):
         raise OperationalError("database is locked")
 
     with monkeypatch.context() as patch:
-        patch.setattr(recover_module.RecoverSteps, "look", locked)
+        patch.setattr(recover_module.RecoverSteps, "find_batch", locked)
         assert run_batch("default", job.pk)
     job.refresh_from_db()
     assert (job.state, job.error) == ("running", "")
@@ -198,13 +198,13 @@ def test_queued_job_is_cancelled_immediately():
 def test_a_running_job_is_cancelled_between_batches(monkeypatch):
     job = recovery(endpoint_with_dead(8))
     one_batch(job)
-    look = recover_module.RecoverSteps.look
+    look = recover_module.RecoverSteps.find_batch
 
     def interrupted(self, alias, claimed):
         assert cancel_job(OPERATOR, job).state == "running"
         return look(self, alias, claimed)
 
-    monkeypatch.setattr(recover_module.RecoverSteps, "look", interrupted)
+    monkeypatch.setattr(recover_module.RecoverSteps, "find_batch", interrupted)
     assert counts(one_batch(job)) == ("cancelled", 8, 3, 0)
     assert queued() == 3
 

@@ -30,7 +30,7 @@ def moment(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
     """Keep the clock at 20 s after a full minute; the list's only item is the time."""
     at = [1_790_000_000.0 // 60 * 60 + 20]
     monkeypatch.setattr(callers, "now_seconds", lambda: at[0])
-    monkeypatch.setattr(callers._Cache, "away_until", -math.inf)
+    monkeypatch.setattr(callers._Cache, "unavailable_until", -math.inf)
     cache.clear()
     yield at
     cache.clear()
@@ -195,7 +195,7 @@ def test_cache_failure_allows_requests(
         "The cache is unavailable, so requests are not counted against the API rate limits."
     ]
     assert len(asked) == 1
-    monkeypatch.setattr(callers._Cache, "away_until", -math.inf)
+    monkeypatch.setattr(callers._Cache, "unavailable_until", -math.inf)
     mine.get("/webhooks")
     assert len(asked) == 2
 

@@ -122,13 +122,13 @@ def test_long_filters_stay_in_the_database(mine: Api, monkeypatch: pytest.Monkey
         rows.endpoint(identity_ids=filtered)
     by_hand = rows.endpoint()
     read: list[Any] = []
-    fetch = Tx.rows
+    fetch = Tx.fetchall
 
     def rows_of(tx: Tx) -> list[Any]:
         read.extend(found := fetch(tx))
         return found
 
-    monkeypatch.setattr(Tx, "rows", rows_of)
+    monkeypatch.setattr(Tx, "fetchall", rows_of)
     for value, matching in ((None, 3), (["é1", 7], 3), ([7], 2), ("é1", 2), ({"é1": 1}, 2)):
         Endpoint.objects.filter(pk=by_hand.pk).update(identity_ids=value)
         leave(LIMIT)

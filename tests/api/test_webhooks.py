@@ -145,7 +145,7 @@ def test_manually_edited_row_can_be_listed_and_fixed(mine: Api, name: str) -> No
             assert mine.get(f"/webhooks/{odd.public_id}{path}").status_code == 200, (path, value)
         assert mine.patch(f"/webhooks/{odd.public_id}", {name: right}).status_code == 200
         mended = Endpoint.objects.get(pk=odd.pk)
-        assert (getattr(mended, name), mended.misshapen) == (right, []), value
+        assert (getattr(mended, name), mended.malformed_fields) == (right, []), value
 
 
 def test_webhook_count_limit(mine: Api, api: Callable[..., Api], settings: Any) -> None:

@@ -24,7 +24,7 @@ LIST = "admin:webhooks_app_outboxentry_changelist"
 def entry(endpoint: Endpoint, emit: Emit, monkeypatch: pytest.MonkeyPatch, consumer: Consumer) -> OutboxEntry:
     """An outbox entry whose fan-out failed three times for a reason that has since been fixed."""
 
-    real = batch.Item.of
+    real = batch.Item.from_entry
 
     def fail(entry: Any, *rest: Any) -> Any:
         if OutboxEntry.objects.filter(event_id=entry.event_id).exists():
@@ -32,7 +32,7 @@ def entry(endpoint: Endpoint, emit: Emit, monkeypatch: pytest.MonkeyPatch, consu
         return real(entry, *rest)
 
     with monkeypatch.context() as broken:
-        broken.setattr(batch.Item, "of", fail)
+        broken.setattr(batch.Item, "from_entry", fail)
         emit()
         for _ in range(2):
             inline.fan_out()

@@ -220,7 +220,7 @@ def test_admission_limits_hold_for_any_history(breaker: Breaker, steps: list[tup
         assert admission != "all" or facts.state == CLOSED or breaker.probes_to_half_open
         if admission == "none" or outcome == "lost":
             continue
-        health = health.after(outcome, now, None)  # type: ignore[arg-type]
+        health = health.after_attempt(outcome, now, None)  # type: ignore[arg-type]
         before = facts
         facts = told(
             breaker,

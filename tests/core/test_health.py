@@ -139,14 +139,14 @@ def test_a_policy_without_the_rule_never_disables_or_warns() -> None:
 def test_consecutive_failures_are_counted() -> None:
     facts = FailureStreak()
     for hour in range(3):
-        facts = facts.after("failure", NOW + hour * HOUR, None)
+        facts = facts.after_attempt("failure", NOW + hour * HOUR, None)
     assert facts == FailureStreak(3, NOW, NOW + 2 * HOUR, NOW)
-    assert facts.after("none", NOW, STRICT.auto_disable) is facts
-    assert facts.after("success", NOW, STRICT.auto_disable) == FailureStreak()
+    assert facts.after_attempt("none", NOW, STRICT.auto_disable) is facts
+    assert facts.after_attempt("success", NOW, STRICT.auto_disable) == FailureStreak()
 
 
 def test_out_of_order_results_keep_latest_failure_time() -> None:
-    facts = FailureStreak().after("failure", NOW + HOUR, None).after("failure", NOW, None)
+    facts = FailureStreak().after_attempt("failure", NOW + HOUR, None).after_attempt("failure", NOW, None)
     assert facts.last_failure_at == NOW + HOUR
 
 
@@ -154,7 +154,7 @@ def test_out_of_order_results_keep_latest_failure_time() -> None:
 def test_only_failures_since_last_success_count(outcomes: list[Health]) -> None:
     facts = FailureStreak()
     for place, outcome in enumerate(outcomes):
-        facts = facts.after(outcome, NOW + timedelta(seconds=place), None)
+        facts = facts.after_attempt(outcome, NOW + timedelta(seconds=place), None)
     start = max((place for place, outcome in enumerate(outcomes) if outcome == "success"), default=-1)
     failures = [place for place in range(start + 1, len(outcomes)) if outcomes[place] == "failure"]
     assert facts.consecutive == len(failures)
@@ -163,7 +163,7 @@ def test_only_failures_since_last_success_count(outcomes: list[Health]) -> None:
 
 
 def test_failing_once_more_after_enabling_does_not_disable_again() -> None:
-    facts = FailureStreak().after("failure", NOW, STANDARD.auto_disable)
+    facts = FailureStreak().after_attempt("failure", NOW, STANDARD.auto_disable)
     assert not should_disable(STANDARD, facts, NOW + 9 * DAY)
 
 
@@ -172,7 +172,7 @@ def after_failures(
 ) -> FailureStreak:
     facts = before or FailureStreak()
     for hour in hours:
-        facts = facts.after("failure", NOW + hour * HOUR, rule)
+        facts = facts.after_attempt("failure", NOW + hour * HOUR, rule)
     return facts
 
 
@@ -242,7 +242,7 @@ def test_warns_at_72_hours_and_disables_at_120() -> None:
     )
     assert not should_disable(STRICT, facts, NOW + 120 * HOUR - second)
     assert should_disable(STRICT, facts, NOW + 120 * HOUR)
-    assert count_due_warnings(STRICT, facts.after("success", NOW, None), NOW + 120 * HOUR) == 0
+    assert count_due_warnings(STRICT, facts.after_attempt("success", NOW, None), NOW + 120 * HOUR) == 0
 
 
 def test_progress_is_minimum_of_count_and_duration_fractions() -> None:
@@ -281,7 +281,7 @@ def test_disabling_requires_failure_count_and_duration(
     for gap, ok in steps:
         now += timedelta(seconds=gap)
         row = [] if ok else [*row, now]
-        facts = facts.after("success" if ok else "failure", now, rule)
+        facts = facts.after_attempt("success" if ok else "failure", now, rule)
         assert facts.failing_from is None if ok else facts.failing_from in row
         if should_disable(policy, facts, now):
             start = facts.failing_from

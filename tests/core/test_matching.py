@@ -138,13 +138,13 @@ def test_test_and_ping_are_never_fanned_out(name: str, events: tuple[str, ...]) 
 
 
 def test_disabled_event_matches_partner_and_platform_only() -> None:
-    event = replace(EVENT, type="webhook.disabled", identity_id=None, about="whk_9")
+    event = replace(EVENT, type="webhook.disabled", identity_id=None, about_endpoint_id="whk_9")
     assert [is_subscribed(sub, event) for sub in (TENANT, PARTNER, PLATFORM)] == [False, True, True]
     assert is_subscribed(TENANT, replace(event, notify_tenant=True))
 
 
 def test_disabled_event_skips_affected_endpoint() -> None:
-    event = replace(EVENT, type="webhook.disabled", about="whk_1", notify_tenant=True)
+    event = replace(EVENT, type="webhook.disabled", about_endpoint_id="whk_1", notify_tenant=True)
     for sub in (TENANT, PARTNER, PLATFORM):
         assert not is_subscribed(replace(sub, endpoint_id="whk_1"), event)
         assert is_subscribed(replace(sub, endpoint_id="whk_2"), event)

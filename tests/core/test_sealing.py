@@ -22,13 +22,13 @@ RING = Keyring([NEW, OLD])
 
 def code_of(ring: Keyring, text: str, context: bytes = HERE) -> str:
     with pytest.raises(EncryptionError) as raised:
-        ring.open(text, context)
+        ring.decrypt(text, context)
     assert str(raised.value) == raised.value.code
     return raised.value.code
 
 
 def test_ciphertext_can_be_decrypted_independently() -> None:
-    text = RING.seal(b"secret", HERE, NONCE)
+    text = RING.encrypt(b"secret", HERE, NONCE)
     version, kid, nonce, ciphertext = text.split(".")
     raw = [base64.urlsafe_b64decode(part + "==") for part in (nonce, ciphertext)]
     assert (version, kid, raw[0]) == ("whs1", hashlib.sha256(NEW).hexdigest()[:16], NONCE)
@@ -39,34 +39,34 @@ def test_ciphertext_can_be_decrypted_independently() -> None:
 
 def test_ciphertext_format_is_stable() -> None:
     text = "whs1.630dcd2966c43366.AAECAwQFBgcICQoL.NGe1aaCR96jd52ZCY9BYThIIgWpEBw"
-    assert Keyring([OLD]).seal(b"secret", b"whs1|t|c|1", NONCE) == text
-    assert Keyring([OLD]).open(text, aad("t", "c", 1)) == b"secret"
+    assert Keyring([OLD]).encrypt(b"secret", b"whs1|t|c|1", NONCE) == text
+    assert Keyring([OLD]).decrypt(text, aad("t", "c", 1)) == b"secret"
 
 
 @given(st.binary(), st.binary(max_size=60), st.binary(min_size=12, max_size=12))
 def test_encryption_round_trips(plaintext: bytes, context: bytes, nonce: bytes) -> None:
-    assert RING.open(RING.seal(plaintext, context, nonce), context) == plaintext
+    assert RING.decrypt(RING.encrypt(plaintext, context, nonce), context) == plaintext
 
 
 def test_first_key_encrypts_and_all_keys_decrypt() -> None:
-    sealed = Keyring([OLD]).seal(b"secret", HERE, NONCE)
-    assert RING.open(sealed, HERE) == b"secret"
+    sealed = Keyring([OLD]).encrypt(b"secret", HERE, NONCE)
+    assert RING.decrypt(sealed, HERE) == b"secret"
     assert RING.kid == get_key_id(NEW)
     assert f".{get_key_id(OLD)}." in sealed
-    assert f".{RING.kid}." in RING.seal(b"secret", HERE, NONCE)
+    assert f".{RING.kid}." in RING.encrypt(b"secret", HERE, NONCE)
     assert code_of(Keyring([NEW]), sealed) == "unknown_key"
 
 
 def test_moved_ciphertext_cannot_be_decrypted() -> None:
-    sealed = RING.seal(b"secret", aad("t", "current", 1), NONCE)
+    sealed = RING.encrypt(b"secret", aad("t", "current", 1), NONCE)
     for table, column, row in (("t", "current", 2), ("t", "previous", 1), ("u", "current", 1)):
         assert code_of(RING, sealed, aad(table, column, row)) == "unreadable"
-    assert RING.open(sealed, aad("t", "current", "1")) == b"secret"
+    assert RING.decrypt(sealed, aad("t", "current", "1")) == b"secret"
 
 
 @given(st.data())
 def test_any_modified_character_is_detected(data: st.DataObject) -> None:
-    sealed = RING.seal(b"secret", HERE, NONCE)
+    sealed = RING.encrypt(b"secret", HERE, NONCE)
     at = data.draw(st.integers(0, len(sealed) - 1))
     new = data.draw(st.characters().filter(lambda c: c != sealed[at]))
     assert code_of(RING, sealed[:at] + new + sealed[at + 1 :]) in {"malformed", "unknown_key", "unreadable"}
@@ -74,7 +74,7 @@ def test_any_modified_character_is_detected(data: st.DataObject) -> None:
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_nonzero_trailing_bits_are_rejected(size: int) -> None:
-    sealed = RING.seal(bytes(size), HERE, NONCE)
+    sealed = RING.encrypt(bytes(size), HERE, NONCE)
     alphabet = string.ascii_letters + string.digits + "-_"
     for last in sorted(set(alphabet) - {sealed[-1]}):
         assert code_of(RING, sealed[:-1] + last) in {"malformed", "unreadable"}
@@ -118,7 +118,7 @@ def test_keys_have_32_bytes(keys: list[bytes]) -> None:
 @pytest.mark.parametrize("size", [0, 8, 11, 13, 16])
 def test_a_nonce_has_12_bytes(size: int) -> None:
     with pytest.raises(EncryptionError, match="bad_nonce"):
-        RING.seal(b"secret", HERE, bytes(size))
+        RING.encrypt(b"secret", HERE, bytes(size))
 
 
 def test_contexts_cannot_be_confused() -> None:
@@ -144,11 +144,11 @@ def test_keyring_cannot_be_pickled_or_copied() -> None:
 
 def test_first_key_creates_fingerprints_and_all_keys_verify() -> None:
     old, ring = Fingerprints([OLD], "x"), Fingerprints([NEW, OLD], "x")
-    assert ring.of(b"m").startswith(f"{get_key_id(NEW)}.")
-    assert len(ring.of(b"m")) == 60
-    assert ring.matches(old.of(b"m"), b"m") is ring.matches(ring.of(b"m"), b"m") is True
-    assert ring.matches(old.of(b"m"), b"n") is False
-    for strange in (ring.of(b"m"), "", hashlib.sha256(b"m").hexdigest()):
+    assert ring.compute(b"m").startswith(f"{get_key_id(NEW)}.")
+    assert len(ring.compute(b"m")) == 60
+    assert ring.matches(old.compute(b"m"), b"m") is ring.matches(ring.compute(b"m"), b"m") is True
+    assert ring.matches(old.compute(b"m"), b"n") is False
+    for strange in (ring.compute(b"m"), "", hashlib.sha256(b"m").hexdigest()):
         assert old.matches(strange, b"m") is None
 
 
@@ -157,8 +157,8 @@ def test_fingerprint_format_is_stable() -> None:
     extracted = hmac.digest(bytes(32), OLD, "sha256")
     derived = hmac.digest(extracted, b"whs1|requests\x01", "sha256")
     mac = base64.urlsafe_b64encode(hmac.digest(derived, b"m", "sha256")).decode().rstrip("=")
-    assert Fingerprints([OLD], "requests").of(b"m") == f"{get_key_id(OLD)}.{mac}"
-    assert Fingerprints([OLD], "others").of(b"m") != Fingerprints([OLD], "requests").of(b"m")
+    assert Fingerprints([OLD], "requests").compute(b"m") == f"{get_key_id(OLD)}.{mac}"
+    assert Fingerprints([OLD], "others").compute(b"m") != Fingerprints([OLD], "requests").compute(b"m")
 
 
 @pytest.mark.parametrize("keys", [[], [b"short"]])

@@ -222,7 +222,7 @@ def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 @given(st.binary(min_size=48, max_size=48))
 def test_generated_key_pairs_parse_and_verify(random: bytes) -> None:
     for kind in (ED25519, ES256):
-        made = KEYS[kind].made_from(random)
+        made = KEYS[kind].from_random_bytes(random)
         assert parse_key(made.text).public == made.public
         shown = jwk(made.public or "")
         assert set(shown) >= {"kty", "crv", "x", "alg"}
@@ -266,7 +266,9 @@ def test_wrong_key_size_is_rejected(size: int) -> None:
 @pytest.mark.parametrize("name", SCHEMES)
 def test_signature_uses_scheme_key_type_and_covers_body(name: str) -> None:
     scheme = SCHEMES[name]
-    keys = [SigningKey((name,), KEYS[scheme.kind].made_from(bytes([n] * 48)), f"k{n}") for n in (1, 2)]
+    keys = [
+        SigningKey((name,), KEYS[scheme.key_type].from_random_bytes(bytes([n] * 48)), f"k{n}") for n in (1, 2)
+    ]
     requests = [UnsignedRequest(EVENT, NOW, body, url=URL) for body in (BODY, BODY + b" ")]
     one, other = (dict(sign_request(request, keys)) for request in requests)
     assert one.keys() == other.keys()

@@ -93,12 +93,12 @@ def test_invalid_stored_header_is_reported(custom: tuple[str, str]) -> None:
 def test_expired_client_certificate_is_reported_for_any_rejection(error: str) -> None:
     """Some receivers close the connection, and others return 400."""
     key = Key(SigningKey(("v1",), Secret(bytes(32)), "1"), math.inf)
-    config = replace(CONFIG, keys=(key,), certified_until=MESSAGE.timestamp - 1.0)
+    config = replace(CONFIG, keys=(key,), certificate_expires_at=MESSAGE.timestamp - 1.0)
     status = 400 if error == "status_4xx" else None
     refused = AttemptResult(error=error, http_status=status)
     sent = run_steps(https.exchange(config, MESSAGE), lambda _: refused)
     cause = explain_failure(sent.result)
     assert cause is not None
     assert cause.code == "client_certificate_expired"
-    later = replace(config, certified_until=math.inf)
+    later = replace(config, certificate_expires_at=math.inf)
     assert run_steps(https.exchange(later, MESSAGE), lambda _: refused).result == refused

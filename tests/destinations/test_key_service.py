@@ -96,4 +96,4 @@ def test_service_is_called_outside_transactions(monkeypatch: pytest.MonkeyPatch)
 def test_supplied_key_is_not_silently_replaced(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Kms, "schemes", ("v1a",))
     with pytest.raises(InvalidRequest, match="cannot be given"):
-        make_endpoint(signing=["v1a"], secret=Ed25519.made_from(b"a" * 48).text)
+        make_endpoint(signing=["v1a"], secret=Ed25519.from_random_bytes(b"a" * 48).text)

@@ -15,7 +15,7 @@ COMMAND = "webhooks_erase"
 def test_without_yes_nothing_changes():
     make_event()
     ran = run(COMMAND, "--tenant", "acme")
-    assert (ran.code, ran.out) == (0, "1 events have payloads; repeat with --yes to remove them\n")
+    assert (ran.code, ran.out) == (0, "1 events have payloads; run again with --yes to erase the payloads\n")
     assert OutboxEntry.objects.count() == 1
     assert not Job.objects.exists()
 

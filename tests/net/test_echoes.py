@@ -58,7 +58,7 @@ def test_incomplete_body_is_not_stored(serve, transport_to, reads):
             connection.write(b"x" * 89_000)
 
     if reads == "to a limit of bytes":
-        options["max_wire"] = 20_000
+        options["max_response_bytes"] = 20_000
     server = serve(behave)
     request = request_to(server, secrets=(SECRET,))
     result = transport_to(server, **options).post(request)

@@ -292,7 +292,7 @@ class TestBounds:
         server = serve(answers(OK))
         transport = transport_to(server)
         pool = transport._adapter._pools.get_pool(transport._target(request_to(server).url))
-        with pytest.raises(RuntimeError, match="inside an attempt"):
+        with pytest.raises(RuntimeError, match="only during a delivery attempt"):
             pool.urlopen("POST", "/", retries=False)
         assert server.connections == 0
 
@@ -404,9 +404,9 @@ def test_an_adapter_sends_only_checked_targets(transport_to):
 
     adapter: GuardedAdapter = transport_to(80)._adapter
     plain = requests.Request("POST", f"http://{HOST}/").prepare()
-    with pytest.raises(TypeError, match="validated target"):
+    with pytest.raises(TypeError, match="must pass SSRF validation"):
         adapter.send(plain)
-    with pytest.raises(TypeError, match="validated target"):
+    with pytest.raises(TypeError, match="must pass SSRF validation"):
         adapter.request_url(plain, {})
     with pytest.raises(TypeError, match="proxies"):
         adapter.proxy_manager_for("http://127.0.0.1:1")

@@ -104,7 +104,7 @@ def test_ping_is_delayed_when_no_request_slot_is_free(room: dict[str, int], cloc
     """Polling again immediately would cause a busy loop."""
     endpoint = opened()
     held = claim(endpoint, **room)
-    assert (held.groups, held.more) == ((), False)
+    assert (held.groups, held.has_more) == ((), False)
     assert next_look(endpoint, held) == pytest.approx(0.1)
 
 

@@ -183,7 +183,7 @@ def test_many_workers_at_the_threshold_disable_once(receiver: Receiver):
 
 
 def run_fan_out() -> None:
-    while fan_out_batch(ALIAS, ALIAS).more:
+    while fan_out_batch(ALIAS, ALIAS).has_more:
         pass
 
 

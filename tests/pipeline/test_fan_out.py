@@ -201,7 +201,7 @@ def test_batch_respects_event_limit(monkeypatch: pytest.MonkeyPatch):
     endpoint = EndpointFactory()
     emit_for(endpoint, 10)
     batches = [fan_out_batch(ALIAS, ALIAS) for _ in range(3)]
-    assert [(batch.events, batch.more) for batch in batches] == [(4, True), (4, True), (2, False)]
+    assert [(batch.events, batch.has_more) for batch in batches] == [(4, True), (4, True), (2, False)]
     assert Delivery.objects.count() == 10
 
 
@@ -215,7 +215,7 @@ def test_batch_respects_delivery_limit(monkeypatch: pytest.MonkeyPatch):
     endpoints = EndpointFactory.create_batch(2, tenant_id="acme")
     refs = emit_for("acme", 6)
     batches = [fan_out_batch(ALIAS, ALIAS) for _ in range(3)]
-    assert [(batch.events, batch.more) for batch in batches] == [(3, True), (3, True), (1, False)]
+    assert [(batch.events, batch.has_more) for batch in batches] == [(3, True), (3, True), (1, False)]
     for endpoint in endpoints:
         rows = Delivery.objects.filter(endpoint=endpoint).order_by("position", "pk").select_related("event")
         assert [row.event.public_id for row in rows] == [ref.id for ref in refs]
@@ -226,7 +226,7 @@ def test_event_with_many_endpoints_is_split_across_batches(monkeypatch: pytest.M
     endpoints = EndpointFactory.create_batch(8, tenant_id="acme")
     emit_for("acme", 2)
     first = fan_out_batch(ALIAS, ALIAS)
-    assert first.more
+    assert first.has_more
     assert receivers() == set(keys_of(endpoints[:3]))
     assert Event.objects.get().fanned_out_at is None
     assert OutboxEntry.objects.filter(dispatched_at__isnull=False).count() == 0

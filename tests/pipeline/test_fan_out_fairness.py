@@ -67,7 +67,7 @@ def test_single_batch_preserves_outbox_order(limit: Callable[..., None]):
     limit(40)
     everybody = EndpointFactory(tenant_id=None)
     refs = [ref for turn in range(10) for tenant in ("c", "a", None, "b") for ref in emit_for(tenant)]
-    assert not batch().more
+    assert not batch().has_more
     assert [public_id for _, public_id in indexed()] == [ref.id for ref in refs]
     rows = Delivery.objects.filter(endpoint=everybody).order_by("pk").select_related("event")
     assert [row.event.public_id for row in rows] == [ref.id for ref in refs]
@@ -81,7 +81,7 @@ def test_one_event_behind_a_backlog_comes_with_the_next_batch(limit: Callable[..
     batch()
     (ref,) = emit_for("b")
     done = batch()
-    assert done.more
+    assert done.has_more
     assert Delivery.objects.get(endpoint=mine).event.public_id == ref.id
     assert tenants_of(indexed()) == {"a": 39, "b": 1}
 
@@ -214,7 +214,7 @@ def test_batch_starting_mid_rotation_reports_more_work(limit: Callable[..., None
         emit_for(tenant, 3)
     inline_state.outbox_cursors[ALIAS] = "b"
     done = batch()
-    assert (done.events, done.more) == (3, True)
+    assert (done.events, done.has_more) == (3, True)
 
 
 def test_full_batch_always_reports_more_work(limit: Callable[..., None]):
@@ -222,8 +222,8 @@ def test_full_batch_always_reports_more_work(limit: Callable[..., None]):
     EndpointFactory.create_batch(4, tenant_id="a", events=["order.paid"])
     emit_for("a")
     emit_for("a", type="order.unwanted")
-    assert batch().more
-    assert not batch().more
+    assert batch().has_more
+    assert not batch().has_more
     assert not has_pending_entries(ALIAS)
 
 
@@ -291,7 +291,7 @@ def test_second_outbox_database_also_uses_round_robin(
     emit_for("a", 50, using="second")
     emit_for("b", using="second")
     done = fan_out_batch(ALIAS, "second")
-    assert (done.events, done.more) == (10, True)
+    assert (done.events, done.has_more) == (10, True)
     assert Delivery.objects.filter(endpoint=mine).count() == 1
     assert OutboxEntry.objects.using("second").filter(dispatched_at=None).count() == 41
     inline.fan_out()
@@ -372,7 +372,7 @@ def test_failure_events_of_one_tenant_do_not_delay_others(limit: Callable[..., N
     for number in range(5):
         Event.objects.create(public_id=f"evt_{number}", type="webhook.attempt_exhausted", **values)
     told = Event.objects.create(public_id="evt_told", type="webhook.disabled", **values)
-    assert fan_out.fan_out_operational(ALIAS).more
+    assert fan_out.fan_out_operational(ALIAS).has_more
     assert [each.event_id for each in Delivery.objects.filter(endpoint=listener)] == [told.pk]
     while Event.objects.filter(fanned_out_at=None).exists():
         fan_out.fan_out_operational(ALIAS)

@@ -41,7 +41,7 @@ def both(configure: Callable[..., None]) -> None:
 @pytest.fixture
 def poison(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Make the fan-out of some events raise."""
-    real = batch.Item.of
+    real = batch.Item.from_entry
 
     def choose(*event_ids: str) -> None:
         def of(entry: Any, *rest: Any) -> Any:
@@ -49,7 +49,7 @@ def poison(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
                 raise ValueError("a poisonous entry")
             return real(entry, *rest)
 
-        monkeypatch.setattr(batch.Item, "of", of)
+        monkeypatch.setattr(batch.Item, "from_entry", of)
 
     return choose
 
@@ -179,7 +179,7 @@ def test_a_tenant_whose_events_all_fail_does_not_hold_up_the_others(
     emit_for("z", 9)
     emit_for("a", 9)
     inline_state.outbox_cursors[ALIAS] = "b"
-    while fan_out_batch(ALIAS, ALIAS).more:
+    while fan_out_batch(ALIAS, ALIAS).has_more:
         pass
     assert Delivery.objects.filter(endpoint=mine).count() == 9
 

@@ -326,7 +326,7 @@ def test_buffers_are_leased_without_delay_and_skip_owners_without_slots():
     for endpoint in endpoints[: 2 * buffering.MAX_BUFFERS_PER_LEASE]:
         room.used_by_owner[endpoint.tenant_id, None] = 200
     leases = [claim_deliveries(ALIAS, room, db_now(ALIAS)) for _ in range(2)]
-    assert [(len(each.groups), each.more) for each in leases] == [
+    assert [(len(each.groups), each.has_more) for each in leases] == [
         (buffering.MAX_BUFFERS_PER_LEASE, True),
         (buffering.MAX_BUFFERS_PER_LEASE, False),
     ]

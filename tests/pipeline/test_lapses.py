@@ -43,7 +43,7 @@ def test_expired_leases_are_counted_and_suspect_delivery_is_isolated(receiver: R
     lapse(clock)
     held = claim(endpoint)
     assert [each.lapses for each in held.deliveries] == [2]
-    assert held.more
+    assert held.has_more
     assert Delivery.objects.get(pk=held.deliveries[0].id).lapses == 2
     send(held)()
     others = claim(endpoint)
@@ -144,7 +144,7 @@ def test_released_delivery_is_due_immediately_and_uses_no_attempt(receiver: Rece
     waiting(endpoint, 3)
     before = list(Delivery.objects.order_by("pk").values())
     recorded = send(claim(endpoint), stopping=True)()
-    assert (recorded.released, recorded.more) == (3, True)
+    assert (recorded.released, recorded.has_more) == (3, True)
     assert list(Delivery.objects.order_by("pk").values()) == before
     assert not receiver.requests
 
@@ -178,9 +178,9 @@ def test_nothing_is_sent_if_lease_could_expire_before_response(
     (delivery,) = waiting(endpoint)
     held = claim(endpoint)
     spare = held.until - held.claimed_at - timedelta(seconds=15 + sending.SPARE_SECONDS)
-    monkeypatch.setattr(sending.time, "monotonic", lambda: held.mark + spare.total_seconds() + 0.1)
+    monkeypatch.setattr(sending.time, "monotonic", lambda: held.monotonic_start + spare.total_seconds() + 0.1)
     recorded = send(held)()
-    assert (recorded.released, recorded.attempts, recorded.more) == (1, [], True)
+    assert (recorded.released, recorded.attempts, recorded.has_more) == (1, [], True)
     assert not receiver.requests
     delivery.refresh_from_db()
     assert (delivery.lease_token, delivery.attempts, delivery.lapses) == (None, 0, 0)

@@ -60,14 +60,14 @@ def test_poll_is_delayed_when_no_request_slot_is_free():
     endpoint = due(bulk=20)
     EndpointState.objects.update(window=5)
     held = take(endpoint, bulk=2, cautious=0)
-    assert (held.deliveries, held.more) == ((), False)
+    assert (held.deliveries, held.has_more) == ((), False)
     assert next_look(endpoint, held) == pytest.approx(0.05)
 
 
 def test_poll_is_delayed_when_no_rate_token_is_available():
     endpoint = due(bulk=20, rate_limit={"per_second": 0.1, "burst": 2})
     held = take(endpoint, bulk=10)
-    assert (taken(held, BULK), held.more) == (2, False)
+    assert (taken(held, BULK), held.has_more) == (2, False)
     assert next_look(endpoint) == pytest.approx(10, abs=1)
 
 

@@ -66,7 +66,7 @@ def test_deliveries_of_held_endpoint_are_unchanged(close: Callable[[Endpoint], N
     before = list(Delivery.objects.order_by("pk").values())
     close(endpoint)
     held = claim(endpoint)
-    assert (held.deliveries, held.ended, held.more) == ((), (), False)
+    assert (held.deliveries, held.ended, held.has_more) == ((), (), False)
     assert list(Delivery.objects.order_by("pk").values()) == before
     open_again()
     run_path()
@@ -158,7 +158,7 @@ def test_backlog_of_dead_endpoint_is_ended_in_batches(
     waiting(endpoint, 10)
     set_state(endpoint, enabled=False)
     held = claim(endpoint)
-    assert (len(held.ended), held.more) == (4, True)
+    assert (len(held.ended), held.has_more) == (4, True)
     inline.deliver([endpoint.pk])
     assert Delivery.objects.filter(state="dead_lettered").count() == 10
     assert len([line for line in caplog.messages if "endpoint_disabled" in line]) == 6
@@ -184,7 +184,7 @@ def test_lease_respects_concurrency_limit_and_max_in_flight(window: int, cap: in
     waiting(endpoint, 12)
     held = claim(endpoint)
     assert len(held.deliveries) == expected
-    assert held.more is False, "its places are taken, or nothing is left"
+    assert held.has_more is False, "its places are taken, or nothing is left"
 
 
 def test_active_leases_count_toward_concurrency_limit_until_expiry(clock: Clock):

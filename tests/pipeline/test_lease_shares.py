@@ -145,7 +145,7 @@ def test_two_busy_endpoints_share_evenly():
     held = claim(one, two)
     fair = min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 2)
     assert claimed(held) == {one.pk: fair, two.pk: fair}
-    assert held.more
+    assert held.has_more
 
 
 def test_lease_size_is_limited():
@@ -156,7 +156,7 @@ def test_lease_size_is_limited():
     counts = claimed(held)
     assert sum(counts.values()) <= MAX_LEASE_SIZE
     assert min(counts.values()) >= 0.9 * min(MAX_REQUESTS_PER_ENDPOINT, MAX_LEASE_SIZE // 4)
-    assert held.more
+    assert held.has_more
 
 
 def test_lease_does_not_exceed_free_request_slots():
@@ -165,7 +165,7 @@ def test_lease_does_not_exceed_free_request_slots():
         waiting(endpoint, 20)
     held = claim(one, two, senders=7)
     assert sorted(claimed(held).values()) == [3, 4]
-    assert held.more
+    assert held.has_more
 
 
 def test_slow_and_new_endpoints_use_at_most_half_of_slots():
@@ -250,7 +250,7 @@ def test_poll_is_rescheduled_when_no_slot_is_free():
     endpoint = open_endpoint()
     waiting(endpoint)
     held = claim(endpoint, senders=0)
-    assert (held.deliveries, held.more) == ((), False)
+    assert (held.deliveries, held.has_more) == ((), False)
     assert next_look(endpoint, held) == pytest.approx(0.1)
 
 
@@ -261,7 +261,7 @@ def test_poll_of_slow_endpoint_is_delayed_when_its_slots_are_full():
         waiting(endpoint, 3)
     held = claim(slow, quick, senders=10, cautious=0)
     assert claimed(held) == {quick.pk: 3}
-    assert not held.more
+    assert not held.has_more
     assert next_look(slow, held) == pytest.approx(0.1)
     assert claimed(claim(slow)) == {slow.pk: 3}
 

@@ -275,7 +275,7 @@ def test_shutdown_releases_whole_send_group():
     endpoint = ordered("fifo")
     rows = waiting(endpoint, 4)
     recorded = send(claim(endpoint), stopping=True)()
-    assert (recorded.released, recorded.more) == (4, True)
+    assert (recorded.released, recorded.has_more) == (4, True)
     assert set(facts(rows, "attempts", "lapses", "lease_token")) == {(0, 0, None)}
     assert len(claim(endpoint).deliveries) == 4
 
@@ -289,13 +289,13 @@ def test_send_group_to_slow_receiver_stops_before_lease_expires(
     held = claim(endpoint)
 
     def slowly(_: Any) -> Any:
-        held.mark -= 5.0
+        held.monotonic_start -= 5.0
         return OK
 
     receiver.always(endpoint, slowly)
     recorded = send(held)()
     assert (len(recorded.attempts), recorded.released) == (3, 5)
-    assert recorded.more
+    assert recorded.has_more
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
     check_books()
@@ -338,7 +338,7 @@ def test_partly_recorded_send_group_does_not_trigger_poll(receiver: Receiver, un
     sender.start()
     until(lambda: sending._open == 1)
     recorded = sending.record(ALIAS)
-    assert (len(recorded.attempts), recorded.more) == (2, False)
+    assert (len(recorded.attempts), recorded.has_more) == (2, False)
     go_on.set()
     sender.join(PATIENCE)
     assert len(sending.record(ALIAS).attempts) == 1
@@ -437,12 +437,12 @@ def replay() -> Callable[[Delivery], None]:
 
     def again(row: Delivery) -> None:
         event, endpoint = row.event, row.endpoint
-        place = requeue.QueueItem.of(event, endpoint.ordering, row.pk)
+        place = requeue.QueueItem.from_event(event, endpoint.ordering, row.pk)
         now = timezone.now()
         run_transaction(
             ALIAS,
             lambda tx: requeue.queue(
-                tx, endpoint.pk, [place], priority=requeue.BULK, now=now, delivered_too=True
+                tx, endpoint.pk, [place], priority=requeue.BULK, now=now, include_delivered=True
             ),
         )
 

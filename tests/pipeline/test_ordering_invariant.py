@@ -121,7 +121,7 @@ class Model:
     def replay(self, which: int) -> None:
         row = self.some(which)
         if row and row.state != "pending":
-            places = [requeue.QueueItem.of(row.event, row.endpoint.ordering, row.pk)]
+            places = [requeue.QueueItem.from_event(row.event, row.endpoint.ordering, row.pk)]
             self._move(row, lambda tx: _queue(tx, row.endpoint_id, places, self.now))
 
     def restart(self, which: int) -> None:
@@ -161,7 +161,7 @@ class Model:
         leases = 0
         for _ in range(6):
             self.clock.advance(seconds=40)
-            while (held := self.claim()).deliveries or held.lost or held.more:
+            while (held := self.claim()).deliveries or held.lost or held.has_more:
                 self._end(held, [])
                 self.check()
                 leases += 1
@@ -170,7 +170,7 @@ class Model:
 
 
 def _queue(tx: Any, endpoint_id: int, places: list[requeue.QueueItem], now: Any) -> int:
-    return requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now, delivered_too=True)
+    return requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now, include_delivered=True)
 
 
 # The lowest values select the heads of ordering groups, where bugs matter most.

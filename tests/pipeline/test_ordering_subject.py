@@ -82,7 +82,7 @@ def test_many_owners_share_a_lease():
     held = claim(endpoint)
     assert len(held.groups) == 20
     assert {len(unit) for unit in held.groups} == {MAX_LEASE_SIZE // 20}
-    assert held.more
+    assert held.has_more
 
 
 @pytest.mark.parametrize(("window", "most"), [(1, 100), (3, 100), (100, 1), (100, 3)])
@@ -96,7 +96,7 @@ def test_each_ordering_group_counts_once_toward_concurrency_limit(window: int, m
     assert [len(unit) for unit in first.groups] == [4] * min(window, most)
     assert not claim(endpoint).deliveries
     assert ringing() == []
-    assert send(first)().more
+    assert send(first)().has_more
     EndpointState.objects.update(window=window)
     assert len(claim(endpoint).groups) == min(window, most, 5 - len(first.groups))
 
@@ -279,7 +279,7 @@ def test_parked_deliveries_end_with_their_endpoint(
     else:
         Endpoint.objects.update(deleted_at=timezone.now())
     rounds = 0
-    while (held := claim(endpoint)).more:
+    while (held := claim(endpoint)).has_more:
         assert len(held.ended) <= 6
         check_lanes()
         rounds += 1

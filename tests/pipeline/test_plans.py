@@ -98,9 +98,9 @@ def test_stale_backlog_statistics_do_not_cause_scan(
 def test_long_identity_lists_use_hash_lookup():
     """A linear search of 1,000 identities for hundreds of endpoints and events would take seconds."""
     with reading(ALIAS) as tx:
-        expression, values = tx.dialect.texts_among("identity_ids", [f"u{n}" for n in range(500)])
+        expression, values = tx.dialect.filter_json_array("identity_ids", [f"u{n}" for n in range(500)])
         tx.execute(f"EXPLAIN SELECT {expression} FROM webhooks_app_endpoint", values)
-        assert "hashed SubPlan" in str(tx.rows())
+        assert "hashed SubPlan" in str(tx.fetchall())
 
 
 def test_pending_work_is_counted_and_listed_by_index(crowd: list[Endpoint]):

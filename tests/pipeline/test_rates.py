@@ -73,7 +73,7 @@ def test_full_bucket_allows_exactly_one_burst(frozen: Callable[..., None]):
     backlog(endpoint, 20)
     held = claim(endpoint)
     assert len(held.deliveries) == 5
-    assert not held.more
+    assert not held.has_more
     assert next_look(endpoint) == pytest.approx(0.5, abs=1e-5)
 
 

@@ -111,7 +111,7 @@ def test_timestamp_is_send_time_not_claim_time(receiver: Receiver, monkeypatch: 
     endpoint = EndpointFactory()
     waiting(endpoint)
     held = claim(endpoint)
-    monkeypatch.setattr(sending.time, "monotonic", lambda: held.mark + 9)
+    monkeypatch.setattr(sending.time, "monotonic", lambda: held.monotonic_start + 9)
     send(held)
     stamped = int(headers_of(receiver.requests[0])["webhook-timestamp"])
     assert stamped == int((held.claimed_at + timedelta(seconds=9)).timestamp())

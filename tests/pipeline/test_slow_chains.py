@@ -39,7 +39,7 @@ def test_deliveries_left_at_time_limit_are_due_immediately(
     rows = waiting(endpoint, ROWS)
     monkeypatch.setattr(in_flight, "MAX_GROUP_SECONDS", 0.0)
     recorded = send(claim(endpoint))()
-    assert (len(recorded.attempts), recorded.released, recorded.more) == (1, ROWS - 1, True)
+    assert (len(recorded.attempts), recorded.released, recorded.has_more) == (1, ROWS - 1, True)
     again = claim(endpoint)
     assert [each.id for each in again.deliveries] == [row.pk for row in rows[1:]]
     assert {(each.attempts, each.lapses) for each in again.deliveries} == {(0, 0)}

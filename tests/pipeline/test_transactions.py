@@ -122,7 +122,7 @@ def test_lost_connection_is_reopened(when: str):
         if when == "within" and len(calls) == 1:
             end_session(my_pid())
         tx.execute("SELECT 1")
-        return int(tx.row()[0])
+        return int(tx.fetchone()[0])
 
     if when == "before":
         end_session(my_pid())
@@ -195,7 +195,7 @@ def test_lock_wait_times_out():
                 ALIAS,
                 lambda tx: EndpointState.objects.filter(pk=endpoint.pk).update(window=9),
                 durable=True,
-                brief=False,
+                short_lock_timeout=False,
                 skip=False,
             )
         done.set()
@@ -215,7 +215,7 @@ def test_short_transaction_sets_timeouts():
 
     def setting(tx: Tx, name: str) -> str:
         tx.execute(f"SHOW {name}")
-        return str(tx.row()[0])
+        return str(tx.fetchone()[0])
 
     assert run_transaction(ALIAS, limits) == ["2s", "10s"]
 

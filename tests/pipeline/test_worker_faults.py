@@ -101,7 +101,7 @@ def test_unrecorded_results_are_dropped_and_resent_after_lease_expiry(
     until(lambda: failing.calls > 2)
     (held,) = worker()._in_flight
     # Expire the lease on the local clock too, as if 30 seconds had passed.
-    object.__setattr__(held.lease, "mark", held.lease.mark - 31)
+    object.__setattr__(held.lease, "monotonic_start", held.lease.monotonic_start - 31)
     until(lambda: "not recorded in time" in caplog.text)
     failing.left = 0
     clock.advance(seconds=31)
@@ -281,7 +281,7 @@ def test_busy_outbox_does_not_starve_others(
 ):
     configure(OUTBOX_DATABASES=["default", "second"])
     real = loop.fan_out_batch
-    endless = batch.FanOutResult(more=True)
+    endless = batch.FanOutResult(has_more=True)
     monkeypatch.setattr(
         loop,
         "fan_out_batch",
@@ -313,7 +313,7 @@ def test_failing_entry_is_retried_with_delay(
 ):
     """The cause may be temporary, such as a brief outage of the project's tenancy class."""
     EndpointFactory(tenant_id="acme")
-    real = batch.Item.of
+    real = batch.Item.from_entry
 
     def of(entry: Any, *rest: Any) -> Any:
         if entry.type == "order.bad":
@@ -322,7 +322,7 @@ def test_failing_entry_is_retried_with_delay(
 
     looks: list[float] = []
     look = loop.Worker._poll
-    monkeypatch.setattr(batch.Item, "of", of)
+    monkeypatch.setattr(batch.Item, "from_entry", of)
     monkeypatch.setattr(errors.failing_tenants, "min_delay", 10 * PATIENCE)  # Long enough for a slow machine.
     monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
     worker()

@@ -180,7 +180,7 @@ def begin() -> Iterator[Callable[[], InboundThreads]]:
     threads: list[InboundThreads] = []
 
     def one() -> InboundThreads:
-        threads.append(InboundThreads(every=0.05))
+        threads.append(InboundThreads(interval=0.05))
         return threads[-1]
 
     yield one
@@ -318,7 +318,7 @@ def test_hung_handlers_release_their_slots(
     begin()
     until(lambda: len(seen) == MAX_HANDLER_THREADS + 1)
     assert sorted(seen) == [*((str(number), 2) for number in range(MAX_HANDLER_THREADS)), ("next", 1)]
-    assert "hangs" in caplog.text
+    assert "timed out. The event will be retried" in caplog.text
     go_on.set()
     until(lambda: all(thread.name != "webhooks-handler" for thread in threading.enumerate()))
 

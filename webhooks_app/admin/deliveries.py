@@ -254,7 +254,9 @@ def _get_retry_initial(request: HttpRequest) -> dict[str, Any]:
     elif state == "delivered":
         messages.warning(request, "Successful deliveries cannot be retried. Replay them from the list.")
     elif state in {"held", "waiting"}:
-        messages.warning(request, "Pending deliveries are sent automatically. Select another state.")
+        messages.warning(
+            request, "Pending deliveries are sent automatically. Select deliveries that are not pending."
+        )
     if request.GET.get("period"):
         messages.warning(
             request, "The list's period filter does not apply to a bulk retry. Set the time range below."

@@ -125,7 +125,11 @@ def subscribe(actor: Actor, params: Json) -> dict[str, Any]:
 
     Raises Refusal or one of the ActionError classes in CODES.
     """
-    key, expires_at, start = Key.of(params), _compute_expiry(params.get("ttlMs")), Start.of(params)
+    key, expires_at, start = (
+        Key.from_params(params),
+        _compute_expiry(params.get("ttlMs")),
+        Start.from_params(params),
+    )
     if get_event_type(key.name) is None:
         raise Refusal("unknown event type", NOT_FOUND, kind="event")
     secret = _parse_secret(params["delivery"])
@@ -210,7 +214,7 @@ def _renew_subscription(actor: Actor, endpoint: Endpoint, changes: Json, start: 
 
 def unsubscribe(actor: Actor, params: Json) -> dict[str, Any]:
     """Handle `events/unsubscribe`. Raises NotFound."""
-    found = list(webhooks_of(actor, _get_client_prefix(actor) + Key.of(params).id(actor)))
+    found = list(webhooks_of(actor, _get_client_prefix(actor) + Key.from_params(params).id(actor)))
     if not found:
         raise NotFound("subscription not found")
     delete_all(actor, found)
@@ -271,7 +275,7 @@ class Key(NamedTuple):
     identity_ids: list[str] | None
 
     @classmethod
-    def of(cls, params: Json) -> "Key":
+    def from_params(cls, params: Json) -> "Key":
         """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
@@ -300,7 +304,7 @@ class Start(NamedTuple):
     since: datetime | None
 
     @classmethod
-    def of(cls, params: Json) -> "Start":
+    def from_params(cls, params: Json) -> "Start":
         """Parse the request parameters. Raises InvalidRequest."""
         cursor, age = params.get("cursor"), params.get("maxAgeMs")
         if not isinstance(cursor, str | None):

@@ -157,7 +157,7 @@ def claim(key: str, request: HttpRequest, actor: Actor, *, operation: Operation,
     values = {
         "method": request.method,
         "path": path[:_MAX_PATH_LENGTH],
-        "fingerprint": get_fingerprints(_PURPOSE).of(serialized),
+        "fingerprint": get_fingerprints(_PURPOSE).compute(serialized),
         "state": State.IN_PROGRESS,
         "started_at": now,
         "expires_at": now + IdempotencyRecord.KEPT,

@@ -187,7 +187,7 @@ def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[
     with reading(alias) as tx:
         found = read_subscribers(tx, tenants, [own] if is_partner else [], identities=identities)
     subscribers = replace(found, platform=[])
-    return [len(subscribers.of(_build_event_facts(item, partner_id))) for item in items]
+    return [len(subscribers.find_matching(_build_event_facts(item, partner_id))) for item in items]
 
 
 def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> EventAttributes:

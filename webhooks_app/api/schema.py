@@ -78,7 +78,7 @@ class Operation:
         status: The HTTP status of a successful response.
         errors: Error codes in addition to those that every operation can return.
         etag: Whether the action returns an ETag and supports conditional requests.
-        costly: Whether the action has its own rate limit in addition to the caller's.
+        is_expensive: Whether the action has its own rate limit in addition to the caller's.
         shown_once: Response fields that are omitted when an idempotent request is replayed.
     """
 
@@ -93,7 +93,7 @@ class Operation:
     status: int = 200
     errors: tuple[str, ...] = ()
     etag: bool = False
-    costly: bool = False
+    is_expensive: bool = False
     shown_once: frozenset[str] = frozenset()
     staff: tuple[str, ...] = ()
 

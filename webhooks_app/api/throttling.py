@@ -34,7 +34,7 @@ class CallerThrottle(BaseThrottle):
 
     def count(self, request: Request, view: Any, weight: int) -> None:
         """Count `weight` requests. Raise ApiError if a limit has already been reached."""
-        limit = count_requests(request.auth, weight, view.operation.id if view.operation.costly else "")
+        limit = count_requests(request.auth, weight, view.operation.id if view.operation.is_expensive else "")
         if limit is None:
             return
         if limit.is_reached:
@@ -44,7 +44,7 @@ class CallerThrottle(BaseThrottle):
 
 def _limit_error(limit: RateLimitStatus, actor: Actor, operation_id: str) -> ApiError:
     """Return an error that names the limit and explains how this caller can avoid it."""
-    detail = f"Too many requests. The limit for this {limit.bucket} is {limit.most} per minute."
+    detail = f"Too many requests. The limit for this {limit.bucket} is {limit.limit} per minute."
     fix = "Retry the request after the number of seconds in Retry-After."
     if operation_id == "createEvent":
         fix += (

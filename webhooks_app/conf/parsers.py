@@ -111,7 +111,7 @@ def master_keys(value: Any) -> tuple[bytes, ...]:
     keys = list_of(lambda key: _master_key(key) if key else None)(() if value is None else value)
     if any(keys) and (not (first := next(iter(value))) or _is_blank(first)):
         # Skipping this entry would encrypt new secrets with a key that is being retired.
-        raise ValueError("starts with an empty key: the environment variable that it is read from is not set")
+        raise ValueError("has an empty first key: check that its environment variable is set")
     return tuple(filter(None, keys))
 
 

@@ -30,7 +30,7 @@ class Binding:
         """Whether any event describes a row that still exists, and therefore depends on its relations."""
         return CREATED in self.events or UPDATED in self.events
 
-    def pk_of(self, instance: Model) -> Any:
+    def get_pk(self, instance: Model) -> Any:
         """Return the primary key of `instance` in this model's table. A child model can have a second one."""
         pk = self.model._meta.pk
         return pk.to_python(getattr(instance, pk.attname))

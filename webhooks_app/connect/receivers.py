@@ -39,7 +39,7 @@ class _Save:
 
     def writes(self, row: _Row, using: str) -> bool:
         is_same_table = using == self.using and isinstance(self.instance, concrete(row.model))
-        return is_same_table and registry[row.model].pk_of(self.instance) == row.pk
+        return is_same_table and registry[row.model].get_pk(self.instance) == row.pk
 
 
 _saves: ContextVar[tuple[_Save, ...]] = ContextVar("webhooks_saves", default=())
@@ -158,7 +158,7 @@ def _source_rows(binding: Binding, watch: LinkWatch, instance: Model, using: str
         return _lock(binding, Q(**{f"{watch.prefix}pk": instance.pk}), using)
     if binding not in bindings_for(instance._meta.model):
         return []
-    return _lock(binding, Q(pk=binding.pk_of(instance)), using, instance)
+    return _lock(binding, Q(pk=binding.get_pk(instance)), using, instance)
 
 
 def _add_mirror_links(watch: LinkWatch, instance: Model, keys: Collection[Any], using: str) -> None:

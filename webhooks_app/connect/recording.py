@@ -99,7 +99,7 @@ def record_save(instance: Model, action: str, using: str, *, is_partial: bool) -
         if action in binding.events:
             by_type.setdefault(binding.events[action], binding)
     for event_type, binding in by_type.items():
-        event = _RowEvent(binding, event_type, binding.pk_of(instance), _custom_attributes(instance))
+        event = _RowEvent(binding, event_type, binding.get_pk(instance), _custom_attributes(instance))
         reload = is_partial or binding.related or type(instance) is not binding.model or _is_stale(instance)
         loaded = event.load(using) if reload else None
         _write(event, instance if loaded is None else loaded, using)

@@ -144,7 +144,7 @@ _CLIENT_CERTIFICATES: Final[Mapping[str, tuple[Text, Text]]] = {
 
 def _explain_client_certificate(result: AttemptResult, whose: str) -> Cause:
     message, fix = _CLIENT_CERTIFICATES[result.detail]
-    return Cause(result.detail, message.of(whose=whose), fix)
+    return Cause(result.detail, message.with_params(whose=whose), fix)
 
 
 def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
@@ -174,7 +174,7 @@ def _explain_status(result: AttemptResult, whose: str, host: str) -> Cause:
             say("Check the server logs at the time of the attempt."),
         )
     message, fix = _STATUS_MESSAGES.get(status, _DEFAULT_STATUS_MESSAGE)
-    return Cause(f"status_{status}", message.of(whose=whose, status=name), fix)
+    return Cause(f"status_{status}", message.with_params(whose=whose, status=name), fix)
 
 
 def _detect_firewall(result: AttemptResult) -> str | None:
@@ -237,7 +237,7 @@ def _explain_tls(result: AttemptResult, whose: str, host: str) -> Cause:
         return _explain_client_certificate(result, whose)
     if result.detail in _CERTIFICATES:
         message, fix = _CERTIFICATES[result.detail]
-        return Cause(f"certificate_{result.detail}", message.of(whose=whose), fix)
+        return Cause(f"certificate_{result.detail}", message.with_params(whose=whose), fix)
     return Cause(
         "tls",
         say("{whose} server has a TLS or certificate error.", whose=whose),
@@ -283,7 +283,7 @@ def _explain_invalid_response(result: AttemptResult, whose: str, host: str) -> C
 def _make_explainer(
     code: str, message: Text, fix: Text, fixed_by: FixedBy = FixedBy.RECEIVER
 ) -> Callable[..., Cause]:
-    return lambda result, whose, host: Cause(code, message.of(whose=whose), fix, fixed_by)
+    return lambda result, whose, host: Cause(code, message.with_params(whose=whose), fix, fixed_by)
 
 
 _explain_unknown = _make_explainer(

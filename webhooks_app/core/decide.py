@@ -86,8 +86,8 @@ class DeliveryContext:
         expires_at: The event's expiry time.
         held: The seconds since ``recorded_at`` that do not count toward the retry window.
         state: The delivery's state. Empty for a ping, which has no delivery.
-        takes_others: Whether several tenants share the receiver and it recently accepted a request.
-        receipt_within: The seconds that the receiver has to confirm a success with a signed receipt. None if
+        accepts_other_events: Whether several tenants share the receiver and it recently accepted a request.
+        receipt_seconds: The seconds that the receiver has to confirm a success with a signed receipt. None if
             no receipt is required.
     """
 
@@ -99,8 +99,8 @@ class DeliveryContext:
     replay_until: datetime | None
     held: float = 0.0
     state: str = PENDING
-    takes_others: bool = False
-    receipt_within: float | None = None
+    accepts_other_events: bool = False
+    receipt_seconds: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,8 +196,8 @@ def _decide_delivery(
 ) -> Outcome:
     """Return the part of the outcome that concerns the delivery."""
     classification = classify_result(result, policy)
-    if classification is Verdict.SUCCESS and facts.receipt_within is not None and facts.trigger != "test":
-        return _await_receipt(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_within)
+    if classification is Verdict.SUCCESS and facts.receipt_seconds is not None and facts.trigger != "test":
+        return _await_receipt(policy, facts, now=now, jitter=jitter, seconds=facts.receipt_seconds)
     if classification is Verdict.SUCCESS:
         return _keep_schedule(facts, DELIVERED, "succeeded")
     if facts.trigger == "test":
@@ -332,5 +332,5 @@ def _classify_health(facts: DeliveryContext, result: AttemptResult, control: str
     if result.ok:
         return "success"
     # If these counted as failures, one tenant's rejected messages could block a shared receiver for all.
-    is_message_error = facts.takes_others and result.http_status in MESSAGE_ERROR_STATUSES
+    is_message_error = facts.accepts_other_events and result.http_status in MESSAGE_ERROR_STATUSES
     return "none" if result.error in INTERNAL_ERRORS or control == ABORT or is_message_error else "failure"

@@ -72,14 +72,14 @@ class Keyring:
     def __repr__(self) -> str:
         return f"<Keyring {', '.join(self._ciphers)}>"
 
-    def seal(self, plaintext: bytes, aad: bytes, nonce: bytes) -> str:
+    def encrypt(self, plaintext: bytes, aad: bytes, nonce: bytes) -> str:
         """Encrypt `plaintext` with the associated data `aad`. `nonce` must be 12 new random bytes."""
         if len(nonce) != NONCE_BYTES:
             raise EncryptionError("bad_nonce")
         ciphertext = self._ciphers[self.kid].encrypt(nonce, plaintext, aad)
         return f"{VERSION}.{self.kid}.{_encode_base64url(nonce)}.{_encode_base64url(ciphertext)}"
 
-    def open(self, text: str, aad: bytes) -> bytes:
+    def decrypt(self, text: str, aad: bytes) -> bytes:
         """Return the plaintext. Raises `EncryptionError`: `malformed`, `unknown_key` or `unreadable`."""
         match = _ENCRYPTED_VALUE.fullmatch(text)
         if match is None:
@@ -116,7 +116,7 @@ class Fingerprints:
         }
         self._kid = get_key_id(keys[0])
 
-    def of(self, message: bytes) -> str:
+    def compute(self, message: bytes) -> str:
         """Return the 60-character fingerprint of a message."""
         return self._compute(self._kid, message)
 

@@ -39,7 +39,7 @@ class FailureStreak:
     last_failure_at: datetime | None = None
     failing_from: datetime | None = None
 
-    def after(self, health: Health, at: datetime, rule: AutoDisable | None) -> "FailureStreak":
+    def after_attempt(self, health: Health, at: datetime, rule: AutoDisable | None) -> "FailureStreak":
         """Return the state after an attempt that finished at ``at``. ``"none"`` leaves it unchanged."""
         if health == "none":
             return self

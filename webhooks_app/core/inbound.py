@@ -48,6 +48,6 @@ def parse_accounts(value: Any) -> Mapping[str, Account] | str:
     for name in value:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise ValueError(
-                "must use the provider names from the URL as keys: stripe, or stripe/acme for a tenant"
+                "keys must be provider names as in the inbound URL: stripe, or stripe/acme for a tenant"
             )
     return {name: parse_account(name, secrets) for name, secrets in value.items()}

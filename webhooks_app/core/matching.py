@@ -89,8 +89,8 @@ class EventAttributes:
 
     Attributes:
         partner_id: The partner of the event's tenant.
-        about: The ``Subscription.endpoint_id`` that an operational event concerns. That endpoint never
-            receives the event.
+        about_endpoint_id: The ``Subscription.endpoint_id`` that an operational event concerns. That
+            endpoint never receives the event.
         notify_tenant: Whether the tenant's other endpoints receive the operational event.
     """
 
@@ -99,7 +99,7 @@ class EventAttributes:
     partner_id: str | None
     identity_id: str | None
     environment: str
-    about: str = ""
+    about_endpoint_id: str = ""
     notify_tenant: bool = False
 
 
@@ -172,7 +172,7 @@ def _is_in_scope(sub: Subscription, event: EventAttributes) -> bool:
 
 
 def _receives_operational_event(sub: Subscription, event: EventAttributes) -> bool:
-    if event.about and event.about == sub.endpoint_id:
+    if event.about_endpoint_id and event.about_endpoint_id == sub.endpoint_id:
         return False
     return sub.scope != "tenant" or event.notify_tenant
 

@@ -42,14 +42,16 @@ def is_signed(receipt: Receipt, signature: str, secrets: Sequence[Secret]) -> bo
     return any(hmac.compare_digest(sign_receipt(receipt, secret).encode(), provided) for secret in secrets)
 
 
-def get_receipt_effect(*, state: str, is_taken: bool, is_same: bool, by_hand: bool = False) -> Effect:
+def get_receipt_effect(
+    *, state: str, is_accepted: bool, digest_matches: bool, is_manual: bool = False
+) -> Effect:
     """Return a receipt's effect on a delivery, which needs both a 2xx response and a matching receipt.
 
     Args:
         state: The delivery's state.
-        is_taken: Whether an attempt has received a 2xx response.
-        is_same: Whether the receipt's digest matches the body that was sent.
-        by_hand: Whether that attempt was manual. A manual success also completes a failed delivery.
+        is_accepted: Whether an attempt has received a 2xx response.
+        digest_matches: Whether the receipt's digest matches the body that was sent.
+        is_manual: Whether that attempt was manual. A manual success also completes a failed delivery.
 
     Returns:
         `delivers`: The delivery is complete.
@@ -58,8 +60,8 @@ def get_receipt_effect(*, state: str, is_taken: bool, is_same: bool, by_hand: bo
         `ends`: The digest differs, which fails the pending delivery.
         `refused`: The digest differs, but the delivery has already finished.
     """
-    if not is_same:
+    if not digest_matches:
         return "ends" if state == PENDING else "refused"
-    if state == DELIVERED or (is_taken and (by_hand or state == PENDING)):
+    if state == DELIVERED or (is_accepted and (is_manual or state == PENDING)):
         return "delivers"
     return "waits" if state == PENDING else "late"

@@ -12,7 +12,7 @@ class Text(str):
     form = ""
     parts: Mapping[str, object] = {}
 
-    def of(self, **parts: object) -> "Text":
+    def with_params(self, **parts: object) -> "Text":
         """Return a copy of the message, formatted with these parameters."""
         form = self.form or str(self)
         message = Text(form.format(**parts))
@@ -22,4 +22,4 @@ class Text(str):
 
 def say(form: str, **parts: object) -> Text:
     """Mark a message for translation and format it in English, as in `say("{n} left", n=5)`."""
-    return Text(form).of(**parts) if parts else Text(form)
+    return Text(form).with_params(**parts) if parts else Text(form)

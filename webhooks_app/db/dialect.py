@@ -1,7 +1,7 @@
 """SQL differences between PostgreSQL and SQLite for the delivery pipeline's raw queries.
 
 The shared part of each statement is written where it is used. SQLite stores datetimes and UUIDs as text, so
-pass parameters through `time()` and `uuid()`, and read datetimes with `moment()`.
+pass parameters through `adapt_datetime()` and `adapt_uuid()`, and read datetimes with `parse_datetime()`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -13,12 +13,12 @@ from uuid import UUID
 from django.db.models import Model
 
 
-def format_array_literal(kind: str, values: Iterable[Any]) -> str:
-    """Return the array literal of values for a column of PostgreSQL type `kind`; None becomes NULL.
+def format_array_literal(column_type: str, values: Iterable[Any]) -> str:
+    """Return the array literal of values for a column of PostgreSQL type `column_type`; None becomes NULL.
 
     Raises KeyError for a type that has no entry here.
     """
-    format_value = _FORMATTERS[kind]
+    format_value = _FORMATTERS[column_type]
     return "{" + ",".join(["NULL" if value is None else format_value(value) for value in values]) + "}"
 
 
@@ -60,64 +60,64 @@ class Dialect(Protocol):
     """The SQL fragments and value conversions for one database vendor."""
 
     now_sql: str
-    took_sql: str  # Seconds since the statement started.
-    lock_row: str
-    skip_locked: str
-    try_lock: str
-    at_once: bool  # Whether a single statement can select, update and return many rows.
+    elapsed_sql: str  # Seconds since the statement started.
+    row_lock_sql: str
+    skip_locked_sql: str
+    try_lock_sql: str
+    supports_batch_queries: bool  # Whether a single statement can select, update and return many rows.
     # The column that identifies an outbox entry's transaction, and a query for the transactions that have
     # finished. Fan-out compares them to decide whether an event predates an endpoint.
-    transaction: str
-    snapshot: str
+    transaction_id_column: str
+    snapshot_sql: str
 
-    def among(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
+    def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
         """Return the condition that `column` is one of `values`, and its parameters."""
 
-    def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
+    def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         """Return SQL and parameters that reduce a JSON array column to the strings found in `values`.
 
         The result is also a JSON array. A column value that is not an array is returned unchanged.
         """
 
-    def time(self, moment: datetime | str | None) -> Any:
+    def adapt_datetime(self, moment: datetime | str | None) -> Any:
         """Convert a datetime to a query parameter."""
 
-    def moment(self, value: Any) -> datetime | None:
+    def parse_datetime(self, value: Any) -> datetime | None:
         """Convert a result column to an aware datetime."""
 
-    def uuid(self, value: UUID) -> Any:
+    def adapt_uuid(self, value: UUID) -> Any:
         """Return the parameter for a UUID column."""
 
     def insert(
-        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
+        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, suffix: str = ""
     ) -> None:
         """Insert rows in order.
 
-        `types` maps column names to PostgreSQL types. `tail` is appended to the statement.
+        `types` maps column names to PostgreSQL types. `suffix` is appended to the statement.
         """
 
-    def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
+    def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         """Return a FROM item `v` with the columns of `types`, and its parameters."""
 
-    def replace_first(self, column: str, old: str, new: str) -> str:
+    def replace_first_sql(self, column: str, old: str, new: str) -> str:
         """Return the expression for a UTF-8 binary column with its first `old` replaced by `new`.
 
         Both are SQL text expressions, and the column must contain `old`.
         """
 
-    def carried(self, column: str) -> str:
-        """Return SQL that reads a timestamp as text, to pass it back to `time()` without parsing it."""
+    def timestamp_text_sql(self, column: str) -> str:
+        """Return SQL that reads a timestamp as text, to pass it back to `adapt_datetime()` unparsed."""
 
-    def epoch(self, column: str) -> str:
+    def epoch_sql(self, column: str) -> str:
         """Return SQL that reads a timestamp as Unix time, which is much cheaper to parse than a datetime."""
 
-    def limits(self, *, durable: bool, brief: bool = False) -> str:
+    def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
         """Return the statements that set a transaction's timeouts, or "" if none are needed.
 
-        If `durable` is false, the commit does not wait for the disk. `brief` selects a shorter lock timeout.
+        If `durable` is false, the commit does not wait for the disk.
         """
 
-    def stop_after(self, seconds: float) -> str:
+    def statement_timeout_sql(self, seconds: float) -> str:
         """Return SQL that sets the transaction's statement timeout, or "" if that is not supported."""
 
 
@@ -129,22 +129,22 @@ class PostgreSQL:
     """Passes batches as arrays, so the SQL text is the same for every batch size."""
 
     now_sql = "clock_timestamp()"
-    took_sql = "extract(epoch FROM clock_timestamp() - statement_timestamp())"
-    lock_row = "FOR NO KEY UPDATE"
-    skip_locked = "SKIP LOCKED"
-    try_lock = "FOR UPDATE SKIP LOCKED"
-    at_once = True
-    transaction = "transaction_id"
+    elapsed_sql = "extract(epoch FROM clock_timestamp() - statement_timestamp())"
+    row_lock_sql = "FOR NO KEY UPDATE"
+    skip_locked_sql = "SKIP LOCKED"
+    try_lock_sql = "FOR UPDATE SKIP LOCKED"
+    supports_batch_queries = True
+    transaction_id_column = "transaction_id"
     # Include the current transaction among those in progress, regardless of when it got its ID.
-    snapshot = "SELECT txid_current_snapshot()::text || ',' || txid_current()"
+    snapshot_sql = "SELECT txid_current_snapshot()::text || ',' || txid_current()"
 
-    def among(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
+    def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
         if not values:
             return "FALSE", []
         kind = "text" if any(isinstance(value, str) for value in values) else "bigint"
         return f"{column} = ANY(%s::{kind}[])", [format_array_literal(kind, values)]
 
-    def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
+    def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:
             wanted = format_array_literal("text", values)
             items = f"unnest(%s::text[]) item WHERE jsonb_exists({column}, item)"
@@ -156,50 +156,49 @@ class PostgreSQL:
         query = f"SELECT COALESCE(jsonb_agg(item), '[]') FROM {items}"
         return f"CASE WHEN jsonb_typeof({column}) = 'array' THEN ({query}) ELSE {column} END", [wanted]
 
-    def time(self, moment: datetime | str | None) -> Any:
+    def adapt_datetime(self, moment: datetime | str | None) -> Any:
         return moment
 
-    def moment(self, value: Any) -> datetime | None:
+    def parse_datetime(self, value: Any) -> datetime | None:
         return value  # type: ignore[no-any-return]
 
-    def uuid(self, value: UUID) -> Any:
+    def adapt_uuid(self, value: UUID) -> Any:
         return value
 
     def insert(
-        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
+        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, suffix: str = ""
     ) -> None:
         if len(rows) == 1:
             placeholders = ", ".join(["%s"] * len(types))
             cursor.execute(
-                f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {tail}", rows[0]
+                f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {suffix}", rows[0]
             )
             return
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
-        sql = f"INSERT INTO {table} ({', '.join(types)}) SELECT * FROM unnest({arrays}) {tail}"
+        sql = f"INSERT INTO {table} ({', '.join(types)}) SELECT * FROM unnest({arrays}) {suffix}"
         cursor.execute(sql, _build_column_arrays(types, rows))
 
-    def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
+    def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
         return f"unnest({arrays}) AS v({', '.join(types)})", _build_column_arrays(types, rows)
 
-    def replace_first(self, column: str, old: str, new: str) -> str:
+    def replace_first_sql(self, column: str, old: str, new: str) -> str:
         old, new = f"convert_to({old}, 'UTF8')", f"convert_to({new}, 'UTF8')"
         return f"overlay({column} PLACING {new} FROM position({old} IN {column}) FOR length({old}))"
 
-    def carried(self, column: str) -> str:
+    def timestamp_text_sql(self, column: str) -> str:
         return f"{column}::text"
 
-    def epoch(self, column: str) -> str:
+    def epoch_sql(self, column: str) -> str:
         return f"extract(epoch FROM {column})::float8"
 
-    def limits(self, *, durable: bool, brief: bool = False) -> str:
+    def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
         # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
-        statements = (
-            f"SET LOCAL lock_timeout = '{SHORT_LOCK_TIMEOUT if brief else LOCK_TIMEOUT}'; {_TIMEOUTS_SQL}"
-        )
+        timeout = SHORT_LOCK_TIMEOUT if short_lock_timeout else LOCK_TIMEOUT
+        statements = f"SET LOCAL lock_timeout = '{timeout}'; {_TIMEOUTS_SQL}"
         return statements if durable else statements + "; SET LOCAL synchronous_commit = off"
 
-    def stop_after(self, seconds: float) -> str:
+    def statement_timeout_sql(self, seconds: float) -> str:
         return f"SET LOCAL statement_timeout = {round(seconds * 1000)}"
 
 
@@ -220,69 +219,69 @@ class SQLite:
     """Needs no row locks, because BEGIN IMMEDIATE allows only one writer at a time."""
 
     now_sql = "NULL"
-    took_sql = "0"
-    lock_row = ""
-    skip_locked = ""
-    try_lock = ""
-    at_once = False
+    elapsed_sql = "0"
+    row_lock_sql = ""
+    skip_locked_sql = ""
+    try_lock_sql = ""
+    supports_batch_queries = False
     # With a single writer, primary keys are assigned in commit order.
-    transaction = "id"
-    snapshot = "SELECT '0:' || (COALESCE(max(id), 0) + 1) || ':' FROM webhooks_app_outboxentry"
+    transaction_id_column = "id"
+    snapshot_sql = "SELECT '0:' || (COALESCE(max(id), 0) + 1) || ':' FROM webhooks_app_outboxentry"
 
-    def among(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
+    def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
         if not values:
             return "FALSE", []
         return f"{column} IN ({', '.join(['%s'] * len(values))})", list(values)
 
-    def texts_among(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
-        condition, parameters = self.among("value", values)
+    def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
+        condition, parameters = self.in_condition("value", values)
         query = f"SELECT json_group_array(value) FROM json_each({column}) WHERE type = 'text' AND {condition}"
         return f"CASE WHEN json_type({column}) = 'array' THEN ({query}) ELSE {column} END", parameters
 
-    def time(self, moment: datetime | str | None) -> Any:
+    def adapt_datetime(self, moment: datetime | str | None) -> Any:
         if moment is None or isinstance(moment, str):
             return moment
         return str(moment.astimezone(UTC).replace(tzinfo=None))
 
-    def moment(self, value: Any) -> datetime | None:
+    def parse_datetime(self, value: Any) -> datetime | None:
         if value is None:
             return None
         parsed = value if isinstance(value, datetime) else datetime.fromisoformat(value)
         return parsed.replace(tzinfo=UTC)
 
-    def uuid(self, value: UUID) -> Any:
+    def adapt_uuid(self, value: UUID) -> Any:
         return value.hex
 
     def insert(
-        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = ""
+        self, cursor: Any, table: str, types: dict[str, str], rows: Sequence[Row], *, suffix: str = ""
     ) -> None:
         placeholders = ", ".join(["%s"] * len(types))
-        cursor.executemany(f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {tail}", rows)
+        cursor.executemany(f"INSERT INTO {table} ({', '.join(types)}) VALUES ({placeholders}) {suffix}", rows)
 
-    def values(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
+    def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
         names = ", ".join(f"column{index} AS {name}" for index, name in enumerate(types, 1))
         placeholders = ", ".join([f"({', '.join(['%s'] * len(types))})"] * len(rows))
         return f"(SELECT {names} FROM (VALUES {placeholders})) AS v", [value for row in rows for value in row]
 
-    def replace_first(self, column: str, old: str, new: str) -> str:
+    def replace_first_sql(self, column: str, old: str, new: str) -> str:
         text = f"CAST({column} AS TEXT)"
         start = f"instr({text}, {old})"
         before, after = f"substr({text}, 1, {start} - 1)", f"substr({text}, {start} + length({old}))"
         return f"CAST({before} || {new} || {after} AS BLOB)"
 
-    def carried(self, column: str) -> str:
+    def timestamp_text_sql(self, column: str) -> str:
         return f"CAST({column} AS TEXT)"
 
-    def epoch(self, column: str) -> str:
+    def epoch_sql(self, column: str) -> str:
         # SQLite's date functions have millisecond precision at best, but IDs and deadlines use microseconds.
         seconds = f"round((julianday(substr({column}, 1, 19)) - 2440587.5) * 86400.0)"
         return f"({seconds} + CAST('0' || substr({column}, 20) AS REAL))"
 
-    def limits(self, *, durable: bool, brief: bool = False) -> str:
+    def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
         # The connection's `timeout` option already limits the wait for SQLite's only lock.
         return ""
 
-    def stop_after(self, seconds: float) -> str:
+    def statement_timeout_sql(self, seconds: float) -> str:
         return ""
 
 
@@ -300,7 +299,7 @@ _COLUMN_TYPES = {
 
 
 def get_column_types(model: type[Model], columns: str) -> dict[str, str]:
-    """Map quoted column names to PostgreSQL types, in the form that `Dialect.values()` expects.
+    """Map quoted column names to PostgreSQL types, in the form that `Dialect.values_table()` expects.
 
     `columns` is a comma-separated list, such as `id, state`.
     """

@@ -79,19 +79,19 @@ def fetch_newest_per_owner(
                 key=key,
                 more=f"{extra_sql} AND {only}" if only else extra_sql,
             )
-            if tx.dialect.at_once:
+            if tx.dialect.supports_batch_queries:
                 kind = "text" if isinstance(model._meta.get_field(owner), CharField) else "bigint"
                 tx.execute(
                     f"""SELECT o.owner, e.* FROM unnest(%s::{kind}[]) AS o(owner)
                     CROSS JOIN LATERAL (SELECT t.id, t.{key} FROM {rows}) AS e""",
                     [list(values), *bound, count],
                 )
-                found += [list(group) for _, group in groupby(tx.rows(), key=lambda row: row[0])]
+                found += [list(group) for _, group in groupby(tx.fetchall(), key=lambda row: row[0])]
                 continue
             for value in values:
                 statement = f"SELECT o.owner, t.id, t.{key} FROM (SELECT %s AS owner) AS o CROSS JOIN {rows}"
                 tx.execute(statement, [value, *bound, count])
-                found.append(tx.rows())
+                found.append(tx.fetchall())
     last_rows = [rows[-1] for rows in found if len(rows) == count]
     lowest = max((sort_key for _, _, sort_key in last_rows), default=None)
     pairs = {

@@ -23,14 +23,14 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
     for _ in range(2):
         tx.execute(
             f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
-            WHERE name = %s {tx.dialect.try_lock}""",
+            WHERE name = %s {tx.dialect.try_lock_sql}""",
             [name],
         )
-        row = tx.row()
+        row = tx.fetchone()
         if row:
             return transactions.parse_db_time(row[0])
         tx.execute("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
-        if tx.row():
+        if tx.fetchone():
             return None
         _create_lock_row(tx.cursor, name)
     return None
@@ -39,7 +39,7 @@ def try_lock(tx: Tx, name: str) -> datetime | None:
 def acquire_lock(tx: Tx, *, name: str) -> None:
     """Wait for a lock, and hold it for the rest of the transaction."""
     _create_lock_row(tx.cursor, name)  # This also waits for a concurrent insert of the row.
-    tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [name])
+    tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.row_lock_sql}", [name])
 
 
 def reserve_positions(cursor: Any, count: int) -> int:

@@ -34,7 +34,7 @@ _UNDEFINED_STATES = frozenset({"42P01", "42703"})
 _UNDEFINED_MESSAGES = ("no such table", "no such column", "has no column named")
 UNMIGRATED_MESSAGE = "tables or columns are missing in the database: run manage.py migrate"
 _RETRY_DELAYS_SECONDS = (0.01, 0.05, 0.2, 0.5)
-# The settings that `Dialect.limits` and `Dialect.stop_after` change.
+# The settings that `Dialect.timeouts_sql` and `Dialect.statement_timeout_sql` change.
 _LIMITS = ("lock_timeout", "statement_timeout", "idle_in_transaction_session_timeout", "synchronous_commit")
 _READ_LIMITS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in _LIMITS)
 _RESTORE_LIMITS = "SELECT " + ", ".join(f"set_config('{name}', %s, true)" for name in _LIMITS)
@@ -57,23 +57,27 @@ class Tx:
     skip: bool = False
 
     @property
-    def lock(self) -> str:
+    def lock_clause(self) -> str:
         """The locking clause to append to a SELECT."""
-        return f"{self.dialect.lock_row} {self.dialect.skip_locked}" if self.skip else self.dialect.lock_row
+        return (
+            f"{self.dialect.row_lock_sql} {self.dialect.skip_locked_sql}"
+            if self.skip
+            else self.dialect.row_lock_sql
+        )
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
         """Run one statement."""
         self.cursor.execute(statement, params)
 
-    def insert(self, table: str, types: dict[str, str], rows: Sequence[Row], *, tail: str = "") -> None:
+    def insert(self, table: str, types: dict[str, str], rows: Sequence[Row], *, suffix: str = "") -> None:
         """Insert rows in their order; see `Dialect.insert`."""
-        self.dialect.insert(self.cursor, table, types, rows, tail=tail)
+        self.dialect.insert(self.cursor, table, types, rows, suffix=suffix)
 
-    def rows(self) -> list[Any]:
+    def fetchall(self) -> list[Any]:
         """Fetch all rows of the last query."""
         return list(self.cursor.fetchall())
 
-    def row(self) -> Any:
+    def fetchone(self) -> Any:
         """Fetch the next row of the last query, or None."""
         return self.cursor.fetchone()
 
@@ -108,7 +112,7 @@ def run_transaction(
     skip = False
     for delay in _RETRY_DELAYS_SECONDS:
         try:
-            return _run_once(alias, work, durable=durable, brief=skip_locked, skip=skip)
+            return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip=skip)
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
@@ -116,12 +120,14 @@ def run_transaction(
             skip = skip or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
-    return _run_once(alias, work, durable=durable, brief=skip_locked, skip=skip)
+    return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip=skip)
 
 
-def _run_once(alias: str, work: Callable[[Tx], T], *, durable: bool, brief: bool, skip: bool) -> T:
+def _run_once(
+    alias: str, work: Callable[[Tx], T], *, durable: bool, short_lock_timeout: bool, skip: bool
+) -> T:
     connection = connections[alias]
-    limits = get_dialect(connection).limits(durable=durable, brief=brief)
+    limits = get_dialect(connection).timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
     if limits and _can_bypass_atomic(connection):
         with _raw_transaction(connection, limits), reading(alias, skip=skip) as tx:
             return work(tx)
@@ -174,7 +180,7 @@ def statement_timeout(alias: str, seconds: float) -> Iterator[None]:
     connection = connections[alias]
     try:
         with _atomic_with_own_limits(connection):
-            if limit := get_dialect(connection).stop_after(seconds):
+            if limit := get_dialect(connection).statement_timeout_sql(seconds):
                 with connection.cursor() as cursor:
                     cursor.execute(limit)
             yield

@@ -197,7 +197,7 @@ def _send_request(request: Any, **_: object) -> AWSResponse:
             headers=tuple((name, value) for name, value in headers if name.lower() not in _OMITTED_HEADERS),
             body=_to_bytes(request.body),
             connect_timeout=place.connect_timeout,
-            total_timeout=budget.left(),
+            total_timeout=budget.seconds_left(),
             reply_bytes=MAX_RESPONSE_BYTES,
             owner=place.owner,
             certificates=place.certificates,

@@ -63,7 +63,7 @@ def exchange(
     config: EndpointConfig,
     messages: Sequence[Message],
     *,
-    begins_by: float = math.inf,
+    start_deadline: float = math.inf,
     in_order: bool = False,
 ) -> Steps[list[SentRequest | None]]:
     """Send messages to an endpoint's broker in batches, and return a result for each message.
@@ -72,7 +72,7 @@ def exchange(
     result of an unsent message is None.
 
     Args:
-        begins_by: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
+        start_deadline: A `time.monotonic()` deadline. OutOfResources is raised if no thread is free by then.
         in_order: Whether to stop after a batch that contains a failure.
     """
     if config.fault:
@@ -95,7 +95,7 @@ def exchange(
             in_order and not all(result.ok for result in results)
         ):
             break
-        work = partial(_send_batch, broker, place, batch, seconds=seconds, begins_by=begins_by)
+        work = partial(_send_batch, broker, place, batch, seconds=seconds, start_deadline=start_deadline)
         try:
             batch_results: list[AttemptResult] = yield BlockingCall(config.owner, work)
         except OutOfResources:
@@ -105,7 +105,7 @@ def exchange(
         results += batch_results
         # The batches share one request timeout, so that they finish before the lease expires.
         elapsed = batch_results[0].duration_ms / 1000
-        seconds, begins_by = seconds - elapsed, begins_by + elapsed
+        seconds, start_deadline = seconds - elapsed, start_deadline + elapsed
     sent: list[SentRequest | None] = [
         _build_send_result(record, result) for record, result in zip(records, results, strict=False)
     ]
@@ -153,13 +153,13 @@ def _split_into_batches(broker: Broker, records: Sequence[Record]) -> Iterator[l
 
 
 def _send_batch(
-    broker: Broker, place: Place, records: Sequence[Record], *, seconds: float, begins_by: float
+    broker: Broker, place: Place, records: Sequence[Record], *, seconds: float, start_deadline: float
 ) -> list[AttemptResult]:
     """Send one batch. An exception becomes the result of every record that has no result yet.
 
     If no record has a result, OutOfResources is re-raised because it is not a failure of the endpoint.
     """
-    if monotonic() > begins_by:
+    if monotonic() > start_deadline:
         raise OutOfResources
     until = monotonic() + seconds
     budget = budget_for(place.net, until=until, connect_timeout=place.connect_timeout, owner=place.owner)

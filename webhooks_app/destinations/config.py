@@ -58,12 +58,12 @@ class EndpointConfig:
     sealed: tuple[str, ...] = field(default=(), repr=False)
     fault: str = ""
     # The history of payload formats, newest first, each with the Unix time at which it took effect.
-    shapes: tuple[tuple[float, FormatOptions], ...] = ()
+    format_history: tuple[tuple[float, FormatOptions], ...] = ()
     # Used to isolate resource usage. An endpoint counts toward its tenant, regardless of who created it.
     owner: str = ""
     certificates: Certificates | None = None
     # The Unix time at which the client certificate expires.
-    certified_until: float = math.inf
+    certificate_expires_at: float = math.inf
     oauth: Client | None = None
     login: Login = field(default_factory=Login)
 
@@ -73,19 +73,19 @@ class EndpointConfig:
         return self.url.startswith("http")
 
     @property
-    def shown_url(self) -> str:
+    def display_url(self) -> str:
         """The truncated URL to store with attempts. HTTP query strings can be secret and are removed."""
         return (self.url.partition("?")[0] if self.is_http else self.url)[:MAX_STORED_URL_LENGTH]
 
-    def shape_at(self, created: float) -> FormatOptions:
+    def format_options_at(self, created: float) -> FormatOptions:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
-        return _find_shape(self.shapes, created)
+        return _find_shape(self.format_history, created)
 
     def within(self, seconds: float) -> "EndpointConfig":
         """Return a copy whose timeouts do not exceed `seconds`."""
         return replace(self, policy=self.policy.within(seconds))
 
-    def forged(self) -> "EndpointConfig":
+    def with_invalid_keys(self) -> "EndpointConfig":
         """Return a copy with random signing keys, to test that the receiver rejects invalid signatures."""
         keys = (
             replace(key.signing, key=new_key(key.signing.schemes, os.urandom(RANDOM_BYTES)))
@@ -156,7 +156,7 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         headers=headers,
         sealed=sealed,
         fault=fault or ("" if keys else "secret_unavailable"),
-        shapes=tuple(_parse_shapes(stored_json.read_formats(endpoint.formats))),
+        format_history=tuple(_parse_shapes(stored_json.read_formats(endpoint.formats))),
         owner=_format_owner(endpoint.tenant_id, endpoint.partner_id),
         **credentials,
     )
@@ -174,7 +174,7 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
             certificate["certificate"] if certificate else "", key, trusted or ""
         )
     if certificate:
-        credentials["certified_until"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
+        credentials["certificate_expires_at"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
     if client:
         secret = decrypt_credential(public_id, "client_secret", client["sealed"])
         scope_and_audience = client.get("scope", ""), client.get("audience", "")

@@ -94,8 +94,8 @@ def require_keyring() -> Keyring:
 
 
 def _encrypt(plaintext: str, associated_data: bytes) -> str:
-    return require_keyring().seal(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
+    return require_keyring().encrypt(plaintext.encode(), associated_data, os.urandom(NONCE_BYTES))
 
 
 def _decrypt(sealed: str, associated_data: bytes) -> str:
-    return get_keyring().open(sealed, associated_data).decode()
+    return get_keyring().decrypt(sealed, associated_data).decode()

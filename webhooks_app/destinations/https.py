@@ -57,7 +57,7 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
         return SentRequest(AttemptResult(error="invalid_url", detail="header"))
     digest = hashlib.sha256(message.content.body).digest()
     result = yield from _send_request(config, config.method, headers, message.content.body)
-    if message.timestamp >= config.certified_until and result.error in _CERTIFICATE_REJECTION_ERRORS:
+    if message.timestamp >= config.certificate_expires_at and result.error in _CERTIFICATE_REJECTION_ERRORS:
         result = replace(result, detail="client_certificate_expired")
     return SentRequest(result, serialize_signatures(signed), digest)
 

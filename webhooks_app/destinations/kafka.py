@@ -195,7 +195,7 @@ def _write_partitions(
                 for partition in topic.partition_responses:
                     by_key.pop((topic.name, partition.index)).handle_response(partition, results)
             if by_key:
-                raise errors.KafkaError("the response omits a partition")
+                raise errors.KafkaError("the response is missing a requested partition")
 
 
 def _build_request(partitions: Iterable[_Partition], budget: Budget) -> ProduceRequest:
@@ -208,7 +208,7 @@ def _build_request(partitions: Iterable[_Partition], budget: Budget) -> ProduceR
     return ProduceRequest(
         acks=ACKS_ALL,
         # Replication gets 90% of the remaining time, which leaves time for the response.
-        timeout_ms=round(budget.left() * 900),
+        timeout_ms=round(budget.seconds_left() * 900),
         topic_data=[Topic(name=name, partition_data=data) for name, data in by_topic.items()],
         max_version=9,  # Later versions can identify topics by ID.
     )

@@ -42,7 +42,7 @@ def _filter_event(event: Event, rules: Rules) -> Event:
     """Apply the rules to an event. Hashes include the tenant, so they cannot be compared across tenants."""
 
     def hash_value(value: bytes) -> str:
-        return get_fingerprints("redaction").of(event.tenant + value)
+        return get_fingerprints("redaction").compute(event.tenant + value)
 
     data = event.data
     filtered = apply_rules(data, rules, hash_value)

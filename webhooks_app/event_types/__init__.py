@@ -49,7 +49,7 @@ class EventType:
         """The normalized schema with optional personal fields. It is empty if the type has no schema."""
         return build_published_schema(self.schema, self.personal) if self.schema else {}
 
-    def fault_in(self, data: Any) -> Fault | None:
+    def find_schema_error(self, data: Any) -> Fault | None:
         """Return the first validation error in parsed JSON data, or None if the data is valid."""
         return None if self.validator is None else find_first_error(self.validator, data)
 
@@ -124,9 +124,9 @@ def _validate_example(name: str, example: Any, validator: Validator | None) -> A
     # Version 0.2.0 validated the Python value, so it accepted a Decimal as a number.
     with suppress(ValueError):
         if validator.is_valid(example):
-            logger.warning("The example of %s does not fit its schema when it is sent: %s", name, fault)
+            logger.warning("The example for %s does not match its schema when it is sent: %s", name, fault)
             return sent
-    raise ConfigurationError(f"the example of {name} does not fit its schema: {fault}")
+    raise ConfigurationError(f"the example for {name} does not match its schema: {fault}")
 
 
 def _check_personal(definition: EventType) -> None:

@@ -46,7 +46,7 @@ def has_collision(rows: QuerySet[InboundEvent], assigned: Mapping[str, ProviderE
     return any(assigned[key].fingerprint != fingerprint for key, fingerprint in stored)
 
 
-def count_retry_of_whole_request(
+def record_if_duplicate_request(
     rows: QuerySet[InboundEvent], provider: Provider, request: InboundRequest
 ) -> bool:
     """Count a retry of a request that is stored as one untyped event, and return whether this is one.

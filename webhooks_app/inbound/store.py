@@ -14,7 +14,7 @@ from ..db.dialect import get_column_types
 from ..db.transactions import reading
 from ..models import InboundEvent
 from ..pipeline import publisher
-from .deduplication import assign_ids, count_retry_of_whole_request, has_collision
+from .deduplication import assign_ids, has_collision, record_if_duplicate_request
 from .handlers import QUERY_KEY
 from .providers import InboundRequest, Provider, ProviderEvent
 
@@ -51,14 +51,16 @@ def build_response_body(provider: Provider, request: InboundRequest) -> str:
         return ""
 
 
-def store_request(name: str, tenant: str | None, provider: Provider, request: InboundRequest) -> None:
+def store_request(
+    provider_name: str, tenant: str | None, provider: Provider, request: InboundRequest
+) -> None:
     """Store the new events of a request, count the duplicates and wake the workers."""
     events = parse_events(provider, request)
     if not events:
         return
-    alias, account = current().DATABASE, (name, tenant or "")
-    rows = InboundEvent.objects.using(alias).filter(provider=name, tenant_id=tenant or "")
-    if any(event.problem for event in events) and count_retry_of_whole_request(rows, provider, request):
+    alias, account = current().DATABASE, (provider_name, tenant or "")
+    rows = InboundEvent.objects.using(alias).filter(provider=provider_name, tenant_id=tenant or "")
+    if any(event.problem for event in events) and record_if_duplicate_request(rows, provider, request):
         return
     headers = json.dumps(select_headers(provider, request))
     needs_transaction = len(events) > 1 or events[0].fingerprint
@@ -68,10 +70,10 @@ def store_request(name: str, tenant: str | None, provider: Provider, request: In
         values = [(*account, key, *_build_columns(assigned[key], headers)) for key in sorted(assigned)]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
             with reading(alias) as tx:
-                tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, tail=_COUNT_DUPLICATE_SQL)
+                tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, suffix=_COUNT_DUPLICATE_SQL)
             if not has_collision(rows, assigned):
                 break
-            # The other request has committed, so the next iteration sees its row.
+            # A concurrent request with this event ID has committed, so the next iteration sees its row.
             transaction.set_rollback(True, using=alias)
     publisher.wake_on_commit(alias, publisher.RUN_JOBS)
 

@@ -311,7 +311,7 @@ class Migration(migrations.Migration):
             model_name="event",
             name="replay_of",
             field=models.BigIntegerField(
-                help_text="For a replay copy, the primary key of the original event.",
+                help_text="The primary key of the original event, if this is a replay with a new ID.",
                 null=True,
             ),
         ),

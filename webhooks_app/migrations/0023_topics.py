@@ -22,7 +22,9 @@ class Migration(migrations.Migration):
                 ("url", models.CharField(max_length=2048)),
                 (
                     "authentication",
-                    models.JSONField(help_text="Login and certificates. Secrets are encrypted.", null=True),
+                    models.JSONField(
+                        help_text="Broker credentials and TLS certificates. Secrets are encrypted.", null=True
+                    ),
                 ),
                 (
                     "start",

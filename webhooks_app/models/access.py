@@ -12,7 +12,7 @@ from .tolerant_json import TolerantJsonModel
 class ApiKey(TolerantJsonModel):
     """A REST API key with its scope and permissions. The token is shown once, and only its hash is stored."""
 
-    readers = {"permissions": stored_json.read_strings}
+    normalizers = {"permissions": stored_json.read_strings}
 
     class Scope(models.TextChoices):
         PLATFORM = "platform"
@@ -65,7 +65,7 @@ DISABLE_ENTRIES = models.Q(action="webhook.disabled")
 class AuditEntry(TolerantJsonModel):
     """An action by a user, an API key or the system. `details` never contains payloads or secrets."""
 
-    readers = {"details": stored_json.read_object}
+    normalizers = {"details": stored_json.read_object}
 
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=30, unique=True)
@@ -104,7 +104,7 @@ class IdempotencyRecord(TolerantJsonModel):
     A retry takes over a stalled request with a compare-and-set on `started_at`.
     """
 
-    readers = {"headers": stored_json.read_object}
+    normalizers = {"headers": stored_json.read_object}
     KEPT = timedelta(days=30)
 
     class State(models.TextChoices):

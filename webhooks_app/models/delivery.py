@@ -135,7 +135,7 @@ class Delivery(models.Model):
 class Attempt(TolerantJsonModel):
     """A request and its response. Responses are untrusted input, so always escape them for display."""
 
-    readers = {"reply_headers": stored_json.read_pairs}
+    normalizers = {"reply_headers": stored_json.read_pairs}
 
     class Trigger(models.TextChoices):
         SCHEDULE = "schedule"

@@ -12,7 +12,7 @@ from .tolerant_json import TolerantJsonModel
 class Endpoint(TolerantJsonModel):
     """A destination for events. It belongs to a tenant, a partner or, if neither is set, the platform."""
 
-    readers = {
+    normalizers = {
         "events": stored_json.read_strings,
         "identity_ids": stored_json.read_optional_strings,
         "policy_overrides": stored_json.read_object,

@@ -37,7 +37,7 @@ class Event(models.Model):
     about_endpoint_id = models.BigIntegerField(null=True, help_text="Never delivered to this endpoint.")
     replay_of = models.BigIntegerField(
         null=True,
-        help_text="For a replay copy, the primary key of the original event.",
+        help_text="The primary key of the original event, if this is a replay with a new ID.",
     )
     replay = models.TextField(null=True, help_text="The `replay` field that is added to a copy's body.")
     fanned_out_at = models.DateTimeField(null=True)

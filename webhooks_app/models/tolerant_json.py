@@ -9,12 +9,12 @@ from django.db import models
 class TolerantJsonModel(models.Model):
     """A model that normalizes its JSON fields when it is loaded.
 
-    `readers` maps field names to normalizing functions. `misshapen` lists the fields that they
+    `normalizers` maps field names to normalizing functions. `malformed_fields` lists the fields that they
     changed.
     """
 
-    readers: ClassVar[Mapping[str, Callable[[Any], Any]]] = {}
-    misshapen: Collection[str] = ()
+    normalizers: ClassVar[Mapping[str, Callable[[Any], Any]]] = {}
+    malformed_fields: Collection[str] = ()
 
     class Meta:
         abstract = True
@@ -24,7 +24,7 @@ class TolerantJsonModel(models.Model):
         """Create an instance from a database row and normalize its JSON fields."""
         row = super().from_db(*args, **kwargs)
         loaded = row.__dict__
-        normalized = {name: read(loaded[name]) for name, read in cls.readers.items() if name in loaded}
-        row.misshapen = [name for name, value in normalized.items() if value != loaded[name]]
+        normalized = {name: read(loaded[name]) for name, read in cls.normalizers.items() if name in loaded}
+        row.malformed_fields = [name for name, value in normalized.items() if value != loaded[name]]
         loaded.update(normalized)
         return row

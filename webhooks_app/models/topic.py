@@ -14,7 +14,7 @@ class TopicSubscription(TolerantJsonModel):
     there is no claim, `next_at` is the earliest time at which a worker can take one.
     """
 
-    readers = {"authentication": stored_json.read_authentication, "positions": stored_json.read_object}
+    normalizers = {"authentication": stored_json.read_authentication, "positions": stored_json.read_object}
 
     class Start(models.TextChoices):
         EARLIEST = "earliest"
@@ -27,7 +27,9 @@ class TopicSubscription(TolerantJsonModel):
     id = models.BigAutoField(primary_key=True)
     public_id = models.CharField(max_length=30, unique=True, editable=False)
     url = models.CharField(max_length=2048)
-    authentication = models.JSONField(null=True, help_text="Login and certificates. Secrets are encrypted.")
+    authentication = models.JSONField(
+        null=True, help_text="Broker credentials and TLS certificates. Secrets are encrypted."
+    )
     start = models.CharField(max_length=8, choices=Start, default=Start.LATEST)
     event_type = models.CharField(
         max_length=128,

@@ -44,7 +44,7 @@ class BudgetedReader(io.BufferedReader):
     def readline(self, size: int | None = -1) -> bytes:
         """Return the next line, up to `size` bytes."""
         line = super().readline(size)
-        sockets.get_budget().step()
+        sockets.get_budget().charge_minimum()
         if line.count(b"\r") > line.endswith(b"\r\n"):
             return line[:-2].replace(b"\r", b" ") + line[-2:]
         return line
@@ -96,7 +96,7 @@ class GuardedConnection(HTTPConnection):
     def _new_conn(self) -> GuardedSocket:
         budget = sockets.get_budget()
         budget.phase = sockets.DNS
-        addresses = guard.resolve_and_validate(self.host, budget.options, timeout=budget.left())
+        addresses = guard.resolve_and_validate(self.host, budget.options, timeout=budget.seconds_left())
         budget.phase = sockets.CONNECT
         self._connect_deadline = min(monotonic() + budget.connect_timeout, budget.deadline)
         try:
@@ -118,7 +118,7 @@ class GuardedConnection(HTTPConnection):
         """Whether the connection can be reused. urllib3 checks this when it takes one from the pool."""
         if not isinstance(self.sock, GuardedSocket) or self.sock.has_trailing_data:
             return False
-        if sockets.get_budget().fresh_only or monotonic() > self.reusable_until:
+        if sockets.get_budget().requires_new_connection or monotonic() > self.reusable_until:
             return False
         return super().is_connected
 
@@ -315,13 +315,13 @@ class GuardedAdapter(HTTPAdapter):
     ) -> HTTPConnectionPool:
         """Return the target's pool. The `verify`, `proxies` and `cert` arguments are ignored."""
         if not isinstance(request, GuardedRequest):
-            raise TypeError("the request must have a validated target")
+            raise TypeError("The request URL must pass SSRF validation before connecting.")
         return self._pools.get_pool(request.target, request.certificates)
 
     def request_url(self, request: requests.PreparedRequest, proxies: Any) -> str:
         """Return the validated path and query, never the absolute URL that a proxy would receive."""
         if not isinstance(request, GuardedRequest):
-            raise TypeError("the request must have a validated target")
+            raise TypeError("The request URL must pass SSRF validation before connecting.")
         return request.target.path
 
     def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:

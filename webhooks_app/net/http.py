@@ -97,7 +97,9 @@ class HttpTransport:
     def _was_stale(self, error: Exception, budget: Budget) -> bool:
         """Return whether a reused connection was closed before any part of the response arrived."""
         return (
-            budget.reused and budget.received == 0 and classify_network_error(error, budget).error == "reset"
+            budget.reused
+            and budget.bytes_received == 0
+            and classify_network_error(error, budget).error == "reset"
         )
 
     def _get_adapter(self) -> GuardedAdapter:

@@ -24,7 +24,7 @@ class NetOptions:
         per_host: The maximum number of idle connections per host.
         dns_timeout: The timeout for a DNS lookup, which counts toward the total timeout.
         body_timeout: The timeout for reading the body after the status has arrived.
-        max_wire: The maximum size of a response, including the status line and the headers.
+        max_response_bytes: The maximum size of a response, including the status line and the headers.
         conn_max_age: Older connections are not reused, so that DNS changes take effect.
         transport: `auto`, `curl` or `requests`.
         proxy: The URL of the proxy for all requests.
@@ -37,7 +37,7 @@ class NetOptions:
     per_host: int = 32
     dns_timeout: float = 5.0
     body_timeout: float = 5.0
-    max_wire: int = 131_072
+    max_response_bytes: int = 131_072
     conn_max_age: float = 60.0
     transport: str = "requests"
     proxy: str | None = field(default=None, repr=False)

@@ -292,5 +292,5 @@ def _read_into(raw: Any, data: bytearray, max_bytes: int, budget: Budget) -> boo
         if not chunk:
             return True
         data += chunk
-        budget.step()
+        budget.charge_minimum()
     return bool(max_bytes and raw.length_remaining == 0)

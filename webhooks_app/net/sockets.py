@@ -39,9 +39,9 @@ class Budget:
 
     __slots__ = (
         "bytes_left",
+        "bytes_received",
         "connect_timeout",
         "deadline",
-        "fresh_only",
         "headers",
         "options",
         "outer_exception",
@@ -49,7 +49,7 @@ class Budget:
         "path",
         "peer",
         "phase",
-        "received",
+        "requires_new_connection",
         "reused",
         "started",
         "total_timeout",
@@ -62,30 +62,30 @@ class Budget:
         self.connect_timeout = request.connect_timeout
         self.total_timeout = request.total_timeout
         self.owner = request.owner
-        self.bytes_left = options.max_wire
-        self.received = 0
+        self.bytes_left = options.max_response_bytes
+        self.bytes_received = 0
         self.path = "/"
         self.headers: dict[str, str] = {}
         self.phase = DNS
         self.peer: str | None = None
         self.reused = False
-        self.fresh_only = False
+        self.requires_new_connection = False
         # An exception that the caller is handling appears in `__context__`, but must not be classified.
         self.outer_exception = sys.exc_info()[1]
 
-    def left(self) -> float:
+    def seconds_left(self) -> float:
         """Return the remaining seconds, always more than 0. Raises DeadlineExceeded."""
         left = self.deadline - monotonic()
         if left <= 0:
             raise DeadlineExceeded("the attempt timed out")
         return left
 
-    def count(self, received: int) -> None:
+    def charge_bytes(self, received: int) -> None:
         """Charge the budget for received bytes. Raises TooMuchData."""
-        self.received += received
+        self.bytes_received += received
         self._spend(max(received, MIN_CHARGE_BYTES))
 
-    def step(self) -> None:
+    def charge_minimum(self) -> None:
         """Charge the budget for a line or a chunk. Raises TooMuchData."""
         self._spend(MIN_CHARGE_BYTES)
 
@@ -104,7 +104,7 @@ class Budget:
         self.phase = DNS
         self.peer = None
         self.reused = False
-        self.fresh_only = True
+        self.requires_new_connection = True
 
     def duration_ms(self) -> int:
         """Return the milliseconds since the attempt started."""
@@ -118,7 +118,7 @@ def get_budget() -> Budget:
     """Return the current attempt's budget. Raises RuntimeError outside an attempt."""
     budget = current_budget.get()
     if budget is None:
-        raise RuntimeError("guarded connections work only inside an attempt of a transport")
+        raise RuntimeError("A guarded connection can be used only during a delivery attempt.")
     return budget
 
 
@@ -137,9 +137,9 @@ class GuardedSocket(socket.socket):
         if self.budget is None:
             return super().recv_into(buffer, nbytes or len(buffer), flags)
         if self.gettimeout() != 0:  # A non-blocking socket must stay non-blocking.
-            self.settimeout(self.budget.left())
+            self.settimeout(self.budget.seconds_left())
         received = super().recv_into(buffer, nbytes or len(buffer), flags)
-        self.budget.count(received)
+        self.budget.charge_bytes(received)
         return received
 
     def recv(self, size: int, flags: int = 0) -> bytes:
@@ -153,13 +153,13 @@ class GuardedSocket(socket.socket):
     def send(self, data: Any, flags: int = 0) -> int:
         """Write data within the budget."""
         if self.budget is not None:
-            self.settimeout(self.budget.left())
+            self.settimeout(self.budget.seconds_left())
         return super().send(data, flags)
 
     def sendall(self, data: Any, flags: int = 0) -> None:
         """Write all data within the budget. The socket timeout applies to the whole call."""
         if self.budget is not None:
-            self.settimeout(self.budget.left())
+            self.settimeout(self.budget.seconds_left())
         super().sendall(data, flags)
 
     def check_trailing_data(self, reader: io.BufferedReader) -> None:

@@ -27,7 +27,7 @@ def budget_for(
     left = max(0.001, until - monotonic())
     batch = Request("", (), b"", connect_timeout=connect_timeout, total_timeout=left, reply_bytes=0)
     batch.owner = owner
-    budget = Budget(batch, replace(options, max_wire=most_read))
+    budget = Budget(batch, replace(options, max_response_bytes=most_read))
     budget.phase = sockets.WAIT  # `connect()` changes the phase if a new connection is needed.
     return budget
 
@@ -59,7 +59,7 @@ def connect(
     """
     options = budget.options
     budget.phase = sockets.DNS
-    addresses = guard.resolve_and_validate(target.host, options, timeout=budget.left())
+    addresses = guard.resolve_and_validate(target.host, options, timeout=budget.seconds_left())
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:

@@ -100,7 +100,7 @@ class GuardedTLSSocket(GuardedSocket):
             try:
                 size = int(self._tls.read(nbytes or len(buffer), buffer))
                 if self.budget is not None:
-                    self.budget.step()  # A single socket read can contain hundreds of TLS records.
+                    self.budget.charge_minimum()  # A single socket read can contain hundreds of TLS records.
                 return size
             except ssl.SSLWantReadError:
                 self._flush()

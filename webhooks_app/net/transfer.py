@@ -122,7 +122,7 @@ class Transfer:
         """Initialize the state for a new request."""
         self.serial += 1
         self.request, self.done, self.started = request, done, monotonic()
-        self.bytes_left, self.max_body_bytes = options.max_wire, request.reply_bytes
+        self.bytes_left, self.max_body_bytes = options.max_response_bytes, request.reply_bytes
         if request.secrets and self.max_body_bytes:
             self.max_body_bytes = max(self.max_body_bytes, MAX_SEARCH_BYTES)
         self.is_retry = False

@@ -70,14 +70,16 @@ def _build_earliest_due_query(alias: str, priority: Delivery.Priority) -> QueryS
     return rows.order_by("due_at", "id").values("due_at")[:1]
 
 
-def find_oldest_due(alias: str, now: datetime, *, among: int | None = None) -> tuple[datetime, str] | None:
+def find_oldest_due(
+    alias: str, now: datetime, *, max_endpoints: int | None = None
+) -> tuple[datetime, str] | None:
     """Return the due time and endpoint ID of the most overdue delivery, or None.
 
     Intentional delays do not count: a pause, an open circuit breaker, a delay that the receiver requested,
     the endpoint's own rate limit, and the limit for endpoints that have never succeeded.
 
     Args:
-        among: Check only this many endpoints, those with the earliest `due_at`. None checks all.
+        max_endpoints: Check only this many endpoints, those with the earliest `due_at`. None checks all.
     """
     ready = Q(hold_until__isnull=True) | Q(hold_until__lte=now)
     states = EndpointState.objects.using(alias).filter(ready, enabled=True, paused_at__isnull=True)
@@ -86,9 +88,9 @@ def find_oldest_due(alias: str, now: datetime, *, among: int | None = None) -> t
     states = states.filter(Q(claims__isnull=True) | Q(claims={}), endpoint__rate_limit__isnull=True)
     # Unproven endpoints are throttled on purpose, and their delays would hide real ones.
     states = states.exclude(UNPROVEN) if current().UNPROVEN_RATE_LIMIT else states
-    if among is not None:
+    if max_endpoints is not None:
         first = states.filter(due_at__lte=now).order_by("due_at").values_list("pk", flat=True)
-        states = EndpointState.objects.using(alias).filter(pk__in=list(first[:among]))
+        states = EndpointState.objects.using(alias).filter(pk__in=list(first[:max_endpoints]))
     found = (_find_oldest_due_by_priority(states, priority, now) for priority in Delivery.Priority.values)
     return min((row for row in found if row), default=None)
 

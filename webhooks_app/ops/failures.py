@@ -71,14 +71,14 @@ def count_failures(
     counts: defaultdict[int, Counter[datetime]] = defaultdict(Counter)
     with reading(alias) as tx:
         condition, ids = (
-            ("TRUE", []) if endpoint_ids is None else tx.dialect.among("endpoint_id", endpoint_ids)
+            ("TRUE", []) if endpoint_ids is None else tx.dialect.in_condition("endpoint_id", endpoint_ids)
         )
         column = Statistic.TOGETHER if endpoint_ids is None else "endpoint_id"
-        sql = _COUNT.format(seconds=tx.dialect.epoch("finished_at"), endpoint=column, condition=condition)
-        window = tx.dialect.time(since), tx.dialect.time(now)
+        sql = _COUNT.format(seconds=tx.dialect.epoch_sql("finished_at"), endpoint=column, condition=condition)
+        window = tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(now)
         tx.execute(sql, [origin.timestamp(), interval.total_seconds(), *window, *ids, MAX_ROWS])
         first, last = (since - origin) // interval, (now - origin) // interval
-        for endpoint_id, index, count in tx.rows():
+        for endpoint_id, index, count in tx.fetchall():
             # SQLite rounds timestamps, which can move a row just outside the window.
             counts[endpoint_id][origin + interval * min(max(int(index), first), last)] += count
     is_truncated = sum(each.total() for each in counts.values()) >= MAX_ROWS

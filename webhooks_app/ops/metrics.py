@@ -108,7 +108,7 @@ def _collect_deliveries(alias: str, now: datetime) -> Iterator[Metric]:
         f"Pending deliveries, including scheduled retries. Capped at {MAX_COUNTED}.",
         _count_capped(waiting.order_by("endpoint_id", "priority", "due_at", "id")),
     )
-    due_at, _ = find_oldest_due(alias, now, among=MAX_CHECKED_ENDPOINTS) or (None, "")
+    due_at, _ = find_oldest_due(alias, now, max_endpoints=MAX_CHECKED_ENDPOINTS) or (None, "")
     yield GaugeMetricFamily(
         "webhook_deliveries_due_age_seconds",
         "Time since the oldest due delivery became due, or 0 if none is due. Excludes paused webhooks.",

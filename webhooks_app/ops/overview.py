@@ -177,11 +177,11 @@ def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[I
     return issues, sum(group[0].total for group in groups if group)
 
 
-def _order_round_robin(rows: QuerySet[Endpoint], by: OrderBy) -> QuerySet[Endpoint]:
+def _order_round_robin(rows: QuerySet[Endpoint], order_by: OrderBy) -> QuerySet[Endpoint]:
     """Order endpoints round-robin by owner, so that one owner cannot fill the page."""
     owner = [F("tenant_id"), F("partner_id")]
-    turn = Window(RowNumber(), partition_by=owner, order_by=[by, F("pk").asc()])
-    return rows.annotate(turn=turn).order_by("turn", by, "pk")
+    turn = Window(RowNumber(), partition_by=owner, order_by=[order_by, F("pk").asc()])
+    return rows.annotate(turn=turn).order_by("turn", order_by, "pk")
 
 
 def _build_issue(alias: str, endpoint: Endpoint, found: "Undelivered") -> Issue:
@@ -267,9 +267,11 @@ def count_undelivered(
     "Ignore" must not hide missing events from the customer.
     """
     with reading(alias) as tx:
-        condition, ids = tx.dialect.among("s.endpoint_id", endpoint_ids)
-        tx.execute(_UNDELIVERED.format(ids=condition), [tx.dialect.time(since), include_ignored, *ids])
-        return {key: Undelivered(*counts) for key, *counts in tx.rows()}
+        condition, ids = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
+        tx.execute(
+            _UNDELIVERED.format(ids=condition), [tx.dialect.adapt_datetime(since), include_ignored, *ids]
+        )
+        return {key: Undelivered(*counts) for key, *counts in tx.fetchall()}
 
 
 def _get_active_jobs(alias: str) -> list[Job]:

@@ -127,16 +127,18 @@ def _read_statistics(
     first = period.moments(now)[0]
     with reading(alias) as tx:
         # Stop at `now`, because a minute that starts later belongs to no interval.
-        begin, end = tx.dialect.time(first), tx.dialect.time(now)
+        begin, end = tx.dialect.adapt_datetime(first), tx.dialect.adapt_datetime(now)
         range_params = [endpoint_id, endpoint_id, begin, endpoint_id, end]
         interval_params = [int(first.timestamp()), int(period.length.total_seconds())]
-        tx.execute(_INTERVALS_SQL.format(seconds=tx.dialect.epoch("at")), [*interval_params, *range_params])
-        for index, outcome, latency, count in tx.rows():
+        tx.execute(
+            _INTERVALS_SQL.format(seconds=tx.dialect.epoch_sql("at")), [*interval_params, *range_params]
+        )
+        for index, outcome, latency, count in tx.fetchall():
             spans[index].outcomes[outcome] += count
             if latency != Statistic.NO_REQUEST:
                 spans[index].times[latency] += count
         tx.execute(_RESPONSES_SQL, range_params)
-        for status, error, count in tx.rows():
+        for status, error, count in tx.fetchall():
             answers.append(Metrics(None, http_status=status or None, error=error or None))
             answers[-1].outcomes.update({"all": count})
     return spans, answers

@@ -32,12 +32,16 @@ def describe_event_type(event_type: EventType) -> dict[str, Any]:
     return _summary(event_type) | _details(event_type)
 
 
-def _summary(each: EventType) -> dict[str, Any]:
-    return {"type": each, "description": prose(each.description), "url_name": url_name(each.name)}
+def _summary(event_type: EventType) -> dict[str, Any]:
+    return {
+        "type": event_type,
+        "description": prose(event_type.description),
+        "url_name": url_name(event_type.name),
+    }
 
 
 @cache
-def _details(each: EventType) -> dict[str, Any]:
-    schema = data_schema(each)
-    example = dumps(envelope_example(each), indent=2, ensure_ascii=False)
+def _details(event_type: EventType) -> dict[str, Any]:
+    schema = data_schema(event_type)
+    example = dumps(envelope_example(event_type), indent=2, ensure_ascii=False)
     return {"rows": field_rows(schema, schema), "example": example}

@@ -96,8 +96,8 @@ def delivered_percentage(delivered: int, failed: int) -> float | None:
     return min(99.9, 100 * delivered / (delivered + failed))
 
 
-def _count_outcomes(figures: Metrics) -> tuple[int, int, int]:
-    delivered, retried, failed = (figures.outcomes[each] for each in OUTCOMES)
+def _count_outcomes(metrics: Metrics) -> tuple[int, int, int]:
+    delivered, retried, failed = (metrics.outcomes[each] for each in OUTCOMES)
     return delivered, retried, failed
 
 
@@ -140,10 +140,10 @@ def count_responses(metrics: Sequence[Metrics], *, whose: str = "Their") -> list
     ]
 
 
-def _label_response(figures: Metrics, whose: str) -> str:
-    if figures.http_status is not None:
-        return isolate_bidi(format_status(figures.http_status))
-    cause = explain_failure(AttemptResult(error=figures.error or ""), whose=whose)
+def _label_response(metrics: Metrics, whose: str) -> str:
+    if metrics.http_status is not None:
+        return isolate_bidi(format_status(metrics.http_status))
+    cause = explain_failure(AttemptResult(error=metrics.error or ""), whose=whose)
     return translated(cause.message).rstrip(".") if cause else gettext("Accepted")
 
 

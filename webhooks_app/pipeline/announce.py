@@ -45,18 +45,18 @@ def report_lease(lease: Lease) -> None:
     report_health_changes(lease.changes)
 
 
-def _send_attempt_signal(each: EvaluatedAttempt, endpoint_id: str) -> None:
-    payload = each.done.payload
+def _send_attempt_signal(attempt: EvaluatedAttempt, endpoint_id: str) -> None:
+    payload = attempt.done.payload
     attempt_recorded.send_robust(
         sender=Attempt,
         endpoint_id=endpoint_id,
         event_id=payload.event_id if payload else "",
         event_type=payload.type if payload else "",
-        number=each.delivery.number,
-        status=each.outcome.attempt_status,
-        error=each.outcome.error,
-        http_status=each.result.http_status,
-        duration_ms=each.result.duration_ms,
+        number=attempt.delivery.number,
+        status=attempt.outcome.attempt_status,
+        error=attempt.outcome.error,
+        http_status=attempt.result.http_status,
+        duration_ms=attempt.result.duration_ms,
     )
 
 

@@ -38,9 +38,9 @@ def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -
     forwarded = [each for each in ended if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:
         return set()
-    condition, values = tx.dialect.among("e.id", sorted({each.endpoint_id for each in forwarded}))
+    condition, values = tx.dialect.in_condition("e.id", sorted({each.endpoint_id for each in forwarded}))
     tx.execute(_TARGETS_SQL.format(condition), values)
-    targets = {key: (public_id, target) for key, public_id, target in tx.rows()}
+    targets = {key: (public_id, target) for key, public_id, target in tx.fetchall()}
     letters = []
     for each in forwarded:
         if each.endpoint_id in targets:
@@ -55,9 +55,9 @@ def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -
         return set()
     target_ids = {target for _, target, _ in letters}
     mark_endpoints_due(replace(tx, skip=True), target_ids, now)
-    item, params = tx.dialect.values(_LETTER_TYPES, sorted(letters))
-    condition, ids = tx.dialect.among("d.id", [delivery_id for delivery_id, _, _ in letters])
-    timestamp = tx.dialect.time(now)
+    item, params = tx.dialect.values_table(_LETTER_TYPES, sorted(letters))
+    condition, ids = tx.dialect.in_condition("d.id", [delivery_id for delivery_id, _, _ in letters])
+    timestamp = tx.dialect.adapt_datetime(now)
     statement = _INSERT.format(now="%s", letters=item, condition=condition)
     tx.execute(statement, [timestamp, timestamp, timestamp, *params, *ids])
     return target_ids

@@ -68,10 +68,10 @@ def _find(tx: Tx, ids: list[str]) -> dict[EventKey, StoredEvent]:
     found = {}
     for start in range(0, len(ids), _IDS_PER_STATEMENT):
         chunk = ids[start : start + _IDS_PER_STATEMENT]
-        in_outbox, outbox_params = tx.dialect.among("event_id", chunk)
-        in_events, event_params = tx.dialect.among("public_id", chunk)
+        in_outbox, outbox_params = tx.dialect.in_condition("event_id", chunk)
+        in_events, event_params = tx.dialect.in_condition("public_id", chunk)
         tx.execute(_FIND.format(in_outbox, in_events), [*outbox_params, *event_params])
-        for event_id, tenant_id, environment, event_type, sequence in tx.rows():
+        for event_id, tenant_id, environment, event_type, sequence in tx.fetchall():
             found[EventKey(event_id, tenant_id, environment)] = StoredEvent(event_type, sequence)
     return found
 

@@ -246,7 +246,12 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
     if all(draft.event_id is None for draft in drafts):
         with reading(alias) as tx:
             owner = drafts[0].sequence_owner()
-            if len(drafts) == 1 and owner is not None and not owner.kinds and tx.dialect.at_once:
+            if (
+                len(drafts) == 1
+                and owner is not None
+                and not owner.kinds
+                and tx.dialect.supports_batch_queries
+            ):
                 return [_append_one(tx, drafts[0], owner.key, settings)]
             return _append(tx, drafts, settings)
     while True:
@@ -290,7 +295,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     rest = (draft.occurred_at, draft.expires_at, draft.traceparent)
     owner = draft.owner_columns(settings)
     tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
-    (sequence,) = tx.row()
+    (sequence,) = tx.fetchone()
     return EventRef(event_id, sequence, True)
 
 
@@ -354,7 +359,7 @@ def _check_schema(draft: Draft, after: bytes, *, is_strict: bool) -> None:
     event_type = get_event_type(draft.type)
     if event_type is None or event_type.validator is None:
         return
-    violation = event_type.fault_in(json.loads(b"{" + after[1:])["data"])
+    violation = event_type.find_schema_error(json.loads(b"{" + after[1:])["data"])
     if violation is None:
         return
     if is_strict:
@@ -416,8 +421,8 @@ def _build_row(
         draft.subject,
         draft.environment,
         body,
-        dialect.time(draft.occurred_at),
-        dialect.time(draft.expires_at),
+        dialect.adapt_datetime(draft.occurred_at),
+        dialect.adapt_datetime(draft.expires_at),
         0,
         draft.traceparent,
     )
@@ -426,6 +431,6 @@ def _build_row(
 def _insert(tx: Tx, rows: list[tuple[Any, ...]]) -> None:
     if not rows:
         return
-    tx.insert("webhooks_app_outboxentry", _TYPES, rows, tail="ON CONFLICT (event_id) DO NOTHING")
+    tx.insert("webhooks_app_outboxentry", _TYPES, rows, suffix="ON CONFLICT (event_id) DO NOTHING")
     if tx.cursor.rowcount != len(rows):
         raise _LostRaceError

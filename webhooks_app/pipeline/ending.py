@@ -38,13 +38,13 @@ def finish_without_request(
     """
     if not delivery_ids:
         return [], set()
-    condition, ids = tx.dialect.among("id", sorted(delivery_ids))
-    timestamp, epoch = tx.dialect.time(now), tx.dialect.epoch
+    condition, ids = tx.dialect.in_condition("id", sorted(delivery_ids))
+    timestamp, epoch = tx.dialect.adapt_datetime(now), tx.dialect.epoch_sql
     tx.execute(
         _FINISH.format(ids=condition, occurred=epoch("occurred_at"), created=epoch("created_at")),
         [str(state), error, timestamp, *ids, timestamp],
     )
-    rows = tx.rows()
+    rows = tx.fetchall()
     ended = [FailedDelivery(*columns) for *columns, _lane in rows]
     for endpoint_id, count in sorted(Counter(each.endpoint_id for each in ended).items()):
         tx.execute(

@@ -119,7 +119,7 @@ class InFlight:
                 build_lost_result(self.lease, each, self._payloads.get(each.event_id)) for each in deliveries
             ]
         for done in results:
-            done.url = config.shown_url
+            done.url = config.display_url
         return results
 
     def _should_continue(self, done: SendResult) -> bool:
@@ -143,7 +143,7 @@ class InFlight:
         """
         for index, delivery in enumerate(group, 1):
             done = yield from self._send(delivery, config, stopping)
-            done.url = config.shown_url if config else ""
+            done.url = config.display_url if config else ""
             if not self._should_continue(done):
                 self.finish([done, *map(self._build_unsent_result, group[index:])])
                 return

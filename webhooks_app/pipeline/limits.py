@@ -69,7 +69,7 @@ class Bucket:
     taken: int = 0
 
     @property
-    def left(self) -> int:
+    def tokens_left(self) -> int:
         """The number of whole tokens that remain."""
         return int(self.tokens + 1e-9) - self.taken
 
@@ -100,10 +100,10 @@ class Buckets:
     def __bool__(self) -> bool:
         return bool(self.own) or bool(self.shared)
 
-    def take(self, endpoint_id: int, wanted: int) -> int:
-        """Take up to `wanted` tokens from each of the endpoint's buckets, and return the number taken."""
+    def take(self, endpoint_id: int, count: int) -> int:
+        """Take up to `count` tokens from each of the endpoint's buckets, and return the number taken."""
         buckets = self._get_all(endpoint_id)
-        taken = max(0, min([wanted, *(bucket.left for bucket in buckets)]))
+        taken = max(0, min([count, *(bucket.tokens_left for bucket in buckets)]))
         for bucket in buckets:
             bucket.taken += taken
         return taken
@@ -120,7 +120,7 @@ class Buckets:
         All endpoints of a lease use the same offset.
         """
         own = self.own[endpoint_id].wait(REFILL_SECONDS) if endpoint_id in self.own else 0.0
-        empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.left < 1]
+        empty = [bucket for bucket in self._get_shared(endpoint_id) if bucket.tokens_left < 1]
         waits = [(each.wait(SHARED_REFILL_SECONDS / 2), each.wait(SHARED_REFILL_SECONDS)) for each in empty]
         return max([own, *(soonest + offset * (latest - soonest) for soonest, latest in waits)])
 
@@ -196,14 +196,14 @@ def _get_local_rate(rate: Rate) -> Rate:
 
 
 def _take_local_tokens(
-    key: str, rate: Rate, wanted: int, now: datetime, *, local_tokens: dict[str, tuple[float, datetime]]
+    key: str, rate: Rate, count: int, now: datetime, *, local_tokens: dict[str, tuple[float, datetime]]
 ) -> bool:
-    """Take `wanted` tokens from the local allowance of a shared limit, and return whether it had enough."""
+    """Take `count` tokens from the local allowance of a shared limit, and return whether it had enough."""
     own = _get_local_rate(rate)
-    if own.burst < wanted:
+    if own.burst < count:
         return False
     tokens, since = local_tokens.get(key, (None, None))
-    left = count_tokens(own, tokens, since, now) - wanted
+    left = count_tokens(own, tokens, since, now) - count
     if left < 0:
         return False
     if len(local_tokens) >= MAX_LOCAL_BUCKETS:
@@ -218,18 +218,18 @@ _TYPES = {"key": "text", "tokens": "double precision", "updated_at": "timestampt
 
 def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str, Bucket]:
     """Lock the buckets in key order and return them refilled. A new bucket starts full."""
-    keys, timestamp = sorted(limits), tx.dialect.time(now)
+    keys, timestamp = sorted(limits), tx.dialect.adapt_datetime(now)
     # Always insert first. Inserting the missing rows after locking the others could deadlock.
     tx.insert(
         "webhooks_app_ratebucket",
         _TYPES,
         [(key, limits[key].burst, timestamp) for key in keys],
-        tail="ON CONFLICT (key) DO NOTHING",
+        suffix="ON CONFLICT (key) DO NOTHING",
     )
-    condition, values = tx.dialect.among("key", keys)
+    condition, values = tx.dialect.in_condition("key", keys)
     # Wait for the lock even if `tx.skip` is set, because a bucket is locked only for one short transaction.
-    tx.execute(f"{_LOCK.format(condition)} {tx.dialect.lock_row}", values)
-    stored = {key: (tokens, tx.dialect.moment(at)) for key, tokens, at in tx.rows()}
+    tx.execute(f"{_LOCK.format(condition)} {tx.dialect.row_lock_sql}", values)
+    stored = {key: (tokens, tx.dialect.parse_datetime(at)) for key, tokens, at in tx.fetchall()}
     # A bucket that was pruned between the two statements had been full for a long time.
     return {key: _refill_bucket(limits[key], *stored.get(key, (None, None)), now) for key in keys}
 
@@ -269,10 +269,10 @@ def charge_bytes(tx: Tx, lease: Lease, tokens: Mapping[int, int]) -> None:
 
 def save_buckets(tx: Tx, buckets: Mapping[str, Bucket]) -> None:
     """Save the shared buckets from which tokens were taken."""
-    time = tx.dialect.time
+    time = tx.dialect.adapt_datetime
     rows = [(key, each.tokens - each.taken, time(each.at)) for key, each in buckets.items() if each.taken]
     if rows:
-        item, values = tx.dialect.values(
+        item, values = tx.dialect.values_table(
             {"name": "text", "left_over": "double precision", "moment": "timestamptz"}, rows
         )
         tx.execute(
@@ -298,9 +298,9 @@ def refund_tokens(
             state.tokens += 1
         shared.update(endpoint.shared.keys() & lease.limits)
     if shared:
-        condition, values = tx.dialect.among("key", sorted(shared))
-        tx.execute(f"{_LOCK.format(condition)} {tx.dialect.lock_row}", values)
-        item, values = tx.dialect.values({"name": "text", "more": "int"}, sorted(shared.items()))
+        condition, values = tx.dialect.in_condition("key", sorted(shared))
+        tx.execute(f"{_LOCK.format(condition)} {tx.dialect.row_lock_sql}", values)
+        item, values = tx.dialect.values_table({"name": "text", "more": "int"}, sorted(shared.items()))
         tx.execute(
             f"UPDATE webhooks_app_ratebucket SET tokens = tokens + v.more FROM {item} WHERE key = v.name",
             values,

@@ -64,7 +64,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
     for steps in in_flight.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
     recorded = _record(alias, in_flight)
-    if recorded.more or recorded.events:
+    if recorded.has_more or recorded.events:
         publisher.wake()
     if not recorded.attempts:
         return ManualResult(None, delivery.state)
@@ -86,7 +86,7 @@ def _record(alias: str, in_flight: InFlight) -> Recorded:
 
 def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:
     tx.execute("SELECT endpoint_id FROM webhooks_app_delivery WHERE id = %s", [delivery_id])
-    row: tuple[Any, ...] | None = tx.row()
+    row: tuple[Any, ...] | None = tx.fetchone()
     if row is None:
         raise GoneError
     (endpoint_id,) = row
@@ -105,7 +105,7 @@ def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:
         token=token,
         claimed_at=now,
         until=until,
-        mark=time.monotonic(),
+        monotonic_start=time.monotonic(),
         groups=((delivery,),),
         endpoints={endpoint.endpoint_id: endpoint},
     )

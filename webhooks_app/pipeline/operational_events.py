@@ -127,9 +127,11 @@ def write_failure_events(tx: Tx, ended: Sequence[FailedDelivery], now: datetime)
     """
     if not ended:
         return set()
-    condition, values = tx.dialect.among("id", sorted({each.event_id for each in ended}))
+    condition, values = tx.dialect.in_condition("id", sorted({each.event_id for each in ended}))
     tx.execute(f"SELECT id, public_id, type FROM webhooks_app_event WHERE {condition}", values)
-    names = {key: (public_id, type) for key, public_id, type in tx.rows() if type not in OPERATIONAL_TYPES}
+    names = {
+        key: (public_id, type) for key, public_id, type in tx.fetchall() if type not in OPERATIONAL_TYPES
+    }
     groups: dict[tuple[int, str, str], list[FailedDelivery]] = {}
     for each in ended:
         if each.event_id in names and each.state != CANCELLED:
@@ -159,27 +161,27 @@ def _write_gaps(
     }
     for key, event_id in sorted(gaps.items()):
         tx.execute("SELECT id FROM webhooks_app_event WHERE public_id = %s", [event_id])
-        items = [requeue.QueueItem(event_key, None, None, now, None) for (event_key,) in tx.rows()]
+        items = [requeue.QueueItem(event_key, None, None, now, None) for (event_key,) in tx.fetchall()]
         requeue.queue(tx, key, items, priority=requeue.RETRY, now=now)
     return set(gaps)
 
 
-def _describe_failure(each: FailedDelivery, event_id: str, event_type: str, count: int) -> HealthChange:
+def _describe_failure(delivery: FailedDelivery, event_id: str, event_type: str, count: int) -> HealthChange:
     data = {
-        "state": each.state,
+        "state": delivery.state,
         "event_id": event_id,
         "event_type": event_type,
-        "attempts": each.attempts,
-        "error": each.error,
+        "attempts": delivery.attempts,
+        "error": delivery.error,
         "count": count,
     }
     return HealthChange(
-        ATTEMPT_EXHAUSTED, each.endpoint_id, each.state, data, cause=f"{event_id}:{each.attempts}"
+        ATTEMPT_EXHAUSTED, delivery.endpoint_id, delivery.state, data, cause=f"{event_id}:{delivery.attempts}"
     )
 
 
 def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
-    condition, values = tx.dialect.among("id", sorted(keys))
+    condition, values = tx.dialect.in_condition("id", sorted(keys))
     tx.execute(_SUBJECTS.format(condition), values)
     subjects = {
         key: _Subject(
@@ -192,7 +194,7 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
             resolve_policy(*policy).notify_tenant,
             formats,
         )
-        for key, public_id, tenant, partner, environment, formats, *policy in tx.rows()
+        for key, public_id, tenant, partner, environment, formats, *policy in tx.fetchall()
     }
     tenants = {each.tenant_id for each in subjects.values() if each.tenant_id is not None}
     partners = look_up_partners(tx, tenants, _partner_lookups)
@@ -232,7 +234,7 @@ def _insert_events(
     """Insert the events, and return their IDs by kind of change, endpoint and reason."""
     rows: dict[str, tuple[Any, ...]] = {}
     ids: dict[tuple[str, int, str], str] = {}
-    timestamp = tx.dialect.time(now)
+    timestamp = tx.dialect.adapt_datetime(now)
     for type, change in events:
         subject = subjects[change.endpoint_id]
         event_id = _derive_event_id(type, subject, change, now)
@@ -244,7 +246,7 @@ def _insert_events(
         ids[change.kind, change.endpoint_id, change.reason] = event_id
     if rows:
         tail = "ON CONFLICT (public_id) DO NOTHING"
-        tx.insert("webhooks_app_event", _TYPES, [rows[key] for key in sorted(rows)], tail=tail)
+        tx.insert("webhooks_app_event", _TYPES, [rows[key] for key in sorted(rows)], suffix=tail)
     return ids
 
 
@@ -272,5 +274,5 @@ def _write_audit_entry(
     tx: Tx, action: str, subject: _Subject, details: Mapping[str, Any], *, now: datetime
 ) -> None:
     scope = ("system", "deliveries", "webhook", subject.public_id, subject.tenant_id, subject.own_partner_id)
-    entry = (new_id("aud"), action, *scope, "", dumps(details), tx.dialect.time(now))
+    entry = (new_id("aud"), action, *scope, "", dumps(details), tx.dialect.adapt_datetime(now))
     tx.insert("webhooks_app_auditentry", _AUDIT_TYPES, [entry])

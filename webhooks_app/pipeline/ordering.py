@@ -58,7 +58,7 @@ def read_heads(
     tx: Tx, lanes: Sequence[Lane], columns: str, now: datetime, *, limit: int
 ) -> dict[Lane, list[OrderedRow]]:
     """Read at most `limit` of the oldest rows of each group. `columns` must start with id and endpoint_id."""
-    timestamp = tx.dialect.time(now)
+    timestamp = tx.dialect.adapt_datetime(now)
     heads: dict[Lane, list[OrderedRow]] = {}
     query = _HEADS.replace("{columns}", columns)
     for row in _query_each(tx, query, lanes, before=(timestamp, timestamp), after=(limit,)):
@@ -81,11 +81,11 @@ def park_blocked(tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime) -> t
     endpoints = sorted({endpoint_id for endpoint_id, _ in hiding})
     # Park at least as many rows as a lease reads, or the next lease would read them again.
     limit = max(MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE // max(1, len(endpoints)))
-    timestamp = tx.dialect.time(now)
+    timestamp = tx.dialect.adapt_datetime(now)
     due = _query_each(tx, _DUE, [(each,) for each in endpoints], after=(timestamp, timestamp, limit))
     to_park = {delivery_id: key for delivery_id, key, lane in due if (key, lane) in hiding}
     if to_park:
-        condition, values = tx.dialect.among("id", sorted(to_park))
+        condition, values = tx.dialect.in_condition("id", sorted(to_park))
         tx.execute(f"UPDATE webhooks_app_delivery SET due_at = NULL WHERE {condition}", values)
     due_counts, parked = Counter(key for _, key, _ in due), Counter(to_park.values())
     more = {each for each in endpoints if due_counts[each] == limit or due_counts[each] > parked[each]}
@@ -101,10 +101,10 @@ def promote_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int 
     rows = _query_each(tx, _FIRST, sorted(set(lanes)), after=(limit,))
     parked = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
     if parked:
-        condition, values = tx.dialect.among("id", sorted(parked))
+        condition, values = tx.dialect.in_condition("id", sorted(parked))
         tx.execute(
             f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}",
-            [tx.dialect.time(now), *values],
+            [tx.dialect.adapt_datetime(now), *values],
         )
     return set(parked.values())
 
@@ -124,7 +124,7 @@ def _query_each(
     if not keys:
         return []
     width = len(keys[0])
-    if tx.dialect.at_once:
+    if tx.dialect.supports_batch_queries:
         subquery = query.format(endpoint="q.endpoint", lane="q.lane", order=_ORDER)
         arrays = ", ".join(f"%s::{kind}[]" for kind in _KINDS[:width])
         statement = _LATERAL.format(arrays=arrays, names=", ".join(_NAMES[:width]), query=subquery)
@@ -132,10 +132,10 @@ def _query_each(
         tx.execute(
             statement, [*(format_array_literal(kind, column) for kind, column in columns), *before, *after]
         )
-        return tx.rows()
+        return tx.fetchall()
     statement = query.format(endpoint="%s", lane="%s", order=_ORDER)
     rows: list[tuple[Any, ...]] = []
     for lane in keys:
         tx.execute(statement, [*before, *lane, *after])
-        rows += tx.rows()
+        rows += tx.fetchall()
     return rows

@@ -51,17 +51,17 @@ def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
         return ()
     buckets = lock_buckets(tx, dict.fromkeys(costs, rate), now)
     for key, bucket in buckets.items():
-        bucket.taken = min(costs[key], max(0, bucket.left))
+        bucket.taken = min(costs[key], max(0, bucket.tokens_left))
     save_buckets(tx, buckets)
     return {key for key, bucket in buckets.items() if bucket.taken < costs[key]}
 
 
 def charge_deliveries(tx: Tx, counts: Mapping[int, int], now: datetime) -> None:
     """Charge the endpoints' owners for new deliveries. `counts` has the number per endpoint."""
-    condition, ids = tx.dialect.among("id", sorted(counts))
+    condition, ids = tx.dialect.in_condition("id", sorted(counts))
     tx.execute(f"SELECT id, tenant_id, partner_id FROM webhooks_app_endpoint WHERE {condition}", ids)
     costs: Counter[str] = Counter()
-    for endpoint_id, *owner in tx.rows():
+    for endpoint_id, *owner in tx.fetchall():
         if key := get_owner_key(*owner):
             costs[key] += ROW_BYTES * counts[endpoint_id]
     charge(tx, costs, now)
@@ -72,6 +72,9 @@ def read_remaining(tx: Tx, keys: Collection[str], now: datetime) -> dict[str, fl
     rate = get_storage_rate()
     if rate is None or not keys:
         return {}
-    condition, values = tx.dialect.among("key", sorted(keys))
+    condition, values = tx.dialect.in_condition("key", sorted(keys))
     tx.execute(f"SELECT key, tokens, updated_at FROM webhooks_app_ratebucket WHERE {condition}", values)
-    return {key: count_tokens(rate, tokens, tx.dialect.moment(at), now) for key, tokens, at in tx.rows()}
+    return {
+        key: count_tokens(rate, tokens, tx.dialect.parse_datetime(at), now)
+        for key, tokens, at in tx.fetchall()
+    }

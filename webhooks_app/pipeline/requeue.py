@@ -34,7 +34,7 @@ class QueueItem:
     expires_at: datetime | None
 
     @classmethod
-    def of(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
+    def from_event(cls, event: Event, ordering: str, delivery_id: int | None) -> "QueueItem":
         """Build the item for an event at an endpoint with this ordering mode."""
         kind, owner_id = ordering_owner(event.owner_kind, event.owner_id, event.subject, event.environment)
         lane = get_ordering_group(ordering, tenant_id=event.tenant_id, owner_kind=kind, owner_id=owner_id)
@@ -56,13 +56,13 @@ def queue(
     *,
     priority: int,
     now: datetime,
-    delivered_too: bool = False,
+    include_delivered: bool = False,
 ) -> int:
     """Make the events due at the endpoint, in the order of `items`, and return how many were queued.
 
     Finished deliveries are reopened unless they are in flight. Successful ones are reopened only with
-    `delivered_too`. An event is skipped if another transaction has created its delivery meanwhile. Ordered
-    deliveries get the ORDERED priority instead of `priority`.
+    `include_delivered`. An event is skipped if another transaction has created its delivery meanwhile.
+    Ordered deliveries get the ORDERED priority instead of `priority`.
     """
     if not items:
         return 0
@@ -70,7 +70,7 @@ def queue(
     # Only deliveries in an ordering group need a position.
     lanes = {item.event_id: item.lane for item in items if item.lane is not None}
     positions = {event_id: TEMPORARY_POSITION + index for index, event_id in enumerate(lanes)}
-    queued = _reopen(tx, items, positions, priority=priority, now=now, delivered_too=delivered_too)
+    queued = _reopen(tx, items, positions, priority=priority, now=now, include_delivered=include_delivered)
     queued += _create(tx, endpoint_id, items, positions, priority=priority, now=now)
     promote_heads(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
     if lanes:
@@ -87,7 +87,7 @@ def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> N
 
     Call this last, because the counter stays locked until the commit and any fan-out may need it.
     """
-    condition, ids = tx.dialect.among("event_id", sorted(event_ids))
+    condition, ids = tx.dialect.in_condition("event_id", sorted(event_ids))
     first = reserve_positions(tx.cursor, len(event_ids))
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET position = position - %s
@@ -96,13 +96,18 @@ def _assign_positions(tx: Tx, endpoint_id: int, event_ids: Collection[int]) -> N
     )
 
 
-_REOPENED: Final = {"job": "bigint", "place": "bigint", "new_lane": "text", "new_priority": "int"}
+_REOPEN_COLUMN_TYPES: Final = {
+    "delivery_id": "bigint",
+    "new_position": "bigint",
+    "new_lane": "text",
+    "new_priority": "int",
+}
 # The condition repeats the IDs, so that PostgreSQL uses the primary key even with outdated statistics.
 _REOPEN: Final = f"""UPDATE webhooks_app_delivery SET {KEEP_FAILURE_TIME},
 state = 'pending', lane = v.new_lane,
-position = v.place, priority = v.new_priority, due_at = %s, started_at = %s, batch = NULL,
+position = v.new_position, priority = v.new_priority, due_at = %s, started_at = %s, batch = NULL,
 finished_at = NULL, step = 0, deferrals = 0, lapses = 0, lease_token = NULL, lease_until = NULL
-FROM {{}} WHERE id = v.job AND {{}} AND state <> 'pending' AND {{}}
+FROM {{}} WHERE id = v.delivery_id AND {{}} AND state <> 'pending' AND {{}}
 AND (lease_until IS NULL OR lease_until < %s)"""
 
 
@@ -113,7 +118,7 @@ def _reopen(
     *,
     priority: int,
     now: datetime,
-    delivered_too: bool,
+    include_delivered: bool,
 ) -> int:
     # Lock the rows in primary key order.
     values = sorted(
@@ -123,17 +128,17 @@ def _reopen(
     )
     if not values:
         return 0
-    source, params = tx.dialect.values(_REOPENED, values)
-    condition, ids = tx.dialect.among("id", [delivery_id for delivery_id, *_ in values])
-    timestamp = tx.dialect.time(now)
-    state_condition = "TRUE" if delivered_too else "state <> 'delivered'"
+    source, params = tx.dialect.values_table(_REOPEN_COLUMN_TYPES, values)
+    condition, ids = tx.dialect.in_condition("id", [delivery_id for delivery_id, *_ in values])
+    timestamp = tx.dialect.adapt_datetime(now)
+    state_condition = "TRUE" if include_delivered else "state <> 'delivered'"
     tx.execute(
         _REOPEN.format(source, condition, state_condition), [timestamp, timestamp, *params, *ids, timestamp]
     )
     return int(tx.cursor.rowcount)
 
 
-_CREATED: Final = get_column_types(
+_INSERT_COLUMN_TYPES: Final = get_column_types(
     Delivery, "endpoint_id, event_id, position, lane, priority, occurred_at, expires_at"
 )
 # `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
@@ -152,7 +157,7 @@ def _create(
     priority: int,
     now: datetime,
 ) -> int:
-    time = tx.dialect.time
+    time = tx.dialect.adapt_datetime
     # Insert in the same order as fan-out, to avoid deadlocks.
     rows = [
         (
@@ -169,7 +174,7 @@ def _create(
     ]
     if not rows:
         return 0
-    source, params = tx.dialect.values(_CREATED, rows)
+    source, params = tx.dialect.values_table(_INSERT_COLUMN_TYPES, rows)
     timestamp = time(now)
     tx.execute(_CREATE.format(now="%s", values=source), [timestamp, timestamp, timestamp, *params])
     return int(tx.cursor.rowcount)
@@ -195,8 +200,8 @@ def restart(
     if not waiting:
         return 0
     mark_endpoints_due(tx, [endpoint_id], now)
-    condition, ids = tx.dialect.among("id", sorted(each.delivery_id for each in waiting))
-    timestamp = tx.dialect.time(now)
+    condition, ids = tx.dialect.in_condition("id", sorted(each.delivery_id for each in waiting))
+    timestamp = tx.dialect.adapt_datetime(now)
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET step = 0, deferrals = 0, started_at = %s,
         priority = CASE WHEN lane IS NULL THEN COALESCE(%s, priority) ELSE priority END,
@@ -217,8 +222,8 @@ def make_due_now(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: d
     if not delivery_ids:
         return 0
     mark_endpoints_due(tx, [endpoint_id], now)
-    condition, ids = tx.dialect.among("id", sorted(delivery_ids))
-    timestamp = tx.dialect.time(now)
+    condition, ids = tx.dialect.in_condition("id", sorted(delivery_ids))
+    timestamp = tx.dialect.adapt_datetime(now)
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition} AND state = 'pending'
         AND due_at > %s AND (lease_until IS NULL OR lease_until < %s)""",

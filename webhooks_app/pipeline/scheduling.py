@@ -80,11 +80,13 @@ def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> 
     """
     if not endpoint_ids:
         return set()
-    timestamp = tx.dialect.time(now)
-    condition, ids = tx.dialect.among("endpoint_id", sorted(endpoint_ids))
-    if tx.dialect.at_once:
-        tx.execute(_MARK_DUE_SQL.format(ids=condition, lock=tx.lock), [timestamp, *ids, timestamp, timestamp])
-        return set(endpoint_ids) - {key for (key,) in tx.rows()} if tx.skip else set()
+    timestamp = tx.dialect.adapt_datetime(now)
+    condition, ids = tx.dialect.in_condition("endpoint_id", sorted(endpoint_ids))
+    if tx.dialect.supports_batch_queries:
+        tx.execute(
+            _MARK_DUE_SQL.format(ids=condition, lock=tx.lock_clause), [timestamp, *ids, timestamp, timestamp]
+        )
+        return set(endpoint_ids) - {key for (key,) in tx.fetchall()} if tx.skip else set()
     tx.execute(
         f"""UPDATE webhooks_app_endpointstate SET due_at = %s, next_at = %s
         WHERE {condition} AND (due_at IS NULL OR due_at > %s)""",

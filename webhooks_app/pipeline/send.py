@@ -101,14 +101,16 @@ def send_batch(
     if ready:
         messages = [each.message for _, each in ready]
         needed = lease.endpoints[deliveries[0].endpoint_id].policy.total_timeout + SPARE_SECONDS
-        begins_by = started + lease.seconds_left(started) - needed
+        start_deadline = started + lease.seconds_left(started) - needed
         if current().TRACING:
             parents = [each.traceparent for _, each in ready]
             responses = yield from tracing.exchange_batch(
-                config, messages, parents, begins_by=begins_by, in_order=in_order
+                config, messages, parents, start_deadline=start_deadline, in_order=in_order
             )
         else:
-            responses = yield from batches.exchange(config, messages, begins_by=begins_by, in_order=in_order)
+            responses = yield from batches.exchange(
+                config, messages, start_deadline=start_deadline, in_order=in_order
+            )
         now = lease.now(time.monotonic())
         for (delivery, _), sent in zip(ready, responses, strict=True):
             results.append(SendResult(delivery, payloads.get(delivery.event_id), sent, now))
@@ -151,7 +153,7 @@ def _prepare_message(
     if config is None:
         return SentRequest(AttemptResult(error="endpoint_deleted"))
     try:
-        shape = config.shape_at(now if delivery.is_ping else delivery.created)
+        shape = config.format_options_at(now if delivery.is_ping else delivery.created)
         content = payload.content(shape)
     except ValueError:  # Only a manual edit of the row can produce an invalid body.
         return SentRequest(AttemptResult(error="event_unavailable"))
@@ -272,9 +274,9 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up.
     """
     with reading(alias) as tx:
-        condition, values = tx.dialect.among("e.id", sorted(event_ids))
+        condition, values = tx.dialect.in_condition("e.id", sorted(event_ids))
         tx.execute(_PAYLOADS_SQL.format(condition), [alias, *values])
-        rows = list(map(_PayloadRow._make, tx.rows()))
+        rows = list(map(_PayloadRow._make, tx.fetchall()))
     payloads = {event_id: Payload("", "", None) for event_id in event_ids}
     stored_days = {row.tenant_id: row.retention_days for row in rows}
     days = _retention_lookups.look_up(
@@ -327,10 +329,11 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
     """Read bodies from another outbox database. Return an empty result if it is unavailable."""
     try:
         with reading(outbox_alias) as tx:
-            condition, values = tx.dialect.among("id", sorted(row.outbox_id for row in rows))
+            condition, values = tx.dialect.in_condition("id", sorted(row.outbox_id for row in rows))
             tx.execute(_OUTBOX_BODIES_SQL.format(condition), values)
             stored = {
-                (key, event_id): (bytes(body), traceparent) for key, event_id, body, traceparent in tx.rows()
+                (key, event_id): (bytes(body), traceparent)
+                for key, event_id, body, traceparent in tx.fetchall()
             }
     except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
         if outbox_alias in connections:

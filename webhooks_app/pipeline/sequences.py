@@ -97,14 +97,14 @@ def _increment(tx: Tx, amounts: Mapping[CounterKey, int]) -> dict[CounterKey, in
 def _read(tx: Tx, wanted: Collection[CounterKey]) -> dict[CounterKey, int]:
     values: dict[CounterKey, int] = {}
     for keys in _sorted_chunks(wanted):
-        source, params = tx.dialect.values(_KEY_TYPES, keys)
+        source, params = tx.dialect.values_table(_KEY_TYPES, keys)
         tx.execute(_READ.format(source), params)
         values |= _fetch(tx)
     return values
 
 
 def _fetch(tx: Tx) -> dict[CounterKey, int]:
-    return {(tenant_id, kind, owner_id): last for tenant_id, kind, owner_id, last in tx.rows()}
+    return {(tenant_id, kind, owner_id): last for tenant_id, kind, owner_id, last in tx.fetchall()}
 
 
 def _sorted_chunks(keys: Collection[CounterKey]) -> Iterator[list[CounterKey]]:

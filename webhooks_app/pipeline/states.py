@@ -41,7 +41,7 @@ class States:
     def save(self) -> None:
         """Write the columns that have changed in any of the rows."""
         changed = {key: names for key, row in self.rows.items() if (names := self._get_changed_fields(row))}
-        if self.tx.dialect.at_once and changed:
+        if self.tx.dialect.supports_batch_queries and changed:
             self._write(sorted(changed), sorted(set().union(*changed.values())))
             return
         for key, names in changed.items():
@@ -54,7 +54,7 @@ class States:
     def _write(self, keys: Iterable[int], names: Iterable[str]) -> None:
         columns = ["endpoint_id", *names]
         rows = [tuple(_encode_json(self.rows[key].__dict__[name]) for name in columns) for key in keys]
-        item, values = self.tx.dialect.values(
+        item, values = self.tx.dialect.values_table(
             {_QUOTED[name]: _TYPES[_QUOTED[name]] for name in columns}, rows
         )
         changes = ", ".join(f"{_QUOTED[name]} = v.{_QUOTED[name]}" for name in names)
@@ -67,8 +67,8 @@ class States:
 
 def lock_states(tx: Tx, endpoint_ids: Iterable[int]) -> States:
     """Lock the state rows of these endpoints in primary key order."""
-    condition, values = tx.dialect.among("endpoint_id", sorted(endpoint_ids))
-    return _lock(tx, f"{condition} ORDER BY endpoint_id {tx.lock}", values)
+    condition, values = tx.dialect.in_condition("endpoint_id", sorted(endpoint_ids))
+    return _lock(tx, f"{condition} ORDER BY endpoint_id {tx.lock_clause}", values)
 
 
 def lock_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> States:
@@ -76,21 +76,21 @@ def lock_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> Sta
 
     Skipping is safe, because the transaction that holds a row either polls the endpoint or leaves it due.
     """
-    lock = f"{tx.dialect.lock_row} {tx.dialect.skip_locked}"
+    lock = f"{tx.dialect.row_lock_sql} {tx.dialect.skip_locked_sql}"
     return _lock(
         tx,
         f"next_at >= %s AND next_at <= %s ORDER BY next_at LIMIT %s {lock}",
-        [tx.dialect.time(since), tx.dialect.time(until), limit],
+        [tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(until), limit],
     )
 
 
 def _lock(tx: Tx, clause: str, values: Sequence[Any]) -> States:
     tx.execute(_LOCK.format(now=tx.dialect.now_sql, which=clause), values)
-    raw_rows = tx.rows()
+    raw_rows = tx.fetchall()
     # Use the last row's time, which was read after the last wait for a lock.
     *_, locked_at = raw_rows[-1] if raw_rows else (None,)
     now = transactions.parse_db_time(locked_at)
-    if tx.dialect.at_once:
+    if tx.dialect.supports_batch_queries:
         rows = [EndpointState.from_db(tx.alias, _NAMES, _decode_json(columns)) for *columns, _now in raw_rows]
     else:
         keys = [endpoint_id for endpoint_id, *_ in raw_rows]

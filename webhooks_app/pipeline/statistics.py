@@ -93,10 +93,10 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery])
     # The caller's timestamp can be old, as in a long pruning run. Its minute may already be in the totals.
     now = db_now(tx.alias)
     by_id = {delivery.delivery_id: delivery for delivery in deliveries}
-    condition, ids = tx.dialect.among("d.id", sorted(by_id))
+    condition, ids = tx.dialect.in_condition("d.id", sorted(by_id))
     tx.execute(_DELIVERY_DETAILS.format(condition), ids)
     states: dict[Group, Counter[str]] = defaultdict(Counter)
-    for delivery_id, event_type, tenant_id, partner_id in tx.rows():
+    for delivery_id, event_type, tenant_id, partner_id in tx.fetchall():
         delivery = by_id[delivery_id]
         group = Group(delivery.endpoint_id, event_type or "", FAILED, delivery.error, 0, Statistic.NO_REQUEST)
         owner = (tenant_id, None) if partner_id is None else (None, partner_id)
@@ -110,11 +110,11 @@ def add_counts(
     """Add attempts and final states to the current minute. Each group in `states` must be in `attempts`."""
     if not attempts:
         return
-    minute = tx.dialect.time(now.replace(second=0, microsecond=0))
+    minute = tx.dialect.adapt_datetime(now.replace(second=0, microsecond=0))
     # Most batches have no permanent failure, and use the shorter statement.
     types, columns = (_ALL_TYPES, _STATE_COLUMNS) if states else (_ATTEMPT_TYPES, ())
     rows = [
         (minute, *group, count, *(states[group][column] if group in states else 0 for column in columns))
         for group, count in sorted(attempts.items())
     ]
-    tx.insert("webhooks_app_statistic", types, rows, tail=ADD_ON_CONFLICT)
+    tx.insert("webhooks_app_statistic", types, rows, suffix=ADD_ON_CONFLICT)

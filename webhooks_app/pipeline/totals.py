@@ -72,8 +72,8 @@ def _add_period(tx: Tx, until: datetime) -> None:
     if since < until:
         counts = _count_period(tx.alias, since=since, until=until)
         counts[_UNTIL] = int(until.timestamp()) - seconds
-        tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], tail=_ADD)
-        tx.execute(_AGGREGATE_SQL, [tx.dialect.time(since), tx.dialect.time(until)])
+        tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], suffix=_ADD)
+        tx.execute(_AGGREGATE_SQL, [tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(until)])
 
 
 def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:

@@ -54,14 +54,18 @@ def trace_emit(drafts: Sequence["Draft"]) -> Iterator[Sequence["Draft"]]:
     span.end()
 
 
-def trace_fan_out(entry: "Entry", *, deliveries: int = 0, began: int | None = None, error: str = "") -> None:
-    """Record a span for an event's fan-out. `began` is a Unix timestamp in nanoseconds."""
+def trace_fan_out(
+    entry: "Entry", *, deliveries: int = 0, started_ns: int | None = None, error: str = ""
+) -> None:
+    """Record a span for an event's fan-out. `started_ns` is a Unix timestamp in nanoseconds."""
     attributes: Attributes = {
         "webhook.event_id": entry.event_id,
         "webhook.event_type": entry.type,
         "webhook.deliveries": deliveries,
     }
-    _Span("webhook.fan_out", "CONSUMER", attributes, parent=entry.traceparent, began=began).end(error)
+    _Span("webhook.fan_out", "CONSUMER", attributes, parent=entry.traceparent, started_ns=started_ns).end(
+        error
+    )
 
 
 def exchange(config: EndpointConfig, message: Message, parent: str | None) -> Steps[SentRequest]:
@@ -115,7 +119,7 @@ def _start_attempt_span(
     attributes: Attributes = {
         **_get_server_attributes(config.url),
         **(extra or {}),
-        "url.full": config.shown_url,
+        "url.full": config.display_url,
         "webhook.id": config.public_id,
         "webhook.event_id": message.event_id,
         "webhook.event_type": message.event_type,
@@ -201,7 +205,7 @@ class _Span:
         attributes: Attributes,
         *,
         parent: str | None = None,
-        began: int | None = None,
+        started_ns: int | None = None,
     ) -> None:
         self.traceparent: str | None = None
         self._span: Span | None = None
@@ -210,7 +214,9 @@ class _Span:
 
             # Without a parent, the span joins the caller's current trace, such as that of a web request.
             context = None if parent is None else _extract_context(parent)
-            self._span = _tracer().start_span(name, context, SpanKind[kind], attributes, start_time=began)
+            self._span = _tracer().start_span(
+                name, context, SpanKind[kind], attributes, start_time=started_ns
+            )
             ids = self._span.get_span_context()
             if ids.is_valid:
                 self.traceparent = f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"

@@ -133,10 +133,10 @@ class Lease:
 
     Attributes:
         claimed_at: the database time of the claim.
-        mark: the value of `time.monotonic()` at `claimed_at`.
+        monotonic_start: the value of `time.monotonic()` at `claimed_at`.
         lost: deliveries that are not sent, because their workers died repeatedly.
         ended: deliveries that were finished without a request.
-        more: more deliveries are already due.
+        has_more: more deliveries are already due.
         changes: the health changes that the claim itself made.
         reported: the delivery IDs of the probes that have been recorded.
         limits: the keys of the shared buckets that tokens were taken from.
@@ -146,12 +146,12 @@ class Lease:
     token: UUID
     claimed_at: datetime
     until: datetime
-    mark: float
+    monotonic_start: float
     groups: tuple[SendGroup, ...] = ()
     lost: tuple[ClaimedDelivery, ...] = ()
     ended: tuple[FailedDelivery, ...] = ()
     endpoints: Mapping[int, EndpointSnapshot] = field(default_factory=dict)
-    more: bool = False
+    has_more: bool = False
     changes: tuple[HealthChange, ...] = ()
     reported: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()
@@ -174,15 +174,15 @@ class Lease:
 
     def now(self, monotonic: float) -> datetime:
         """Convert a value of `time.monotonic()` to database time."""
-        return self.claimed_at + timedelta(seconds=monotonic - self.mark)
+        return self.claimed_at + timedelta(seconds=monotonic - self.monotonic_start)
 
     def seconds_left(self, monotonic: float) -> float:
         """Return the seconds until the lease expires."""
-        return (self.until - self.claimed_at).total_seconds() - (monotonic - self.mark)
+        return (self.until - self.claimed_at).total_seconds() - (monotonic - self.monotonic_start)
 
     def seconds(self, monotonic: float) -> float:
         """Return `now()` as a Unix timestamp, which is faster to compute."""
-        return self.claimed_at.timestamp() + monotonic - self.mark
+        return self.claimed_at.timestamp() + monotonic - self.monotonic_start
 
     def attempt_id(self, delivery: ClaimedDelivery) -> int:
         """Return the numeric ID of the attempt that this lease makes for a delivery."""

@@ -70,7 +70,7 @@ def read_topic(
     except (InvalidValue, Refused):
         error = "invalid_url"
     except Exception:
-        logger.exception("Reading subscription %s failed unexpectedly.", subscription)
+        logger.exception("Unexpected error while reading from topic subscription %s.", subscription)
         error = INTERNAL_ERROR
     if error:
         logger.warning("Could not read subscription %s (%s). It will be retried.", subscription, error)

@@ -83,7 +83,7 @@ def _write_batch(
         del events[index]
     with transaction.atomic(using=alias):
         with reading(alias) as tx:
-            if limits := tx.dialect.limits(durable=True):
+            if limits := tx.dialect.timeouts_sql(durable=True):
                 tx.execute(limits)
         row = filter_claimed(alias, subscription).select_for_update(no_key=True).first()
         if row is None:

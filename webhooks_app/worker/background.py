@@ -18,8 +18,8 @@ class BackgroundThread:
 
     name: ClassVar[str]
 
-    def __init__(self, *, every: float) -> None:
-        self._interval = every
+    def __init__(self, *, interval: float) -> None:
+        self._interval = interval
         self._wakeup = threading.Event()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"webhooks-{self.name}", daemon=True)

@@ -30,10 +30,10 @@ class InboundThreads(BackgroundThread):
 
     name = "inbound"
 
-    def __init__(self, *, every: float = POLL_SECONDS) -> None:
+    def __init__(self, *, interval: float = POLL_SECONDS) -> None:
         # The event and start time of each handler thread.
         self._running: dict[threading.Thread, tuple[InboundEvent, float]] = {}
-        super().__init__(every=min(every, CLAIM_DURATION.total_seconds() / 4))
+        super().__init__(interval=min(interval, CLAIM_DURATION.total_seconds() / 4))
 
     def _is_busy(self) -> bool:
         return bool(self._running)
@@ -51,7 +51,7 @@ class InboundThreads(BackgroundThread):
         """Free the slots of hung handlers. Their claims expire, and the events are retried."""
         for thread, (event, since) in tuple(self._running.items()):
             if time.monotonic() - since > HANDLER_TIMEOUT_SECONDS:
-                logger.error("A handler of inbound event %s hangs. The event will be retried.", event.pk)
+                logger.error("A handler for inbound event %s timed out. The event will be retried.", event.pk)
                 self._running.pop(thread, None)
 
     def _start(self, event: InboundEvent) -> None:

@@ -65,7 +65,7 @@ def fan_out() -> int:
         while True:
             result = fan_out_operational(alias) if source is None else fan_out_batch(alias, source)
             events += result.events
-            if not result.more:
+            if not result.has_more:
                 break
     listeners.run_queued_calls()
     return events
@@ -79,7 +79,7 @@ def deliver(endpoint_ids: Collection[int] | None = None) -> int:
         announce.report_lease(lease)
         if lease.groups or lease.lost:
             attempts += _send(alias, lease, configs)
-        elif not lease.more:
+        elif not lease.has_more:
             return attempts
 
 

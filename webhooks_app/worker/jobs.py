@@ -96,7 +96,7 @@ def run_batch(alias: str, job_id: int) -> bool:
         steps = STEPS[job.kind]
         # A canceled job needs no further batch.
         cancelled = job.cancel_requested_at is not None
-        portion = JobBatch((), job.cursor, is_last=False) if cancelled else steps.look(alias, job)
+        portion = JobBatch((), job.cursor, is_last=False) if cancelled else steps.find_batch(alias, job)
         written = run_transaction(alias, lambda tx: _write(tx, steps, job, portion), durable=False)
         publisher.wake()
         if written.at is not None:
@@ -134,23 +134,23 @@ def _claim_job(alias: str, job_id: int) -> Job | None:
     return job if claimed else None
 
 
-def _write(tx: Tx, steps: JobSteps, job: Job, portion: JobBatch) -> BatchResult:
+def _write(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
     if job.claimed_until is None:
         raise ClaimLostError
     held = lock_job(tx, job.pk, claimed_until=job.claimed_until, cursor=job.cursor)
     if held.is_cancelled:
         finish_job(tx, held, Job.State.CANCELLED, done=0, skipped=0)
-        return BatchResult(is_over=True)
-    written = steps.write(tx, job, portion, held.now)
+        return BatchResult(is_finished=True)
+    written = steps.process_batch(tx, job, batch, held.now)
     written.at = held.now
     done, skipped = written.done, written.skipped
-    written.is_over = bool(written.stop) or (portion.is_last and written.rest is None)
-    if written.is_over:
-        state = Job.State.FAILED if written.stop else Job.State.SUCCEEDED
-        finish_job(tx, held, state, done=done, skipped=skipped, error=written.stop)
+    written.is_finished = bool(written.error) or (batch.is_last and written.delay_seconds is None)
+    if written.is_finished:
+        state = Job.State.FAILED if written.error else Job.State.SUCCEEDED
+        finish_job(tx, held, state, done=done, skipped=skipped, error=written.error)
     else:
-        rest = timedelta(seconds=written.rest or 0.0)
-        save_progress(tx, held, cursor=portion.reached, done=done, skipped=skipped, rest=rest)
+        rest = timedelta(seconds=written.delay_seconds or 0.0)
+        save_progress(tx, held, cursor=batch.cursor, done=done, skipped=skipped, rest=rest)
     return written
 
 
@@ -197,9 +197,9 @@ class JobThread(BackgroundThread):
 
     name = "jobs"
 
-    def __init__(self, *, every: float = POLL_SECONDS) -> None:
+    def __init__(self, *, interval: float = POLL_SECONDS) -> None:
         self._locked_until = 0
-        super().__init__(every=every)
+        super().__init__(interval=interval)
 
     def _poll(self) -> None:
         if _get_unclaimed_jobs(current().DATABASE).exists():

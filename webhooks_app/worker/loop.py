@@ -221,7 +221,7 @@ class Worker:
             self._send(result.lease)
         else:
             self._has_due_endpoints = self._has_due_endpoints or bool(result.endpoint_ids)
-        if result.locked and result.more:
+        if result.locked and result.has_more:
             self._outboxes[source] = None
         if not result.locked and not self._last_lease_full:
             self._poller.skip_events()
@@ -251,14 +251,14 @@ class Worker:
             )
         else:
             self._max_endpoints = min(MAX_LEASE_SIZE, 2 * self._max_endpoints)
-        self._has_due_endpoints = lease.more or len(lease.endpoints) == self._max_endpoints
+        self._has_due_endpoints = lease.has_more or len(lease.endpoints) == self._max_endpoints
         # A due endpoint is skipped if another worker has locked its row, so poll again soon.
         self._poll_soon()
         self._send(lease)
 
     def _send(self, lease: Lease) -> None:
         self._last_lease_full = len(lease.deliveries) >= FULL_LEASE_SIZE
-        self._has_due_endpoints = self._has_due_endpoints or lease.more
+        self._has_due_endpoints = self._has_due_endpoints or lease.has_more
         if lease.groups or lease.lost:
             self._poller.record_activity()
             if lease.is_live:
@@ -303,7 +303,7 @@ class Worker:
     def _write(self, in_flight: InFlight) -> None:
         try:
             recorded = in_flight.record(self.alias)
-            self._has_due_endpoints = self._has_due_endpoints or recorded.more
+            self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
             # A retry or an operational event may be due next.
             self._poll_soon()
         except ResultsNotRecordedError:

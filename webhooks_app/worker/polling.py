@@ -64,20 +64,20 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
     with reading(alias) as tx:
         # Pass the value as a table. With a plain parameter, PostgreSQL would plan the query again on every
         # poll.
-        item, value = tx.dialect.values({"since": "timestamptz"}, [(tx.dialect.time(since),)])
+        item, value = tx.dialect.values_table({"since": "timestamptz"}, [(tx.dialect.adapt_datetime(since),)])
         tx.execute(
             f"""SELECT {pending_sql},
             EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}),
             (SELECT min(next_at) FROM webhooks_app_endpointstate
             WHERE next_at >= (SELECT v.since FROM {item})),
-            {tx.dialect.now_sql}, {tx.dialect.took_sql}""",
+            {tx.dialect.now_sql}, {tx.dialect.elapsed_sql}""",
             value,
         )
-        has_pending, has_operational, next_at, database_time, query_seconds = tx.row()
+        has_pending, has_operational, next_at, database_time, query_seconds = tx.fetchone()
         result = PollResult(
             transactions.parse_db_time(database_time),
             float(query_seconds),
-            next_at=tx.dialect.moment(next_at),
+            next_at=tx.dialect.parse_datetime(next_at),
         )
     if has_pending and (postponed := postponed_tenants()):
         has_pending = has_pending_entries(alias, postponed)
@@ -91,7 +91,7 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
     """Return whether any due endpoint or pending event has waited too long for the active processes."""
     with reading(alias) as tx:
         since, now, late = (
-            tx.dialect.time(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
+            tx.dialect.adapt_datetime(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
         )
         tx.execute(
             f"""SELECT EXISTS (SELECT 1 FROM webhooks_app_endpointstate
@@ -101,7 +101,7 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
             AND recorded_at < %s)""",
             [since, now, late, late, late, late],
         )
-        (is_overdue,) = tx.row()
+        (is_overdue,) = tx.fetchone()
         return bool(is_overdue)
 
 

@@ -41,9 +41,9 @@ def run(stop: threading.Event, *, interval: float) -> bool:
     """
     gc.freeze()  # Otherwise requests wait while each full collection traverses all loaded code.
     settings, worker = current(), Worker(idle=interval)
-    background: list[BackgroundThread] = [JobThread(every=POLL_SECONDS)]
+    background: list[BackgroundThread] = [JobThread(interval=POLL_SECONDS)]
     if settings.INBOUND_SECRETS:
-        background.append(InboundThreads(every=POLL_SECONDS))
+        background.append(InboundThreads(interval=POLL_SECONDS))
     if settings.TOPIC_SOURCES:
         background.append(TopicThreads())
     publisher.install(LocalQueue(worker, background))

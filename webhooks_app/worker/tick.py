@@ -49,21 +49,21 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     tx.execute(
         """SELECT e.id FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
         WHERE e.expires_at <= %s AND s.enabled AND e.deleted_at IS NULL ORDER BY e.expires_at LIMIT %s""",
-        [tx.dialect.time(now), MAX_EXPIRED_PER_SWEEP],
+        [tx.dialect.adapt_datetime(now), MAX_EXPIRED_PER_SWEEP],
     )
-    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.rows()]
+    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
     if not endpoint_ids:
         return []
     # Locked endpoints are left for a later sweep.
     states, changes = lock_states(replace(tx, skip=True), endpoint_ids), list[HealthChange]()
     # Check again under the lock, because an endpoint may have been renewed. Renewing also locks the state
     # row.
-    condition, ids = tx.dialect.among("id", endpoint_ids)
+    condition, ids = tx.dialect.in_condition("id", endpoint_ids)
     tx.execute(
         f"SELECT id FROM webhooks_app_endpoint WHERE {condition} AND expires_at <= %s",
-        [*ids, tx.dialect.time(now)],
+        [*ids, tx.dialect.adapt_datetime(now)],
     )
-    expired_ids = {endpoint_id for (endpoint_id,) in tx.rows()}
+    expired_ids = {endpoint_id for (endpoint_id,) in tx.fetchall()}
     for key, state in states.rows.items():
         if state.enabled and key in expired_ids:
             state.enabled, state.disabled_reason, state.disabled_at = False, EXPIRED, now
@@ -96,13 +96,13 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
     if try_lock(tx, SWEEP) is None:
         return
     tx.execute("SELECT value FROM webhooks_app_pipelinelock WHERE name = %s", [SWEEP])
-    (last_id,) = tx.row()
-    timestamp = tx.dialect.time(now)
+    (last_id,) = tx.fetchone()
+    timestamp = tx.dialect.adapt_datetime(now)
     tx.execute(
         _MISSED,
         [
             timestamp,
-            tx.dialect.time(now + IDLE_THRESHOLD),
+            tx.dialect.adapt_datetime(now + IDLE_THRESHOLD),
             timestamp,
             timestamp,
             timestamp,
@@ -110,7 +110,7 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
             ENDPOINTS_PER_SWEEP,
         ],
     )
-    rows = tx.rows()
+    rows = tx.fetchall()
     set_lock_value(
         tx.cursor,
         SWEEP,
@@ -126,8 +126,8 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
 def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
     """Issue warnings for endpoints that have been failing for a long time, even without new failures."""
     due = "SELECT endpoint_id FROM webhooks_app_endpointstate WHERE warn_at <= %s ORDER BY warn_at LIMIT %s"
-    tx.execute(due, [tx.dialect.time(now), MAX_WARNINGS_PER_SWEEP])
-    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.rows()]
+    tx.execute(due, [tx.dialect.adapt_datetime(now), MAX_WARNINGS_PER_SWEEP])
+    endpoint_ids = [endpoint_id for (endpoint_id,) in tx.fetchall()]
     if not endpoint_ids:
         return []
     # Locked endpoints are left for a later sweep.

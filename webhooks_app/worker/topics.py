@@ -32,10 +32,10 @@ class TopicThreads(BackgroundThread):
 
     name = "topics"
 
-    def __init__(self, *, every: float = POLL_SECONDS) -> None:
+    def __init__(self, *, interval: float = POLL_SECONDS) -> None:
         self._readers: set[threading.Thread] = set()
         self._others_wait = False
-        super().__init__(every=every)
+        super().__init__(interval=interval)
 
     def _is_busy(self) -> bool:
         return bool(self._readers)

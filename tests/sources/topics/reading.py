@@ -51,7 +51,7 @@ def until(condition: Callable[[], bool]) -> None:
 @contextmanager
 def worker() -> Iterator[TopicThreads]:
     """Run a worker's topic threads."""
-    threads = TopicThreads(every=0.05)
+    threads = TopicThreads(interval=0.05)
     try:
         yield threads
     finally:
@@ -74,7 +74,7 @@ def worker_process(*, dies_after_writing: bool = False) -> Iterator[int]:
                 os._exit(9)
 
             reading.store_records = write_and_die  # type: ignore[attr-defined]
-        TopicThreads(every=0.05).join(PATIENCE)
+        TopicThreads(interval=0.05).join(PATIENCE)
         os._exit(len(inherited))
     try:
         yield child

@@ -61,15 +61,15 @@ class RateLimitStatus:
     """The state of one rate limit after a request. `is_reached` means that the request must be rejected."""
 
     bucket: str
-    most: int
-    left: int
+    limit: int
+    remaining: int
     reset: int
     is_reached: bool = False
 
     @property
     def headers(self) -> Mapping[str, str]:
         """The `RateLimit-*` response headers, plus `Retry-After` if the limit is reached."""
-        values = {"Limit": self.most, "Remaining": max(self.left, 0), "Reset": self.reset}
+        values = {"Limit": self.limit, "Remaining": max(self.remaining, 0), "Reset": self.reset}
         retry_headers = {"Retry-After": str(self.reset)} if self.is_reached else {}
         return {**{f"RateLimit-{name}": str(value) for name, value in values.items()}, **retry_headers}
 
@@ -81,12 +81,12 @@ class _Cache:
     `incr()` instead. LocMemCache counts per process. Redis and Memcached count across processes.
     """
 
-    away_until = -math.inf
+    unavailable_until = -math.inf
 
     @classmethod
     def add(cls, key: str, weight: int) -> int | None:
         """Increment a counter and return its value, or None if the cache is unavailable."""
-        if time.monotonic() < cls.away_until:
+        if time.monotonic() < cls.unavailable_until:
             return None
         try:
             try:
@@ -95,7 +95,7 @@ class _Cache:
                 # The counter does not exist yet. A concurrent request may create it first.
                 return weight if cache.add(key, weight, 2 * WINDOW_SECONDS) else int(cache.incr(key, weight))
         except Exception:
-            cls.away_until = time.monotonic() + CACHE_RETRY_SECONDS
+            cls.unavailable_until = time.monotonic() + CACHE_RETRY_SECONDS
             logger.warning(
                 "The cache is unavailable, so requests are not counted against the API rate limits.",
                 exc_info=True,
@@ -129,4 +129,4 @@ def count_requests(actor: Actor, weight: int = 1, operation: str = "") -> RateLi
         if left + weight <= 0:
             return RateLimitStatus(bucket, most, left, reset, is_reached=True)
         counted.append(RateLimitStatus(bucket, most, left, reset))
-    return min(counted, key=lambda each: each.left / each.most, default=None)
+    return min(counted, key=lambda each: each.remaining / each.limit, default=None)

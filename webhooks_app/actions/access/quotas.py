@@ -49,12 +49,12 @@ class Quota:
     """The storage quota of a tenant or partner and its remainder, in bytes."""
 
     limit: int
-    left: int
+    remaining: int
 
     @property
     def used(self) -> float:
         """The fraction of the quota that is used. It exceeds 1 if the quota is overdrawn."""
-        return 1 - self.left / self.limit
+        return 1 - self.remaining / self.limit
 
 
 def charge(actor: Actor, size: int, *, overdraw: bool = False) -> Quota | None:

@@ -160,7 +160,7 @@ def send_test(
         sent = (
             SentRequest(consent.result)
             if consent and is_rejected
-            else batches.send(config.forged() if forged else config, message)
+            else batches.send(config.with_invalid_keys() if forged else config, message)
         )
     if challenge:
         sent = replace(
@@ -196,7 +196,7 @@ def _build_test_message(
     """Build the message for a test event, which is not stored in the outbox."""
     event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
     body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    event, shape = Event(body, environment=endpoint.environment), config.shape_at(now.timestamp())
+    event, shape = Event(body, environment=endpoint.environment), config.format_options_at(now.timestamp())
     content = render_content(event_type, event, shape, {})
     return Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
 
@@ -207,6 +207,6 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.status = Attempt.Status.SUCCEEDED if result.ok else Attempt.Status.FAILED
     attempt.error, attempt.detail = result.error, result.detail
     attempt.http_status, attempt.duration_ms = result.http_status, result.duration_ms
-    attempt.url, attempt.target_ip = config.shown_url, result.target_ip
+    attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
     attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:TRUNCATED_BODY_BYTES]

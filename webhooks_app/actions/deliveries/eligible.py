@@ -1,4 +1,4 @@
-"""Decide which stored events an endpoint can receive, based on its scope and filters and their age."""
+"""Decide which stored events an endpoint can receive, based on its scope, its filters and event age."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -59,11 +59,11 @@ class EligibleEvents:
         self._retention = periods or load_retention(alias)
 
     @property
-    def since(self) -> datetime:
+    def retention_cutoff(self) -> datetime:
         """The retention cutoff. Earlier events are never eligible."""
         return self._retention.cutoff(self.now, self._endpoint.tenant_id)
 
-    def rows(self) -> QuerySet[Event]:
+    def select_unexpired(self) -> QuerySet[Event]:
         """Return the unexpired candidate events. SQL only prefilters them, so check each with `accepts()`."""
         return self.select_matching().filter(Q(expires_at__isnull=True) | Q(expires_at__gt=self.now))
 
@@ -81,9 +81,9 @@ class EligibleEvents:
         """Return all events in the endpoint's scope."""
         endpoint = self._endpoint
         partner_id = endpoint.partner_id or endpoint.chosen_by_partner
-        owned = {"tenant_id": endpoint.tenant_id, "partner_id": partner_id}
-        owner = {name: value for name, value in owned.items() if value is not None}
-        return Event.objects.using(self._alias).filter(**owner)
+        scope_fields = {"tenant_id": endpoint.tenant_id, "partner_id": partner_id}
+        scope_filter = {name: value for name, value in scope_fields.items() if value is not None}
+        return Event.objects.using(self._alias).filter(**scope_filter)
 
     def matches(self, event: Event) -> bool:
         """Return whether the event matches the endpoint's scope and filters, regardless of its age."""
@@ -136,7 +136,7 @@ def _build_event_facts(event: Event) -> EventAttributes:
         partner_id=event.partner_id,
         identity_id=event.identity_id,
         environment=event.environment,
-        about=str(event.about_endpoint_id or ""),
+        about_endpoint_id=str(event.about_endpoint_id or ""),
         # An operational event has a tenant ID only if that tenant may be notified.
         notify_tenant=event.tenant_id is not None,
     )
@@ -187,8 +187,8 @@ def _find_mismatch(endpoint: Endpoint, event: EventAttributes) -> str | None:
     mismatch = next(
         (
             name
-            for name, wider in _apply_filters_in_turn(subscription, event)
-            if not is_subscribed(wider, event)
+            for name, partial_subscription in _apply_filters_in_turn(subscription, event)
+            if not is_subscribed(partial_subscription, event)
         ),
         None,
     )

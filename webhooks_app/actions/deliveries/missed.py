@@ -45,7 +45,7 @@ class TimeRange:
     @classmethod
     def within(cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None) -> "TimeRange":
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
-        return cls(since=max(since or eligible.since, eligible.since), until=until)
+        return cls(since=max(since or eligible.retention_cutoff, eligible.retention_cutoff), until=until)
 
 
 def filter_missed(

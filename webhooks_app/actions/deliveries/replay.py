@@ -250,7 +250,7 @@ class _ReplayPlan:
         priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
         with reading(alias) as tx:
             requeue.restart(tx, target.pk, self.waiting, self.now)
-            requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, delivered_too=True)
+            requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, include_delivered=True)
 
 
 def _plan_replay(
@@ -274,7 +274,7 @@ def _plan_replay(
         if row is not None and row.state == PENDING:
             waiting.append(PendingDelivery(row.pk, row.lane))
         elif row is None or not selected.are_copies:
-            places.append(QueueItem.of(event, target.ordering, row.pk if row else None))
+            places.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
     return _ReplayPlan(now, waiting, places, busy)
 
 

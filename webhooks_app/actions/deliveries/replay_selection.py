@@ -103,7 +103,7 @@ def select_events(
     Raises:
         InvalidRequest: More than 1,000 events match.
     """
-    rows = eligible.rows().filter(
+    rows = eligible.select_unexpired().filter(
         has_payload(), _build_request_filter(alias, request, source_id), replay_of__isnull=True
     )
     events: list[Event] = []

@@ -106,9 +106,9 @@ def check_personal_fields(columns: Mapping[str, Any], endpoint: Endpoint, *, is_
         raise InvalidValue("acknowledged_fields", message)
 
 
-def _paths_overlap(one: str, other: str) -> bool:
+def _paths_overlap(path: str, other: str) -> bool:
     """Return whether two paths are equal or one contains the other."""
-    return f"{one}.".startswith(f"{other}.") or f"{other}.".startswith(f"{one}.")
+    return f"{path}.".startswith(f"{other}.") or f"{other}.".startswith(f"{path}.")
 
 
 def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, since: float) -> dict[str, Any]:

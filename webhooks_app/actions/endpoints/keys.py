@@ -127,7 +127,7 @@ def _prepare_key(
 ) -> tuple[str, str | None]:
     if _uses_key_service(kind, names):
         return create_key(public_id)
-    generated = KEYS[kind].made_from(os.urandom(RANDOM_BYTES))
+    generated = KEYS[kind].from_random_bytes(os.urandom(RANDOM_BYTES))
     key = supplied if supplied is not None and supplied.text.startswith(generated.PREFIX) else generated
     return key.text, key.public
 
@@ -146,8 +146,8 @@ def load_active_keys(endpoint: Endpoint) -> list[EndpointSecret]:
     return list(rows.exclude(expires_at__lte=now).order_by("-version"))
 
 
-def check_receipts(schemes: Sequence[str], *, wanted: bool | None) -> None:
+def check_receipts(schemes: Sequence[str], *, enabled: bool | None) -> None:
     """Raise InvalidValue if receipts are enabled without a shared secret to sign them with."""
-    if wanted and SECRET not in group_by_key_type(schemes):
+    if enabled and SECRET not in group_by_key_type(schemes):
         message = "requires a shared secret for the receiver to sign with; add v1 to signing"
         raise InvalidValue("receipts", message)

@@ -149,7 +149,7 @@ def register_endpoint(
     )
     if schemes := errors.check(keys.clean_signing, default):
         errors.check(keys.check_key_compatible, supplied_key, schemes)
-        errors.check(partial(keys.check_receipts, wanted=columns["receipts"]), schemes)
+        errors.check(partial(keys.check_receipts, enabled=columns["receipts"]), schemes)
     if columns["events"] is not None:
         errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
     # Check this first, because the DNS lookup reveals which host names exist.

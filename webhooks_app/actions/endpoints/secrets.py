@@ -90,7 +90,7 @@ def rotate_secret(
             raise build_earlier_events_error()
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
-        errors.check(partial(keys.check_receipts, wanted=current.receipts), schemes)
+        errors.check(partial(keys.check_receipts, enabled=current.receipts), schemes)
         errors.finish()
         now = transactions.db_now(alias)
         until = now + timedelta(hours=overlap_hours)

@@ -175,7 +175,7 @@ def update_endpoint(
         columns = {
             name: value
             for name, value in columns.items()
-            if value != getattr(current, name) or name in current.misshapen
+            if value != getattr(current, name) or name in current.malformed_fields
         }
         if url_change is not None or columns.keys() & RECIPIENT_FIELDS:
             if not changes_recipient:  # Another request changed the endpoint after it was read.
@@ -215,7 +215,7 @@ def _check_consistency(
     )
     errors.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
-        errors.check(partial(check_receipts, wanted=True), get_current_schemes(endpoint.secrets.all()))
+        errors.check(partial(check_receipts, enabled=True), get_current_schemes(endpoint.secrets.all()))
     errors.finish()
 
 

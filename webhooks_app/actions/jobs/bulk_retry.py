@@ -181,7 +181,7 @@ def _apply_filters(rows: QuerySet[Delivery], params: Mapping[str, Any]) -> Query
 class RetrySteps:
     """Runs a bulk retry job, scanning deliveries in primary key order."""
 
-    def look(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of matching deliveries that can still be sent."""
         last = int(job.params["last"])
         rows = _get_job_deliveries(alias, job)
@@ -195,9 +195,9 @@ class RetrySteps:
 
         found = scan_key_ranges(read, lambda row: row.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = _filter_eligible(alias, found.rows)
-        return JobBatch(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
+        return JobBatch(accepted, found.cursor, found.cursor >= last, len(found.rows) - len(accepted))
 
-    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
+    def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch, skipping deleted and disabled endpoints.
 
         If the job is for a single endpoint and that endpoint is disabled, the job stops.
@@ -208,7 +208,7 @@ class RetrySteps:
         result = BatchResult(skipped=batch.skipped + len(batch.rows))
         orderings = lock_orderings(tx, by_endpoint)
         if job.params["webhook_id"] and None in orderings.values():
-            return BatchResult(stop="webhook_disabled")
+            return BatchResult(error="webhook_disabled")
         for endpoint_id, ordering in sorted(orderings.items()):
             if ordering is not None:
                 done = _queue_deliveries(tx, endpoint_id, ordering, by_endpoint[endpoint_id], now=now)
@@ -241,6 +241,6 @@ def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
 
 def _queue_deliveries(tx: Tx, endpoint_id: int, ordering: str, rows: list[Delivery], *, now: datetime) -> int:
     waiting = [PendingDelivery(row.pk, row.lane) for row in rows if row.state == PENDING]
-    places = [QueueItem.of(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
+    places = [QueueItem.from_event(row.event, ordering, row.pk) for row in rows if row.state != PENDING]
     restarted = requeue.restart(tx, endpoint_id, waiting, now, priority=requeue.BULK)
     return restarted + requeue.queue(tx, endpoint_id, places, priority=requeue.BULK, now=now)

@@ -76,7 +76,7 @@ def _find_scheduled(alias: str, endpoint_id: int, now: datetime) -> list[int]:
 class HastenSteps:
     """Scans deliveries in event order, so that one that fails again during the job is not made due twice."""
 
-    def look(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next deliveries that are due later."""
         last = int(job.params["last"])
         rows = Delivery.objects.using(alias).filter(
@@ -90,15 +90,15 @@ class HastenSteps:
             return list(part.values_list("event_id", "id", named=True)[:limit])
 
         found = scan_key_ranges(read, lambda row: row.event_id, after=job.cursor, last=last, limit=BATCH_SIZE)
-        return JobBatch([row.id for row in found.rows], found.reached, found.reached >= last)
+        return JobBatch([row.id for row in found.rows], found.cursor, found.cursor >= last)
 
-    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
+    def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Make a batch due. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
         if endpoint_id not in orderings:
             return BatchResult(skipped=len(batch.rows))
         if orderings[endpoint_id] is None:
-            return BatchResult(stop="webhook_disabled")
+            return BatchResult(error="webhook_disabled")
         done = hasten_rows(tx, endpoint_id, batch.rows, now)
         return BatchResult(done, len(batch.rows) - done)

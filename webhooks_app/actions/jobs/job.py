@@ -163,13 +163,13 @@ class JobBatch:
 
     Attributes:
         rows: The rows to process.
-        reached: The job's cursor after this batch.
+        cursor: The job's cursor after this batch.
         is_last: Whether this is the final batch.
         skipped: The number of rows that were examined and excluded.
     """
 
     rows: Sequence[Any]
-    reached: int
+    cursor: int
     is_last: bool
     skipped: int = 0
 
@@ -181,29 +181,29 @@ class BatchResult:
     Attributes:
         done: The number of rows processed.
         skipped: The number of rows skipped.
-        stop: An error that fails the job, or "".
-        rest: If set, the job runs again after this many seconds, even after its final batch.
+        error: An error that fails the job, or "".
+        delay_seconds: If set, the job runs again after this many seconds, even after its final batch.
         ended: The deliveries that finished.
-        is_over: Whether the job finished with this batch.
+        is_finished: Whether the job finished with this batch.
         at: When the batch was written.
     """
 
     done: int = 0
     skipped: int = 0
-    stop: str = ""
-    rest: float | None = None
+    error: str = ""
+    delay_seconds: float | None = None
     ended: Sequence[FailedDelivery] = ()
-    is_over: bool = False
+    is_finished: bool = False
     at: datetime | None = None
 
 
 class JobSteps(Protocol):
     """The interface that each kind of job implements."""
 
-    def look(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch without taking locks. It can be partial or empty even if rows remain."""
 
-    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
+    def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Process a batch inside `run_transaction`, which can retry it and restricts the use of the ORM."""
 
 

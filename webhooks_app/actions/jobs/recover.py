@@ -106,9 +106,9 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     with limit_search(actor, "since"):
         missed, available = (
             count(eligible.select_matching(), None),
-            count(eligible.rows().filter(has_payload()), since),
+            count(eligible.select_unexpired().filter(has_payload()), since),
         )
-    return available, available < missed or disabled_at < eligible.since
+    return available, available < missed or disabled_at < eligible.retention_cutoff
 
 
 def catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None, total: int) -> Job:
@@ -218,7 +218,9 @@ def _select_missed(
     eligible: EligibleEvents, endpoint: Endpoint, window: TimeRange
 ) -> tuple[QuerySet[Any], QuerySet[Any]]:
     """Return the events that a recovery would queue, and the pending deliveries that it would make due."""
-    rows = filter_missed(eligible.rows().filter(has_payload()), endpoint, window, states=RECOVERABLE_STATES)
+    rows = filter_missed(
+        eligible.select_unexpired().filter(has_payload()), endpoint, window, states=RECOVERABLE_STATES
+    )
     # Query pending deliveries separately. Combined with other states, the query may scan the whole table.
     scheduled = select_pending(conf.current().DATABASE, endpoint.pk or 0).exclude(last_error="")
     scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=window.since)
@@ -249,7 +251,7 @@ def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) ->
 class RecoverSteps:
     """Runs a recovery job, scanning events by primary key, which is their recording order."""
 
-    def look(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Find the next batch of events that the endpoint missed."""
         disabled_at = parse_time_param(job.params, "disabled_at") if "disabled_at" in job.params else None
         # Wait for fan-outs that started before the endpoint was enabled, because they may have skipped it.
@@ -266,7 +268,7 @@ class RecoverSteps:
         window = TimeRange.within(
             eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
         )
-        rows = eligible.rows().filter(
+        rows = eligible.select_unexpired().filter(
             has_payload(), _build_disabled_filter(endpoint, disabled_at) if disabled_at else Q()
         )
         states = CATCH_UP_STATES if disabled_at else RECOVERABLE_STATES
@@ -284,9 +286,9 @@ class RecoverSteps:
 
         found = scan_key_ranges(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
         accepted = [event for event in found.rows if eligible.accepts(event)]
-        return JobBatch(accepted, found.reached, found.reached >= last, len(found.rows) - len(accepted))
+        return JobBatch(accepted, found.cursor, found.cursor >= last, len(found.rows) - len(accepted))
 
-    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
+    def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""
         endpoint_id = job.endpoint_id or 0
         orderings = lock_orderings(tx, [endpoint_id])
@@ -294,8 +296,8 @@ class RecoverSteps:
             return BatchResult()
         ordering = orderings[endpoint_id]
         if ordering is None:
-            return BatchResult(stop="webhook_disabled")
-        places = [QueueItem.of(event, ordering, get_delivery_pk(event)) for event in batch.rows]
+            return BatchResult(error="webhook_disabled")
+        places = [QueueItem.from_event(event, ordering, get_delivery_pk(event)) for event in batch.rows]
         existing = [
             PendingDelivery(each.delivery_id, each.lane) for each in places if each.delivery_id is not None
         ]

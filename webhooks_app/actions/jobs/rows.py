@@ -34,10 +34,10 @@ def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Lo
         f"""SELECT COALESCE(j.total, 0), j.done, j.skipped, j.cancel_requested_at IS NOT NULL,
         {tx.dialect.now_sql} FROM (SELECT total, done, skipped, cancel_requested_at FROM webhooks_app_job
         WHERE id = %s AND state = 'running' AND claimed_until = %s AND cursor = %s
-        {tx.dialect.lock_row}) AS j""",
-        [job_id, tx.dialect.time(claimed_until), cursor],
+        {tx.dialect.row_lock_sql}) AS j""",
+        [job_id, tx.dialect.adapt_datetime(claimed_until), cursor],
     )
-    row = tx.row()
+    row = tx.fetchone()
     if row is None:
         raise ClaimLostError
     total, done, skipped, is_cancelled, now = row
@@ -107,7 +107,7 @@ class ScanResult(Generic[T]):
     """Rows in key order, and the key up to which the scan is complete."""
 
     rows: Sequence[T]
-    reached: int
+    cursor: int
 
 
 def scan_key_ranges(

@@ -118,9 +118,9 @@ class EraseSteps:
     crash.
     """
 
-    def look(self, alias: str, job: Job) -> JobBatch:
+    def find_batch(self, alias: str, job: Job) -> JobBatch:
         """Delete the next outbox entries, which may be in other databases, and find the next events."""
-        progress = Progress.of(job)
+        progress = Progress.from_job(job)
         inbound_events = filter_inbound_events(alias, progress.labels).filter(
             received_at__lte=progress.before
         )
@@ -141,11 +141,11 @@ class EraseSteps:
             read, lambda event: event.pk, after=job.cursor, last=progress.last, limit=EVENT_BATCH_SIZE
         )
         events = _limit_batch(alias, found.rows)
-        reached = events[-1].pk if len(events) < len(found.rows) else found.reached
+        reached = events[-1].pk if len(events) < len(found.rows) else found.cursor
         targets = _delete_outbox_entries(events, progress)
         return _EraseBatch(targets, reached, reached >= progress.last, progress=progress, waiting=waiting)
 
-    def write(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
+    def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Erase a batch from the delivery database.
 
         After the last batch, also erase responses that came late.
@@ -164,8 +164,8 @@ class EraseSteps:
         result = BatchResult(batch.waiting + erased.payloads, sum(each.is_unreachable for each in batch.rows))
         result.ended = [*erased.ended, *revisited.ended]
         if batch.is_last:
-            result.rest = POLL_INTERVAL_SECONDS if busy else None
-            result.stop = "" if busy else progress.error()
+            result.delay_seconds = POLL_INTERVAL_SECONDS if busy else None
+            result.error = "" if busy else progress.error()
         return result
 
 

@@ -87,13 +87,13 @@ def _erase_delivery_rows(tx: Tx, rows: Sequence[tuple[int, int]], now: datetime)
 
 def _lock_deliveries(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> list[int]:
     """Lock these deliveries and return the IDs of those with an active lease."""
-    condition, ids = tx.dialect.among("id", delivery_ids)
+    condition, ids = tx.dialect.in_condition("id", delivery_ids)
     tx.execute(
         f"""SELECT id, COALESCE(lease_until >= %s, FALSE) FROM webhooks_app_delivery
-        WHERE {condition} ORDER BY id {tx.dialect.lock_row}""",
-        [tx.dialect.time(now), *ids],
+        WHERE {condition} ORDER BY id {tx.dialect.row_lock_sql}""",
+        [tx.dialect.adapt_datetime(now), *ids],
     )
-    return [delivery_id for delivery_id, is_leased in tx.rows() if is_leased]
+    return [delivery_id for delivery_id, is_leased in tx.fetchall() if is_leased]
 
 
 def _clear_expired_leases(tx: Tx, delivery_ids: Sequence[int], now: datetime) -> None:

@@ -49,7 +49,7 @@ class Progress:
     busy: list[int]
 
     @classmethod
-    def of(cls, job: Job) -> "Progress":
+    def from_job(cls, job: Job) -> "Progress":
         """Load the progress from a job's parameters."""
         params: Mapping[str, Any] = job.params
         before = params.get("before")
@@ -155,8 +155,8 @@ def read_max_pk(tx: Tx) -> int:
 def delete_entries(tx: Tx, ids: Collection[int], event_ids: Collection[str]) -> None:
     """Delete entries by both primary key and event ID, because a restored outbox can reuse primary keys."""
     if ids:
-        condition, values = tx.dialect.among("id", sorted(ids))
-        event_condition, names = tx.dialect.among("event_id", sorted(event_ids))
+        condition, values = tx.dialect.in_condition("id", sorted(ids))
+        event_condition, names = tx.dialect.in_condition("event_id", sorted(event_ids))
         tx.execute(
             f"DELETE FROM webhooks_app_outboxentry WHERE {condition} AND {event_condition}", [*values, *names]
         )
@@ -211,10 +211,10 @@ def _erase_outbox_batch(progress: Progress, outbox_alias: str) -> int:
 
     found = scan_key_ranges(read, lambda entry: entry.id, after=after, last=last, limit=BATCH_SIZE)
     delete_from_outbox(outbox_alias, [(entry.id, entry.event_id) for entry in found.rows])
-    if found.reached >= last:
+    if found.cursor >= last:
         del progress.outboxes[outbox_alias]
     else:
-        progress.outboxes[outbox_alias] = (found.reached, last)
+        progress.outboxes[outbox_alias] = (found.cursor, last)
     return sum(entry.is_pending for entry in found.rows)
 
 

@@ -53,7 +53,7 @@ from .statistics import add_to_totals, merge_minutes, prune_statistics
 def prune_idempotency(run: PruneRun) -> None:
     """Delete expired idempotency keys, oldest first."""
     expired = IdempotencyRecord.objects.using(run.alias).filter(expires_at__lte=run.now)
-    _delete_in_batches(run, "idempotency", expired, by="expires_at")
+    _delete_in_batches(run, "idempotency", expired, order_by="expires_at")
 
 
 def prune_quarantined(run: PruneRun) -> None:
@@ -94,13 +94,13 @@ def prune_evidence(run: PruneRun) -> None:
     days = conf.current().AUDIT_DAYS
     if days is not None:
         rows = Evidence.objects.using(run.alias).filter(created_at__lte=run.now - timedelta(days=days))
-        _delete_in_batches(run, "evidence", rows, by="created_at")
+        _delete_in_batches(run, "evidence", rows, order_by="created_at")
 
 
 def prune_receipts(run: PruneRun) -> None:
     """Delete old receipts that were never matched to a successful attempt."""
     rows = Receipt.objects.using(run.alias).filter(received_at__lte=run.cutoff(None))
-    _delete_in_batches(run, "receipts", rows, by="received_at")
+    _delete_in_batches(run, "receipts", rows, order_by="received_at")
 
 
 def prune_links(run: PruneRun) -> None:
@@ -120,7 +120,7 @@ def prune_received(run: PruneRun) -> None:
         run,
         "received",
         rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD)),
-        by="received_at",
+        order_by="received_at",
     )
 
 
@@ -128,13 +128,13 @@ def prune_inbound(run: PruneRun) -> None:
     """Delete inbound events that are not pending, once the provider is no longer expected to retry them."""
     rows = InboundEvent.objects.using(run.alias).exclude(state=InboundEvent.State.PENDING)
     old = rows.filter(received_at__lte=min(run.cutoff(None), run.now - MIN_DEDUPLICATION_PERIOD))
-    _delete_in_batches(run, "inbound", old, by="received_at")
+    _delete_in_batches(run, "inbound", old, order_by="received_at")
 
 
 def prune_rejected_records(run: PruneRun) -> None:
     """Delete topic records that were rejected before the retention cutoff."""
     rows = RefusedRecord.objects.using(run.alias).filter(refused_at__lte=run.cutoff(None))
-    _delete_in_batches(run, "refused_records", rows, by="refused_at")
+    _delete_in_batches(run, "refused_records", rows, order_by="refused_at")
 
 
 def prune_buckets(run: PruneRun) -> None:
@@ -153,7 +153,7 @@ def prune_audit(run: PruneRun) -> None:
         return
     entries = AuditEntry.objects.using(run.alias)
     _delete_in_batches(
-        run, "audit", entries.filter(HEALTH_ENTRIES, created_at__lte=run.cutoff(None)), by="created_at"
+        run, "audit", entries.filter(HEALTH_ENTRIES, created_at__lte=run.cutoff(None)), order_by="created_at"
     )
     # Primary key order is oldest first, so the scan stops soon after the last expired entry.
     while run.should_continue():
@@ -164,10 +164,10 @@ def prune_audit(run: PruneRun) -> None:
             return
 
 
-def _delete_in_batches(run: PruneRun, name: str, rows: QuerySet[Model], *, by: str = "pk") -> None:
+def _delete_in_batches(run: PruneRun, name: str, rows: QuerySet[Model], *, order_by: str = "pk") -> None:
     while run.should_continue():
         with transaction.atomic(using=run.alias):
-            chunk = rows.select_for_update(skip_locked=True).order_by(by)
+            chunk = rows.select_for_update(skip_locked=True).order_by(order_by)
             keys = list(chunk.values_list("pk", flat=True)[: run.batch])
             run.counts[name] += rows.filter(pk__in=keys).delete()[0]
         if len(keys) < run.batch:
@@ -234,7 +234,7 @@ def prune(
     now: datetime | None = None,
     batch: int = 1000,
     max_seconds: float | None = None,
-    tell: Callable[[Mapping[str, int]], None] | None = None,
+    on_progress: Callable[[Mapping[str, int]], None] | None = None,
 ) -> PruneResult:
     """Delete data older than RETENTION_DAYS or the tenant's own retention period.
 
@@ -244,7 +244,7 @@ def prune(
         now: The time from which cutoffs are calculated. Defaults to the database time.
         batch: The number of rows per transaction.
         max_seconds: Stop after the batch that exceeds this time. None runs to completion.
-        tell: A progress callback that receives the counts between batches.
+        on_progress: A progress callback that receives the counts between batches.
     """
     alias = conf.current().DATABASE
     run = PruneRun(
@@ -253,7 +253,7 @@ def prune(
         batch,
         load_retention(alias, keep_on_error=True),
         _compute_deadline(max_seconds),
-        tell,
+        on_progress,
     )
     for step in _STEPS:
         run.begin_step()

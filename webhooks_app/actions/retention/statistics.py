@@ -43,10 +43,15 @@ def merge_minutes(run: PruneRun) -> None:
 
 def _merge_minute(tx: Tx, minute: datetime) -> None:
     """Merge one minute. This has no effect if a concurrent run has already merged it."""
-    tx.execute(f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.lock_row}", [MERGE_LOCK])
+    tx.execute(
+        f"SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s {tx.dialect.row_lock_sql}", [MERGE_LOCK]
+    )
     if minute != _truncate_to_hour(minute):
-        tx.execute(_MERGE_SQL, [tx.dialect.time(_truncate_to_hour(minute)), tx.dialect.time(minute)])
-        tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.time(minute)])
+        tx.execute(
+            _MERGE_SQL,
+            [tx.dialect.adapt_datetime(_truncate_to_hour(minute)), tx.dialect.adapt_datetime(minute)],
+        )
+        tx.execute("DELETE FROM webhooks_app_statistic WHERE at = %s", [tx.dialect.adapt_datetime(minute)])
     until = int((minute + MINUTE).timestamp())
     PipelineLock.objects.using(tx.alias).filter(name=MERGE_LOCK, value__lt=until).update(value=until)
 

@@ -34,7 +34,7 @@ class EventCreate(StrictSerializer):
     identity_id = ExactText(
         max_length=128, help_text="A user or account within the tenant; webhooks can filter by it."
     )
-    owner = OwnerInput(help_text="The object the event belongs to. Its events get sequence numbers.")
+    owner = OwnerInput(help_text="The object the event belongs to. Its events are numbered consecutively.")
     subject = ExactText(max_length=256, help_text="What the event is about.")
     event_id = Text(
         max_length=64, help_text="Your ID for deduplication. Reusing it returns the existing event."
@@ -78,7 +78,9 @@ class EventQuery(TimeQuery):
     tenant_id = ExactText(max_length=128, help_text="Only events of this tenant.")
     identity_id = ExactText(max_length=128, help_text="Only events of this identity.")
     owner_kind = ExactText(max_length=64, help_text="Only events of this kind of owner.")
-    owner_id = ExactText(max_length=128, help_text="Only events of this owner; requires `owner_kind`.")
+    owner_id = ExactText(
+        max_length=128, help_text="Only events for the object with this ID; requires `owner_kind`."
+    )
 
     def validate(self, attrs: Mapping[str, Any]) -> Mapping[str, Any]:
         """Require `owner_kind` when `owner_id` is set."""

@@ -178,8 +178,8 @@ class WebhookCreate(WebhookInput):
         child=Choice(choices=list(SCHEMES)),
         max_length=len(SCHEMES),
         example='["v1"]',
-        help_text="The signature schemes. `v1` and `sha256` use a shared secret; receivers of the others "
-        "need only the public key. Default: set by the policy.",
+        help_text="The signature schemes. `v1` and `sha256` use a shared secret. The other schemes "
+        "are verified with a public key. Default: set by the policy.",
     )
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 

@@ -61,8 +61,8 @@ class EventCatalog(PublicView):
 
 
 @cache
-def _render_schema(each: EventType) -> bytes:
-    rendered: bytes = ApiRenderer().render(each.published_schema)
+def _render_schema(event_type: EventType) -> bytes:
+    rendered: bytes = ApiRenderer().render(event_type.published_schema)
     return rendered
 
 
@@ -103,15 +103,15 @@ def _render_asyncapi(types: Types) -> bytes:
     return rendered
 
 
-def _build_message(each: EventType, schema: Schema) -> dict[str, Any]:
+def _build_message(event_type: EventType, schema: Schema) -> dict[str, Any]:
     headers = {name: {"type": "string", "description": text} for name, text in HEADERS.items()}
     return {
-        "name": each.name,
-        "title": each.title or each.name,
-        "description": each.description,
+        "name": event_type.name,
+        "title": event_type.title or event_type.name,
+        "description": event_type.description,
         "headers": {"type": "object", "required": list(headers), "properties": headers},
         "payload": schema,
-        "examples": [{"payload": envelope_example(each)}],
+        "examples": [{"payload": envelope_example(event_type)}],
     }
 
 

@@ -97,7 +97,7 @@ class DeliveryViewSet(ApiViewSet):
             "not_subscribed",
             "event_unavailable",
         ),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=True, methods=["post"])
     def resend(self, request: Request, id: str) -> Response:
@@ -134,7 +134,7 @@ class DeliveryViewSet(ApiViewSet):
         response=serializers.Job,
         status=202,
         errors=("webhook_not_found", "webhook_disabled"),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=False, methods=["post"], url_path="bulk-retry")
     def bulk_retry(self, request: Request) -> Response:
@@ -203,7 +203,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         query=serializers.MissedQuery,
         response=serializers.MissedEvent,
         errors=("webhook_not_found",),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=True)
     def missed(self, request: Request, id: str) -> Response:
@@ -230,7 +230,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
         response=serializers.Job,
         status=202,
         errors=("webhook_not_found", "webhook_disabled"),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=True, methods=["post"])
     def recover(self, request: Request, id: str) -> Response:

@@ -121,7 +121,7 @@ class EventViewSet(ApiViewSet):
     def _set_quota_headers(self, recorded: Recorded) -> None:
         if recorded.quota is not None:
             self.headers["Storage-Limit"] = str(recorded.quota.limit)
-            self.headers["Storage-Remaining"] = str(recorded.quota.left)
+            self.headers["Storage-Remaining"] = str(recorded.quota.remaining)
 
     @Operation(
         "createEvents",

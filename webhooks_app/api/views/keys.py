@@ -37,7 +37,7 @@ class KeysView(PublicView):
         ]
         return self.respond(dumps({"keys": keys}).encode(), self.media_type)
 
-    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+    def serialize_key(self, public_key: str, key_id: str, row: Any) -> dict[str, Any]:
         """Serialize one key in this view's format."""
         raise NotImplementedError
 
@@ -53,10 +53,15 @@ class PublicKeys(KeysView):
         """
         return super().get(request, id)
 
-    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+    def serialize_key(self, public_key: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return the key with its signature schemes."""
         expires_at = None if row.expires_at is None else format_timestamp(row.expires_at)
-        return {"id": key_id, "signing": row.scheme.split(), "public_key": public, "expires_at": expires_at}
+        return {
+            "id": key_id,
+            "signing": row.scheme.split(),
+            "public_key": public_key,
+            "expires_at": expires_at,
+        }
 
 
 class Jwks(KeysView):
@@ -74,6 +79,6 @@ class Jwks(KeysView):
         """
         return super().get(request, id)
 
-    def serialize_key(self, public: str, key_id: str, row: Any) -> dict[str, Any]:
+    def serialize_key(self, public_key: str, key_id: str, row: Any) -> dict[str, Any]:
         """Return a key whose `kid` is the `keyid` of its signatures."""
-        return {**jwk(public), "kid": key_id}
+        return {**jwk(public_key), "kid": key_id}

@@ -28,7 +28,7 @@ class PortalLinkViewSet(ApiViewSet):
         response=serializers.PortalLink,
         status=201,
         errors=("tenant_not_found", "partner_not_found"),
-        costly=True,
+        is_expensive=True,
         shown_once=frozenset({"link"}),
     )
     def create(self, request: Request) -> Response:

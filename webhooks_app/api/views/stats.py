@@ -24,7 +24,9 @@ from .base import ApiViewSet
 class StatsViewSet(ApiViewSet):
     """Counts of attempts."""
 
-    @Operation("getStats", query=StatsQuery, response=Figures, errors=("webhook_not_found",), costly=True)
+    @Operation(
+        "getStats", query=StatsQuery, response=Figures, errors=("webhook_not_found",), is_expensive=True
+    )
     def list(self, request: Request) -> Response:
         """Get statistics.
 

@@ -27,7 +27,7 @@ class SubscriptionViewSet(ApiViewSet):
         request=serializers.SubscriptionCreate,
         response=serializers.Subscription,
         status=201,
-        costly=True,
+        is_expensive=True,
     )
     def create(self, request: Request) -> Response:
         """Create a subscription.

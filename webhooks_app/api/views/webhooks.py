@@ -58,7 +58,7 @@ class WebhookViewSet(ApiViewSet):
         status=201,
         errors=("tenant_not_found", "partner_not_found", "webhook_limit_reached"),
         etag=True,
-        costly=True,
+        is_expensive=True,
         shown_once=frozenset({"secret"}),
     )
     def create(self, request: Request) -> Response:
@@ -137,7 +137,7 @@ class WebhookViewSet(ApiViewSet):
         request=serializers.RotateSecret,
         response=serializers.WebhookRotated,
         errors=("webhook_not_found", "deliveries_pending", "too_many_secrets"),
-        costly=True,
+        is_expensive=True,
         shown_once=frozenset({"secret"}),
     )
     @action(detail=True, methods=["post"], url_path="rotate-secret")
@@ -197,7 +197,7 @@ class WebhookViewSet(ApiViewSet):
         request=serializers.TestWebhook,
         response=Attempt,
         errors=("webhook_not_found", "tenant_suspended"),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=True, methods=["post"])
     def test(self, request: Request, id: str) -> Response:
@@ -217,7 +217,7 @@ class WebhookViewSet(ApiViewSet):
         response=Queued,
         status=202,
         errors=("webhook_not_found", "webhook_disabled", "breaker_open", "delivery_in_flight"),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=True, methods=["post"])
     def replay(self, request: Request, id: str) -> Response:
@@ -267,7 +267,7 @@ class WebhookViewSet(ApiViewSet):
         request=serializers.MatchRequest,
         response=serializers.Matches,
         errors=("tenant_not_found",),
-        costly=True,
+        is_expensive=True,
     )
     @action(detail=False, methods=["post"])
     def match(self, request: Request) -> Response:

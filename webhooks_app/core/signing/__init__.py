@@ -37,14 +37,14 @@ def group_by_key_type(schemes: Sequence[str]) -> dict[str, list[str]]:
     """Group schemes by the type of key that they need, preserving their order."""
     kinds: dict[str, list[str]] = {}
     for name in schemes:
-        kinds.setdefault(_get_scheme(name).kind, []).append(name)
+        kinds.setdefault(_get_scheme(name).key_type, []).append(name)
     return kinds
 
 
 def new_key(schemes: Sequence[str], random: bytes) -> Key:
     """Generate a key for schemes that use the same key type."""
     (kind,) = group_by_key_type(schemes)
-    return KEYS[kind].made_from(random)
+    return KEYS[kind].from_random_bytes(random)
 
 
 def _get_scheme(name: str) -> Scheme:

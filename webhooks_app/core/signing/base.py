@@ -70,8 +70,8 @@ class SigningKey:
 
 
 class Scheme(NamedTuple):
-    """A signature scheme. `kind` is its key type. `sign` returns one header per key or a combined header."""
+    """A signature scheme. `sign` returns one header per key or a combined header."""
 
     name: str
-    kind: str
+    key_type: str
     sign: Callable[[UnsignedRequest, Sequence[SigningKey]], Iterable[tuple[str, str]]]

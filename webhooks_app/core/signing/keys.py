@@ -49,7 +49,7 @@ class Secret:
         self.raw, self.text = raw, self.PREFIX + _encode_base64(raw)
 
     @classmethod
-    def made_from(cls, random: bytes) -> Self:
+    def from_random_bytes(cls, random: bytes) -> Self:
         """Return a new secret of 32 bytes."""
         return cls(random[:32])
 
@@ -79,7 +79,7 @@ class Ed25519:
         )
 
     @classmethod
-    def made_from(cls, random: bytes) -> Self:
+    def from_random_bytes(cls, random: bytes) -> Self:
         """Generate a key pair from random bytes."""
         return cls(random[:32])
 
@@ -116,7 +116,7 @@ class Es256:
         )
 
     @classmethod
-    def made_from(cls, random: bytes) -> Self:
+    def from_random_bytes(cls, random: bytes) -> Self:
         """Generate a key pair from random bytes (FIPS 186-5, A.2.1)."""
         return cls((int.from_bytes(random) % (_P256_ORDER - 1) + 1).to_bytes(32))
 

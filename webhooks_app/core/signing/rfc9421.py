@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 # The URL scheme is not signed because proxies change it. The query is not signed because it can hold a
 # secret.
-COVERED = ("@method", "@authority", "@path", "content-type", "content-digest", ID)
+SIGNED_COMPONENTS = ("@method", "@authority", "@path", "content-type", "content-digest", ID)
 
 
 # The newest key always uses the same label, so that verifiers can select its signature.
@@ -43,29 +43,29 @@ def is_installed() -> bool:
     return True
 
 
-def _build_signer(kind: str) -> "HTTPMessageSigner":
+def _build_signer(key_type: str) -> "HTTPMessageSigner":
     try:
         from http_message_signatures import HTTPMessageSigner, algorithms
     except ImportError:
         raise SigningError("no_library") from None
     algorithm_by_kind = {ED25519_KEYS: algorithms.ED25519, ES256_KEYS: algorithms.ECDSA_P256_SHA256}
-    return HTTPMessageSigner(signature_algorithm=algorithm_by_kind[kind])
+    return HTTPMessageSigner(signature_algorithm=algorithm_by_kind[key_type])
 
 
-def _sign(request: UnsignedRequest, keys: Sequence[SigningKey], kind: str) -> Iterator[tuple[str, str]]:
-    signer = _build_signer(kind)
+def _sign(request: UnsignedRequest, keys: Sequence[SigningKey], key_type: str) -> Iterator[tuple[str, str]]:
+    signer = _build_signer(key_type)
     input_headers = {"content-type": request.content_type, ID: request.id}
     # The query is not signed, and the library rejects some common query strings.
     message = _Message(request.method, request.url.partition("?")[0], dict(input_headers))
     for index, signing_key in enumerate(keys):
-        name = _LABELS[kind] + (f"-{index + 1}" if index else "")
+        name = _LABELS[key_type] + (f"-{index + 1}" if index else "")
         prepared = signer.prepare(
             message,
             key_id=signing_key.id,
             created=datetime.fromtimestamp(request.timestamp, UTC),
             label=name,
             tag=name,
-            covered_component_ids=COVERED,
+            covered_component_ids=SIGNED_COMPONENTS,
             body=request.body,
             use_existing_digest=index > 0,
         )

@@ -35,7 +35,7 @@ class Command(DatabaseCommand):
         try:
             if not yes:
                 count = count_erasable(ACTOR, **filters)
-                self.stdout.write(f"{count} events have payloads; repeat with --yes to remove them")
+                self.stdout.write(f"{count} events have payloads; run again with --yes to erase the payloads")
                 return
             job = erase(ACTOR, **filters)
         except InvalidRequest as error:

@@ -73,7 +73,7 @@ class Command(BaseCommand):
             secret = (
                 parse_key(options["secret"])
                 if options["secret"]
-                else Secret.made_from(os.urandom(RANDOM_BYTES))
+                else Secret.from_random_bytes(os.urandom(RANDOM_BYTES))
             )
         except SecretError as error:
             raise CommandError(str(error)) from None

@@ -21,14 +21,16 @@ class Command(DatabaseCommand):
         """Add the batch size and time limit options."""
         parser.add_argument("--batch", type=int, default=1000, help="Rows per transaction. Default: 1000.")
         parser.add_argument(
-            "--max-seconds", type=float, help="Stop after this many seconds. The next run continues."
+            "--max-seconds", type=float, help="Stop after this many seconds. The next run resumes from there."
         )
 
     def handle(self, *args: Any, batch: int, max_seconds: float | None, **options: Any) -> None:
         """Prune expired data, reporting progress every few seconds."""
         if not 1 <= batch <= 100_000:
             raise CommandError("--batch must be from 1 to 100000")
-        result = prune(batch=batch, max_seconds=max_seconds, tell=_make_progress_callback(self.stderr.write))
+        result = prune(
+            batch=batch, max_seconds=max_seconds, on_progress=_make_progress_callback(self.stderr.write)
+        )
         counts = {name: getattr(result, name) for name in result.__slots__ if name != "finished"}
         self.stdout.write(_format_counts(counts))
         if not result.finished:

@@ -18,7 +18,9 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the limit and batch size options."""
-        parser.add_argument("--limit", type=int, help="Stop after this many values. The next run continues.")
+        parser.add_argument(
+            "--limit", type=int, help="Stop after this many values. The next run resumes from there."
+        )
         parser.add_argument("--batch", type=int, default=500, help="Values per batch. Default: 500.")
 
     def handle(self, *args: Any, limit: int | None, batch: int, **options: Any) -> None:

@@ -52,13 +52,16 @@ class Command(DatabaseCommand):
             signal.signal(number, lambda *_: stop.set())
         periodic = [
             _start_periodic_task(
-                stop, lambda: prune(max_seconds=MAX_PRUNE_SECONDS), first=0.0, every=PRUNE_INTERVAL_SECONDS
+                stop,
+                lambda: prune(max_seconds=MAX_PRUNE_SECONDS),
+                initial_delay=0.0,
+                interval=PRUNE_INTERVAL_SECONDS,
             ),
             _start_periodic_task(
                 stop,
                 send_alerts,
-                first=min(FIRST_ALERT_DELAY_SECONDS, ALERT_INTERVAL_SECONDS),
-                every=ALERT_INTERVAL_SECONDS,
+                initial_delay=min(FIRST_ALERT_DELAY_SECONDS, ALERT_INTERVAL_SECONDS),
+                interval=ALERT_INTERVAL_SECONDS,
             ),
         ]
         self.stderr.write("Delivering webhooks; stop with Ctrl-C or SIGTERM.")
@@ -72,18 +75,23 @@ class Command(DatabaseCommand):
 
 
 def _start_periodic_task(
-    stop: threading.Event, work: Callable[[], object], *, first: float, every: float
+    stop: threading.Event, work: Callable[[], object], *, initial_delay: float, interval: float
 ) -> threading.Thread:
     thread = threading.Thread(
-        target=_run_periodically, args=(stop, work, first, every), name="webhooks-beat", daemon=True
+        target=_run_periodically,
+        args=(stop, work, initial_delay, interval),
+        name="webhooks-beat",
+        daemon=True,
     )
     thread.start()
     return thread
 
 
-def _run_periodically(stop: threading.Event, work: Callable[[], object], delay: float, every: float) -> None:
+def _run_periodically(
+    stop: threading.Event, work: Callable[[], object], delay: float, interval: float
+) -> None:
     while not stop.wait(delay):
-        delay = every
+        delay = interval
         try:
             work()
         except Exception:  # A failure must not stop the thread. The task runs again at the next interval.

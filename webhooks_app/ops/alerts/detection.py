@@ -118,19 +118,19 @@ def _find_internal_problems(alias: str, now: datetime) -> dict[str, AlertSection
     return problems
 
 
-def describe_alert(alias: str, alert: Alert, news: AlertAction, now: datetime) -> list[AlertSection]:
+def describe_alert(alias: str, alert: Alert, action: AlertAction, now: datetime) -> list[AlertSection]:
     """Return the paragraphs to send for an alert. The list is empty if nothing applies any more."""
     if alert.cause.startswith("check_"):
         resolved = AlertSection(f"{capfirst(alert.cause.partition(' ')[2])}: resolved.")
         return [_find_internal_problems(alias, now).get(alert.cause, resolved)]
     description = _Description(alias, alert, now)
-    if news is AlertAction.OVER:
+    if action is AlertAction.OVER:
         description.add_working()
     elif alert.failing_at == now:
         description.add_failing()
     if alert.lost:
         description.add_failed_deliveries()
-    if news is AlertAction.OVER:
+    if action is AlertAction.OVER:
         description.add_disabled()
     return description.stories
 

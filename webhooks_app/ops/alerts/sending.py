@@ -117,10 +117,10 @@ def _store_alerts(
     return due
 
 
-def _release_claim(alias: str, alert: Alert, news: AlertAction, now: datetime, *, was_sent: bool) -> None:
+def _release_claim(alias: str, alert: Alert, action: AlertAction, now: datetime, *, was_sent: bool) -> None:
     """Record the result and release the claim, unless another worker has claimed the alert since."""
     claimed = Alert.objects.using(alias).filter(pk=alert.pk, claimed_until=alert.claimed_until)
-    if was_sent and news is AlertAction.OVER:
+    if was_sent and action is AlertAction.OVER:
         claimed.filter(lost=alert.lost).delete()
     elif was_sent:
         claimed.update(told_at=now, lost=F("lost") - alert.lost, claimed_until=None)

@@ -71,7 +71,7 @@ class FanOutResult:
     Attributes:
         locked: False if another worker holds the fan-out lock.
         postponed: tenants whose partner could not be looked up.
-        more: more entries are pending.
+        has_more: more entries are pending.
         after: the tenant after which the next batch of this outbox starts.
         repeated: entries that duplicate an event whose payload has been removed.
         quarantined: entries whose event ID belongs to another event.
@@ -85,7 +85,7 @@ class FanOutResult:
     events: int = 0
     postponed: set[str | None] = field(default_factory=set)
     endpoint_ids: set[int] = field(default_factory=set)
-    more: bool = False
+    has_more: bool = False
     after: str | None = None
     dispatched: list[int] = field(default_factory=list)
     repeated: list[int] = field(default_factory=list)
@@ -144,7 +144,7 @@ def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
     # quota at their receivers. The other types are rare, so they go first and are not charged.
     if health_events := read_operational_events(tx, MAX_EVENTS, exhausted=False):
         _, batch = _match_and_write(tx, "", health_events, now)
-        batch.more = True
+        batch.has_more = True
         return batch
     items = read_operational_events(tx, MAX_EVENTS, exhausted=True)
     if not items:
@@ -166,7 +166,7 @@ def _fan_out_individually(
         raise error
     # The next batch starts with other tenants, even if this one fails.
     scheduler.outbox_cursors[outbox_alias] = selection.after
-    result = FanOutResult(more=selection.more, after=selection.after)
+    result = FanOutResult(has_more=selection.has_more, after=selection.after)
     errors = collect_errors(
         selection.entries, lambda entry: _fan_out_entry(alias, outbox_alias, entry, result)
     )
@@ -181,7 +181,7 @@ def _fan_out_entry(alias: str, outbox_alias: str, entry: Entry, result: FanOutRe
     while True:
         single = _run_batch(alias, outbox_alias, only=entry.id)
         result.add(single)
-        if not single.more:
+        if not single.has_more:
             return single.locked
 
 
@@ -226,10 +226,10 @@ def _run_batch(
     return batch
 
 
-def _trace(events: Sequence[PlannedEvent], began: int) -> None:
+def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:
     for each in events:
         if each.item.entry is not None:
-            tracing.trace_fan_out(each.item.entry, deliveries=len(each.endpoint_ids), began=began)
+            tracing.trace_fan_out(each.item.entry, deliveries=len(each.endpoint_ids), started_ns=started_ns)
 
 
 def _fan_out(
@@ -251,7 +251,7 @@ def _fan_out(
         planned, batch = _match_and_write(
             tx, outbox_alias, interleave_tenants(items, selection.tenants), now, claim=claim
         )
-    batch.more = planned.truncated or selection.more
+    batch.has_more = planned.truncated or selection.has_more
     batch.after, batch.now, batch.repeated = _get_next_cursor(selection, items, planned), now, repeated
     batch.quarantined = [entry for entry, known in quarantined if known.has_payload]
     batch.dispatched += finished
@@ -261,20 +261,24 @@ def _fan_out(
 
 def _read_outbox(tx: Tx, outbox_alias: str, only: int | None, after: str | None) -> Selection:
     if tx.alias == outbox_alias:
-        return _select_entries(tx, only, partners=True, after=after)
+        return _select_entries(tx, only, include_partner=True, after=after)
     with reading(outbox_alias) as outbox:
         return _select_entries(outbox, only, after=after)
 
 
-def _select_entries(outbox: Tx, only: int | None, *, partners: bool = False, after: str | None) -> Selection:
+def _select_entries(
+    outbox: Tx, only: int | None, *, include_partner: bool = False, after: str | None
+) -> Selection:
     if only is None:
-        return select_entries(outbox, MAX_EVENTS, after, partners=partners, skip=postponed_tenants())
-    entries = read_entry(outbox, only, partners=partners)
+        return select_entries(
+            outbox, MAX_EVENTS, after, include_partner=include_partner, skip=postponed_tenants()
+        )
+    entries = read_entry(outbox, only, include_partner=include_partner)
     return Selection(entries, [entry.tenant_id for entry in entries])
 
 
 def _classify_entries(
-    tx: Tx, outbox_alias: str, entries: Sequence[Entry], partners: Mapping[str | None, str | None]
+    tx: Tx, outbox_alias: str, entries: Sequence[Entry], include_partner: Mapping[str | None, str | None]
 ) -> tuple[list[Item], list[int], list[tuple[Entry, ExistingEvent]]]:
     """Return the items to fan out, the IDs of entries already fanned out, and entries with ID conflicts."""
     known = read_existing_events(tx, [entry.event_id for entry in entries])
@@ -284,7 +288,7 @@ def _classify_entries(
     ]
     if conflicting and (renamed := rename_collisions(tx, outbox_alias, conflicting)):
         entries = [replace(each, event_id=renamed.get(each.id, each.event_id)) for each in entries]
-        return _classify_entries(tx, outbox_alias, entries, partners)
+        return _classify_entries(tx, outbox_alias, entries, include_partner)
     items, finished = [], []
     quarantined: list[tuple[Entry, ExistingEvent]] = []
     for entry in entries:
@@ -293,9 +297,9 @@ def _classify_entries(
             quarantined.append((entry, row))
         elif row is not None and row.finished:
             finished.append(entry.id)
-        elif entry.tenant_id in partners:
-            partner = partners[entry.tenant_id]
-            items.append(Item.of(entry, partner, row.key if row else None, row.after if row else 0))
+        elif entry.tenant_id in include_partner:
+            partner = include_partner[entry.tenant_id]
+            items.append(Item.from_entry(entry, partner, row.key if row else None, row.after if row else 0))
     return items, finished, quarantined
 
 
@@ -327,7 +331,7 @@ def _match_and_write(
     if tx.alias == outbox_alias:
         mark_dispatched(tx, result.dispatched, now)
     # These endpoints get no deliveries. They are marked as due so that the next lease disables them.
-    partner_changed = subscribers.find_partner_changed(item.facts for item in items)
+    partner_changed = subscribers.find_partner_changed(item.attributes for item in items)
     result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
     write = partial(write_deliveries, tx, events, keys, subscribers, now=now)
     if claim and not tx.skip and not partner_changed and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS:
@@ -353,15 +357,15 @@ def _load_subscribers(
     tx: Tx, outbox_alias: str, items: Sequence[Item], now: datetime, *, check_quota: bool
 ) -> Subscribers:
     """Read the endpoints that may match the items. With `check_quota`, skip owners without free storage."""
-    tenants = {item.facts.tenant_id for item in items if item.facts.tenant_id is not None}
-    partners = {item.facts.partner_id for item in items if item.facts.partner_id is not None}
+    tenants = {item.attributes.tenant_id for item in items if item.attributes.tenant_id is not None}
+    partners = {item.attributes.partner_id for item in items if item.attributes.partner_id is not None}
     if check_quota:
         tenants, partners = (
             _filter_by_quota(tx, "tenant", tenants, now),
             _filter_by_quota(tx, "partner", partners, now),
         )
     oldest = min(item.recorded_at for item in items)
-    identities = {item.facts.identity_id for item in items if item.facts.identity_id is not None}
+    identities = {item.attributes.identity_id for item in items if item.attributes.identity_id is not None}
     return read_subscribers(
         tx, tenants, partners, identities=identities, outbox_alias=outbox_alias, oldest=oldest
     )
@@ -376,7 +380,7 @@ def _filter_by_quota(tx: Tx, scope: str, ids: Collection[str], now: datetime) ->
 
 def _get_next_cursor(selection: Selection, items: Sequence[Item], planned: Plan) -> str | None:
     """Return the tenant after which the next batch starts, so that skipped tenants come first."""
-    served = {each.item.facts.tenant_id for each in planned.events}
-    if planned.truncated and len(served) < len({item.facts.tenant_id for item in items}):
-        return planned.events[-1].item.facts.tenant_id or ""
+    served = {each.item.attributes.tenant_id for each in planned.events}
+    if planned.truncated and len(served) < len({item.attributes.tenant_id for item in items}):
+        return planned.events[-1].item.attributes.tenant_id or ""
     return selection.after

@@ -24,8 +24,8 @@ environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {par
 # The Tenant table has rows only in the delivery database.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
 PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
-# EXISTS would discard the ORDER BY, which makes PostgreSQL use the index of pending entries regardless of its
-# statistics.
+# Avoid EXISTS, which discards ORDER BY. The ORDER BY makes PostgreSQL use the index of pending entries
+# regardless of its statistics.
 HAS_PENDING_SQL = f"""(SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
 ORDER BY tenant_id, id LIMIT 1) IS NOT NULL"""
 # The `recorded_at` values of a sample of pending entries.
@@ -55,25 +55,26 @@ class Entry:
     partner_id: str | None
 
 
-def get_columns_sql(dialect: Dialect, *, partners: bool) -> str:
-    """Return the SQL column list for an `Entry`. With `partners`, it includes the tenant's partner."""
+def get_columns_sql(dialect: Dialect, *, include_partner: bool) -> str:
+    """Return the SQL column list for an `Entry`. With `include_partner`, it includes the tenant's partner."""
     return _COLUMNS.format(
-        occurred=dialect.carried("occurred_at"),
-        recorded=dialect.carried("recorded_at"),
-        expires=dialect.carried("expires_at"),
-        transaction=dialect.transaction,
-        partner=_PARTNER if partners else "NULL",
+        occurred=dialect.timestamp_text_sql("occurred_at"),
+        recorded=dialect.timestamp_text_sql("recorded_at"),
+        expires=dialect.timestamp_text_sql("expires_at"),
+        transaction=dialect.transaction_id_column,
+        partner=_PARTNER if include_partner else "NULL",
     )
 
 
-def read_entry(tx: Tx, entry_id: int, *, partners: bool = False) -> list[Entry]:
+def read_entry(tx: Tx, entry_id: int, *, include_partner: bool = False) -> list[Entry]:
     """Read one entry if it is still pending."""
     tx.execute(
-        f"""SELECT {get_columns_sql(tx.dialect, partners=partners)} FROM webhooks_app_outboxentry
+        f"""SELECT {get_columns_sql(tx.dialect, include_partner=include_partner)}
+FROM webhooks_app_outboxentry
         WHERE {PENDING_SQL} AND id = %s""",
         [entry_id],
     )
-    return [Entry(*row) for row in tx.rows()]
+    return [Entry(*row) for row in tx.fetchall()]
 
 
 def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
@@ -82,24 +83,24 @@ def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
         if skip:
             return bool(_count_by_tenant(tx, MAX_EVENTS, "", 1, skip=skip))
         tx.execute(f"SELECT {HAS_PENDING_SQL}")
-        (has_pending,) = tx.row()
+        (has_pending,) = tx.fetchone()
         return bool(has_pending)
 
 
 def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
     """Record that the deliveries of these entries have been created."""
     if ids:
-        condition, values = tx.dialect.among("id", sorted(ids))
+        condition, values = tx.dialect.in_condition("id", sorted(ids))
         tx.execute(
             f"""UPDATE webhooks_app_outboxentry SET dispatched_at = %s
             WHERE {condition} AND dispatched_at IS NULL""",
-            [tx.dialect.time(now), *values],
+            [tx.dialect.adapt_datetime(now), *values],
         )
 
 
 def delete_duplicates(tx: Tx, ids: Sequence[int]) -> None:
     """Delete duplicates of earlier events, so that erased or pruned payloads are not stored again."""
-    condition, values = tx.dialect.among("id", sorted(ids))
+    condition, values = tx.dialect.in_condition("id", sorted(ids))
     tx.execute(f"DELETE FROM webhooks_app_outboxentry WHERE {condition}", values)
     logger.info("Dropped %d duplicates of events whose payloads had been removed.", len(ids))
 
@@ -129,13 +130,13 @@ def _increment_failures(tx: Tx, entry_id: int, now: datetime, *, limit: int) -> 
         """UPDATE webhooks_app_outboxentry SET failures = failures + 1,
         set_aside_at = CASE WHEN failures + 1 >= %s THEN %s ELSE set_aside_at END
         WHERE id = %s AND set_aside_at IS NULL RETURNING set_aside_at""",
-        [limit, tx.dialect.time(now), entry_id],
+        [limit, tx.dialect.adapt_datetime(now), entry_id],
     )
-    return any(set_aside_at is not None for (set_aside_at,) in tx.rows())
+    return any(set_aside_at is not None for (set_aside_at,) in tx.fetchall())
 
 
 MAX_TENANTS = 200
-# Counting stops here. A tenant with this many entries is assumed to have more than its share.
+# The maximum count per tenant. A tenant that reaches it is assumed to have more than its share.
 MAX_COUNTED_ENTRIES = 50
 
 _ORDER = "ORDER BY tenant_id, id LIMIT"
@@ -144,35 +145,43 @@ _NO_TENANT = "AND tenant_id IS NULL"
 # With `=`, the order would reduce to the primary key, and PostgreSQL could choose another index.
 _FOR_TENANT = "AND tenant_id BETWEEN {tenant} AND {tenant}"
 
-_NEXT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL} AND tenant_id {{after}}
+_NEXT_TENANT = f"""(SELECT tenant_id FROM webhooks_app_outboxentry WHERE {PENDING_SQL} AND tenant_id {{after}}
 ORDER BY tenant_id LIMIT 1)"""
-_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{which}}
-{_ORDER} {{most}}) AS counted)"""
-_LIMIT = "(SELECT number FROM most)"
+_COUNT = f"""(SELECT count(*) FROM (SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}}
+{_ORDER} {{limit}}) AS counted)"""
+_LIMIT = "(SELECT number FROM count_limit)"
 # A loose index scan, which jumps from one tenant to the next without reading the entries in between.
-_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after="{after} %s")}
-UNION ALL SELECT {_NEXT.format(after="> found.tenant_id")} FROM found WHERE found.tenant_id IS NOT NULL),
-turn (tenant_id) AS (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL AND NOT ({{skipped}}) LIMIT %s),
-most (number) AS (SELECT min(number) FROM
- (SELECT %s AS number UNION ALL SELECT %s / (1 + count(*)) FROM turn) AS bound)
-SELECT tenant_id, {_COUNT.format(which=_FOR_TENANT.format(tenant="turn.tenant_id"), most=_LIMIT)} FROM turn
-UNION ALL SELECT NULL, {_COUNT.format(which=_NO_TENANT, most=_LIMIT)}"""
-_SHARES = f"""SELECT entry.* FROM {{values}} CROSS JOIN LATERAL
+_TENANT_COUNTS = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT_TENANT.format(after="{after} %s")}
+UNION ALL SELECT {_NEXT_TENANT.format(after="> found.tenant_id")}
+FROM found WHERE found.tenant_id IS NOT NULL),
+tenants (tenant_id) AS
+ (SELECT tenant_id FROM found WHERE tenant_id IS NOT NULL AND NOT ({{skipped}}) LIMIT %s),
+count_limit (number) AS (SELECT min(number) FROM
+ (SELECT %s AS number UNION ALL SELECT %s / (1 + count(*)) FROM tenants) AS bound)
+SELECT tenant_id, {_COUNT.format(condition=_FOR_TENANT.format(tenant="tenants.tenant_id"), limit=_LIMIT)}
+FROM tenants
+UNION ALL SELECT NULL, {_COUNT.format(condition=_NO_TENANT, limit=_LIMIT)}"""
+_SELECT_TENANT_SHARES = f"""SELECT entry.* FROM {{values}} CROSS JOIN LATERAL
 ({_SELECT} {_FOR_TENANT.format(tenant="v.tenant")} {_ORDER} v.share) AS entry"""
 
-_FIRST = f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{which}} {_ORDER} 1)"""
-_OLDEST = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT.format(after=">= ''")}
-UNION ALL SELECT {_NEXT.format(after="> found.tenant_id")} FROM found WHERE found.tenant_id IS NOT NULL)
-SELECT min(first) FROM (SELECT {_FIRST.format(which=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
-FROM found WHERE tenant_id IS NOT NULL UNION ALL SELECT {_FIRST.format(which=_NO_TENANT)}) AS firsts"""
+_FIRST_RECORDED_AT = (
+    f"""(SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL} {{condition}} {_ORDER} 1)"""
+)
+_OLDEST = f"""WITH RECURSIVE found (tenant_id) AS (SELECT {_NEXT_TENANT.format(after=">= ''")}
+UNION ALL SELECT {_NEXT_TENANT.format(after="> found.tenant_id")}
+FROM found WHERE found.tenant_id IS NOT NULL)
+SELECT min(first) FROM
+(SELECT {_FIRST_RECORDED_AT.format(condition=_FOR_TENANT.format(tenant="found.tenant_id"))} AS first
+FROM found WHERE tenant_id IS NOT NULL
+UNION ALL SELECT {_FIRST_RECORDED_AT.format(condition=_NO_TENANT)}) AS firsts"""
 
 
 def get_oldest_pending_time(alias: str) -> datetime | None:
     """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
     with reading(alias) as tx:
         tx.execute(_OLDEST)
-        (recorded_at,) = tx.row()
-        return tx.dialect.moment(recorded_at)
+        (recorded_at,) = tx.fetchone()
+        return tx.dialect.parse_datetime(recorded_at)
 
 
 # A number of entries for each tenant.
@@ -184,39 +193,41 @@ class Selection:
     """The entries of a batch in outbox order, and their tenants in round-robin order.
 
     Attributes:
-        more: more entries are pending.
+        has_more: more entries are pending.
         after: the tenant after which the next batch starts. It is "" to start with the first tenant, and None
             if all entries fit.
     """
 
     entries: list[Entry]
     tenants: list[str | None]
-    more: bool = False
+    has_more: bool = False
     after: str | None = None
 
 
 def select_entries(
-    tx: Tx, limit: int, after: str | None, *, partners: bool = False, skip: Collection[str | None] = ()
+    tx: Tx, limit: int, after: str | None, *, include_partner: bool = False, skip: Collection[str | None] = ()
 ) -> Selection:
     """Read at most `limit` pending entries.
 
     A cursor over primary keys would skip entries, because a lower key can commit later.
 
     Args:
-        after: the `after` value of the previous batch. None is always valid, and first tries to read all
+        after: the `after` value of the previous batch. With None, the function first tries to read all
             pending entries.
-        partners: also read each tenant's partner.
+        include_partner: also read each tenant's partner.
         skip: tenants to leave out. The index scan jumps over their entries, however many there are.
     """
-    all_pending = _select_all(tx, limit, partners=partners) if after is None and not skip else None
-    return all_pending or _select_fairly(tx, limit, after or "", partners=partners, skip=skip)
+    all_pending = (
+        _select_all(tx, limit, include_partner=include_partner) if after is None and not skip else None
+    )
+    return all_pending or _select_fairly(tx, limit, after or "", include_partner=include_partner, skip=skip)
 
 
-def _select_all(tx: Tx, limit: int, *, partners: bool) -> Selection | None:
+def _select_all(tx: Tx, limit: int, *, include_partner: bool) -> Selection | None:
     """Return all pending entries, or None if there are more than `limit`."""
-    select = _SELECT.format(columns=get_columns_sql(tx.dialect, partners=partners))
+    select = _SELECT.format(columns=get_columns_sql(tx.dialect, include_partner=include_partner))
     tx.execute(f"{select} {_ORDER} %s", [limit + 1])
-    rows = tx.rows()
+    rows = tx.fetchall()
     if len(rows) > limit:
         return None
     entries = [Entry(*row) for row in rows]
@@ -224,19 +235,19 @@ def _select_all(tx: Tx, limit: int, *, partners: bool) -> Selection | None:
 
 
 def _select_fairly(
-    tx: Tx, limit: int, after: str, *, partners: bool, skip: Collection[str | None]
+    tx: Tx, limit: int, after: str, *, include_partner: bool, skip: Collection[str | None]
 ) -> Selection:
     max_tenants = max(1, min(MAX_TENANTS, limit - 1))
     demand = _count_by_tenant(tx, limit, after, max_tenants, skip=skip)
     if after and not demand:
         after, demand = "", _count_by_tenant(tx, limit, "", max_tenants, skip=skip)
     shares = divide_fairly(demand, limit)
-    entries = _read_shares(tx, shares, partners=partners)
-    named = [tenant for tenant in shares if tenant is not None]
-    if len(named) == max_tenants:
-        return _build_selection(entries, shares, more=True, after=named[-1])
+    entries = _read_shares(tx, shares, include_partner=include_partner)
+    tenants = [tenant for tenant in shares if tenant is not None]
+    if len(tenants) == max_tenants:
+        return _build_selection(entries, shares, has_more=True, after=tenants[-1])
     more = bool(after) or _has_more(entries, demand, shares, limit)
-    return _build_selection(entries, shares, more=more, after="" if more else None)
+    return _build_selection(entries, shares, has_more=more, after="" if more else None)
 
 
 def _count_by_tenant(
@@ -246,14 +257,16 @@ def _count_by_tenant(
 
     The key None counts entries without a tenant.
     """
-    skipped, tenant_ids = tx.dialect.among("tenant_id", [tenant for tenant in skip if tenant is not None])
+    skipped, tenant_ids = tx.dialect.in_condition(
+        "tenant_id", [tenant for tenant in skip if tenant is not None]
+    )
     tx.execute(
         _TENANT_COUNTS.format(after=">" if after else ">=", skipped=skipped),
         [after, *tenant_ids, max_tenants, MAX_COUNTED_ENTRIES, 2 * limit],
     )
-    counts = {tenant: number for tenant, number in tx.rows() if number and tenant not in skip}
-    counted = min(MAX_COUNTED_ENTRIES, 2 * limit // (1 + len(counts.keys() - {None})))
-    return {tenant: number if number < counted else limit for tenant, number in counts.items()}
+    counts = {tenant: number for tenant, number in tx.fetchall() if number and tenant not in skip}
+    count_limit = min(MAX_COUNTED_ENTRIES, 2 * limit // (1 + len(counts.keys() - {None})))
+    return {tenant: number if number < count_limit else limit for tenant, number in counts.items()}
 
 
 def divide_fairly(demand: TenantCounts, limit: int) -> TenantCounts:
@@ -275,26 +288,26 @@ def _has_more(entries: Sequence[Entry], demand: TenantCounts, shares: TenantCoun
 
 
 def _build_selection(
-    entries: list[Entry], tenants: Iterable[str | None], *, more: bool = False, after: str | None = None
+    entries: list[Entry], tenants: Iterable[str | None], *, has_more: bool = False, after: str | None = None
 ) -> Selection:
-    return Selection(sorted(entries, key=attrgetter("id")), list(tenants), more, after)
+    return Selection(sorted(entries, key=attrgetter("id")), list(tenants), has_more, after)
 
 
-def _read_shares(tx: Tx, shares: TenantCounts, *, partners: bool) -> list[Entry]:
+def _read_shares(tx: Tx, shares: TenantCounts, *, include_partner: bool) -> list[Entry]:
     """Read each tenant's share in one statement.
 
     A commit between two statements could break the order of an owner's entries.
     """
-    column_sql = get_columns_sql(tx.dialect, partners=partners)
-    read_separately = [None] if tx.dialect.at_once else list(shares)
+    column_sql = get_columns_sql(tx.dialect, include_partner=include_partner)
+    read_separately = [None] if tx.dialect.supports_batch_queries else list(shares)
     entries = [
         entry for each in read_separately for entry in _read_share(tx, each, shares.get(each, 0), column_sql)
     ]
-    named = [(each, share) for each, share in shares.items() if each not in read_separately]
-    if named:
-        values, params = tx.dialect.values({"tenant": "text", "share": "bigint"}, named)
-        tx.execute(_SHARES.format(columns=column_sql, values=values), params)
-        entries += [Entry(*row) for row in tx.rows()]
+    tenants = [(each, share) for each, share in shares.items() if each not in read_separately]
+    if tenants:
+        values, params = tx.dialect.values_table({"tenant": "text", "share": "bigint"}, tenants)
+        tx.execute(_SELECT_TENANT_SHARES.format(columns=column_sql, values=values), params)
+        entries += [Entry(*row) for row in tx.fetchall()]
     return entries
 
 
@@ -305,4 +318,4 @@ def _read_share(tx: Tx, tenant: str | None, share: int, column_sql: str) -> list
         (_NO_TENANT, []) if tenant is None else (_FOR_TENANT.format(tenant="%s"), [tenant, tenant])
     )
     tx.execute(f"{_SELECT.format(columns=column_sql)} {condition} {_ORDER} %s", [*values, share])
-    return [Entry(*row) for row in tx.rows()]
+    return [Entry(*row) for row in tx.fetchall()]

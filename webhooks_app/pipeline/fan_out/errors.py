@@ -71,7 +71,7 @@ def run_control(alias: str, entry: Entry, attempt: Callable[[Tx, Entry], None]) 
     now = transactions.db_now(alias)
 
     def work(tx: Tx) -> None:
-        attempt(tx, _build_control_entry(entry, str(tx.dialect.time(now))))
+        attempt(tx, _build_control_entry(entry, str(tx.dialect.adapt_datetime(now))))
         raise _PassedError
 
     try:

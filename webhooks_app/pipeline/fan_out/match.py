@@ -27,7 +27,7 @@ class Item:
     """
 
     public_id: str
-    facts: EventAttributes
+    attributes: EventAttributes
     occurred_at: str
     recorded_at: str
     expires_at: str | None = None
@@ -36,7 +36,7 @@ class Item:
     after: int = 0
 
     @classmethod
-    def of(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
+    def from_entry(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
         """Build the item for an outbox entry whose tenant belongs to `partner_id`."""
         facts = EventAttributes(
             type=entry.type,
@@ -47,7 +47,7 @@ class Item:
         )
         return cls(
             public_id=entry.event_id,
-            facts=facts,
+            attributes=facts,
             occurred_at=entry.occurred_at,
             recorded_at=entry.recorded_at,
             expires_at=entry.expires_at,
@@ -95,8 +95,8 @@ def read_snapshots() -> dict[str, str]:
     for alias in current().OUTBOX_DATABASES:
         try:
             with reading(alias) as tx:
-                tx.execute(tx.dialect.snapshot)
-                (result[alias],) = tx.row()
+                tx.execute(tx.dialect.snapshot_sql)
+                (result[alias],) = tx.fetchone()
         except (DatabaseError, InterfaceError) as error:
             logger.warning("Outbox database %s is unavailable: %s", alias, type(error).__name__)
     return result
@@ -154,7 +154,7 @@ class Subscribers:
         """The IDs of partner and platform endpoints, which receive the events of several tenants."""
         return {key for group in (self.platform, *self.by_partner.values()) for key, _ in group}
 
-    def of(self, event: EventAttributes) -> list[int]:
+    def find_matching(self, event: EventAttributes) -> list[int]:
         """Return the sorted IDs of the endpoints that subscribe to the event."""
         in_scope = [
             *self.by_tenant.get(event.tenant_id or "", ()),
@@ -197,19 +197,22 @@ def read_subscribers(
         outbox_alias: the database that the events come from.
         oldest: when the oldest event was recorded.
     """
-    tenant_condition, tenant_values = tx.dialect.among("e.tenant_id", sorted(tenants))
-    partner_condition, partner_values = tx.dialect.among("e.partner_id", sorted(partners))
+    tenant_condition, tenant_values = tx.dialect.in_condition("e.tenant_id", sorted(tenants))
+    partner_condition, partner_values = tx.dialect.in_condition("e.partner_id", sorted(partners))
     identity_sql, identity_values = "e.identity_ids", list[Any]()
     if identities is not None:
-        identity_sql, identity_values = tx.dialect.texts_among("e.identity_ids", sorted(identities))
+        identity_sql, identity_values = tx.dialect.filter_json_array("e.identity_ids", sorted(identities))
     tx.execute(
         _ENDPOINTS.format(identities=identity_sql, tenants=tenant_condition, partners=partner_condition),
-        [*identity_values, tx.dialect.time(oldest), *tenant_values, *partner_values],
+        [*identity_values, tx.dialect.adapt_datetime(oldest), *tenant_values, *partner_values],
     )
-    rows = list(map(_EndpointRow._make, tx.rows()))
+    rows = list(map(_EndpointRow._make, tx.fetchall()))
     result = _group_by_scope(rows)
     for row in rows:
-        created_at, snapshots = tx.dialect.moment(row.created_at), read_object(loads(row.snapshots or "{}"))
+        created_at, snapshots = (
+            tx.dialect.parse_datetime(row.created_at),
+            read_object(loads(row.snapshots or "{}")),
+        )
         if created_at is not None and outbox_alias in snapshots:
             result.creations[row.id] = EndpointCreation(created_at, snapshots[outbox_alias])
     return result
@@ -265,13 +268,13 @@ MAX_DELIVERIES = 5_000
 class PlannedEvent:
     """An event's endpoints in this batch.
 
-    If the event is not finished, it resumes after endpoint `reached`.
+    If the event is not finished, it resumes after endpoint `cursor`.
     """
 
     item: Item
     endpoint_ids: tuple[int, ...]
     finished: bool
-    reached: int
+    cursor: int
 
 
 @dataclass(slots=True)
@@ -291,7 +294,7 @@ def interleave_tenants(items: Sequence[Item], tenants: Sequence[str | None]) -> 
     seen: Counter[str | None] = Counter()
     keyed = []
     for item in items:
-        tenant = item.facts.tenant_id
+        tenant = item.attributes.tenant_id
         keyed.append((seen[tenant], ranks[tenant], item))
         seen[tenant] += 1
     return [item for _, _, item in sorted(keyed, key=itemgetter(0, 1))]
@@ -301,7 +304,7 @@ def plan_batch(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_
     """Add events in order until the batch has `size` deliveries. The last event is split if necessary."""
     planned = Plan()
     for item in items:
-        matching = [key for key in subscribers.of(item.facts) if key > item.after]
+        matching = [key for key in subscribers.find_matching(item.attributes) if key > item.after]
         if subscribers.creations:
             matching = [key for key in matching if not subscribers.is_earlier(item, key)]
         included = tuple(matching[: size - planned.deliveries])

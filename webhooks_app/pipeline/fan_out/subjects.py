@@ -45,10 +45,10 @@ def number_subjects(tx: Tx, outbox_alias: str, events: list[PlannedEvent]) -> li
 
 
 def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
-    condition, ids = tx.dialect.among("id", [entry.id for entry in entries])
+    condition, ids = tx.dialect.in_condition("id", [entry.id for entry in entries])
     # A retry after a lost connection can find that the previous attempt was committed.
-    tx.execute(_LOCK.format(condition, tx.dialect.lock_row), ids)
-    stored: dict[int, int | None] = dict(tx.rows())
+    tx.execute(_LOCK.format(condition, tx.dialect.row_lock_sql), ids)
+    stored: dict[int, int | None] = dict(tx.fetchall())
     owners = {
         entry.id: SequenceOwner((entry.tenant_id or "", *subject_owner(entry.subject, entry.environment)))
         for entry in entries
@@ -56,8 +56,8 @@ def _store_numbers(tx: Tx, entries: Sequence[Entry]) -> dict[int, int | None]:
     }
     numbers = dict(zip(owners, allocate(tx, list(owners.values())), strict=True))
     if numbers:
-        source, params = tx.dialect.values(_NUMBER_TYPES, list(numbers.items()))
+        source, params = tx.dialect.values_table(_NUMBER_TYPES, list(numbers.items()))
         # The first match is the envelope's field, because quotes in the values before it are escaped.
-        body = tx.dialect.replace_first("body", """'"sequence":null'""", """'"sequence":' || v.number""")
+        body = tx.dialect.replace_first_sql("body", """'"sequence":null'""", """'"sequence":' || v.number""")
         tx.execute(_UPDATE.format(body, source, condition), [*params, *ids])
     return stored | numbers

@@ -35,11 +35,11 @@ def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now:
     new = [each for each in events if each.item.key is None]
     keys = {each.item.public_id: each.item.key for each in events if each.item.key is not None}
     if new:
-        rows = [(each.item, now if each.finished else None, each.reached) for each in new]
+        rows = [(each.item, now if each.finished else None, each.cursor) for each in new]
         keys |= insert_events(tx, outbox_alias, rows)
     for each in events:
         if each.item.key is not None:
-            save_progress(tx, each.item.key, after=each.reached, finished_at=now if each.finished else None)
+            save_progress(tx, each.item.key, after=each.cursor, finished_at=now if each.finished else None)
     return keys
 
 
@@ -56,13 +56,13 @@ def write_deliveries(
     A delivery's retry schedule starts when its event was recorded. For ordered endpoints, the caller must
     have locked the state rows.
     """
-    shared, time = subscribers.shared, tx.dialect.time
+    shared, time = subscribers.shared, tx.dialect.adapt_datetime
     rows: list[Any] = []
     for each in events:
         item, lanes = each.item, _get_lanes(each, subscribers.orderings)
         times = time(item.occurred_at), time(item.expires_at), time(item.recorded_at)
         # The round-robin key is a hash of the tenant ID. Tenants whose hashes collide share one turn.
-        turn = crc32((item.facts.tenant_id or "").encode()) >> 1
+        turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
             lane = lanes.get(endpoint_id)
             rest = _LIVE if lane is None else _ORDERED, turn if endpoint_id in shared else None
@@ -73,7 +73,7 @@ def write_deliveries(
     # Sort by endpoint and event, so that concurrent fan-outs lock rows in the same order.
     rows.sort(key=itemgetter(0, 1))
     for start in range(0, len(rows), ROWS_PER_STATEMENT):
-        values, params = tx.dialect.values(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
+        values, params = tx.dialect.values_table(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
         tx.execute(_INSERT.format(values=values), [time(now), time(now), *params])
 
 
@@ -92,7 +92,9 @@ def _get_lane(ordering: str, item: Item) -> str | None:
         if entry
         else (None, None)
     )
-    return get_ordering_group(ordering, tenant_id=item.facts.tenant_id, owner_kind=kind, owner_id=owner_id)
+    return get_ordering_group(
+        ordering, tenant_id=item.attributes.tenant_id, owner_kind=kind, owner_id=owner_id
+    )
 
 
 PENDING_OPERATIONAL_SQL = (
@@ -115,7 +117,7 @@ class ExistingEvent:
 def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, ExistingEvent]:
     """Return the existing Event rows for these event IDs."""
     # This is a join, because a plan made while the table was small would scan the whole ID list for each row.
-    item, values = tx.dialect.values({"known": "text"}, [(each,) for each in sorted(public_ids)])
+    item, values = tx.dialect.values_table({"known": "text"}, [(each,) for each in sorted(public_ids)])
     tx.execute(
         f"""SELECT public_id, id, outbox_alias, outbox_id, fanned_out_at IS NOT NULL, fan_out_cursor,
         body IS NOT NULL OR outbox_alias IS NOT NULL
@@ -124,7 +126,7 @@ def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, Exist
     )
     return {
         public_id: ExistingEvent(key, outbox_alias, outbox_id, bool(finished), cursor, bool(has_payload))
-        for public_id, key, outbox_alias, outbox_id, finished, cursor, has_payload in tx.rows()
+        for public_id, key, outbox_alias, outbox_id, finished, cursor, has_payload in tx.fetchall()
     }
 
 
@@ -135,7 +137,7 @@ def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item
         exhausted: read the events about failed deliveries instead of the other types. One customer can cause
             any number of them, so the other types have their own index and never wait behind them.
     """
-    carried, operator = tx.dialect.carried, "=" if exhausted else "<>"
+    carried, operator = tx.dialect.timestamp_text_sql, "=" if exhausted else "<>"
     tx.execute(
         f"""SELECT public_id, type, tenant_id, partner_id, environment, about_endpoint_id,
         {carried("occurred_at")}, {carried("recorded_at")}, id, fan_out_cursor
@@ -143,7 +145,7 @@ def read_operational_events(tx: Tx, limit: int, *, exhausted: bool) -> list[Item
         ORDER BY id LIMIT %s""",
         [limit],
     )
-    return [_build_operational_item(_EventRow._make(row)) for row in tx.rows()]
+    return [_build_operational_item(_EventRow._make(row)) for row in tx.fetchall()]
 
 
 class _EventRow(NamedTuple):
@@ -166,7 +168,7 @@ def _build_operational_item(row: _EventRow) -> Item:
         partner_id=row.partner_id,
         identity_id=None,
         environment=row.environment,
-        about=str(row.about_endpoint_id or ""),
+        about_endpoint_id=str(row.about_endpoint_id or ""),
         notify_tenant=row.tenant_id is not None,
     )
     return Item(
@@ -190,13 +192,13 @@ _TYPES = get_column_types(
 def insert_events(tx: Tx, alias: str, rows: Sequence[tuple[Item, datetime | None, int]]) -> dict[str, int]:
     """Insert an Event for each (item, fanned_out_at, cursor), and return the primary keys by event ID."""
     values = [_build_event_row(tx.dialect, alias, row) for row in rows]
-    if tx.dialect.at_once:
-        tx.insert("webhooks_app_event", _TYPES, values, tail="RETURNING public_id, id")
-        return dict(tx.rows())
+    if tx.dialect.supports_batch_queries:
+        tx.insert("webhooks_app_event", _TYPES, values, suffix="RETURNING public_id, id")
+        return dict(tx.fetchall())
     tx.insert("webhooks_app_event", _TYPES, values)
-    condition, ids = tx.dialect.among("public_id", [item.public_id for item, _, _ in rows])
+    condition, ids = tx.dialect.in_condition("public_id", [item.public_id for item, _, _ in rows])
     tx.execute(f"SELECT public_id, id FROM webhooks_app_event WHERE {condition}", ids)
-    return dict(tx.rows())
+    return dict(tx.fetchall())
 
 
 def _build_event_row(dialect: Dialect, alias: str, row: tuple[Item, datetime | None, int]) -> tuple[Any, ...]:
@@ -208,19 +210,19 @@ def _build_event_row(dialect: Dialect, alias: str, row: tuple[Item, datetime | N
         entry.event_id,
         entry.type,
         entry.tenant_id,
-        item.facts.partner_id,
+        item.attributes.partner_id,
         entry.identity_id,
         entry.owner_kind,
         entry.owner_id,
         entry.sequence,
         entry.subject,
         entry.environment,
-        dialect.time(entry.occurred_at),
-        dialect.time(entry.recorded_at),
-        dialect.time(entry.expires_at),
+        dialect.adapt_datetime(entry.occurred_at),
+        dialect.adapt_datetime(entry.recorded_at),
+        dialect.adapt_datetime(entry.expires_at),
         alias,
         entry.id,
-        dialect.time(fanned_out_at),
+        dialect.adapt_datetime(fanned_out_at),
         after,
     )
 
@@ -229,5 +231,5 @@ def save_progress(tx: Tx, key: int, *, after: int, finished_at: datetime | None)
     """Store the progress of an event's fan-out."""
     tx.execute(
         "UPDATE webhooks_app_event SET fan_out_cursor = %s, fanned_out_at = %s WHERE id = %s",
-        [after, tx.dialect.time(finished_at), key],
+        [after, tx.dialect.adapt_datetime(finished_at), key],
     )

@@ -97,13 +97,13 @@ def assign_batch(tx: Tx, group: SendGroup, batch: UUID) -> SendGroup:
     if group[0].batch is not None or group[0].is_ping:
         return group
     by_id = {delivery.id: delivery for delivery in group}
-    condition, ids = tx.dialect.among("d.id", sorted(by_id))
+    condition, ids = tx.dialect.in_condition("d.id", sorted(by_id))
     tx.execute(_BODY_SIZES.format(condition), [current().MAX_BODY_BYTES, tx.alias, *ids])
-    sizes = tx.rows()
+    sizes = tx.fetchall()
     fitting = sum(total <= MAX_BATCH_BYTES for total in accumulate(size for _, size in sizes))
     members = [key for key, _ in sizes[: max(1, fitting)]]
-    condition, ids = tx.dialect.among("id", sorted(members))
+    condition, ids = tx.dialect.in_condition("id", sorted(members))
     tx.execute(
-        f"UPDATE webhooks_app_delivery SET batch = %s WHERE {condition}", [tx.dialect.uuid(batch), *ids]
+        f"UPDATE webhooks_app_delivery SET batch = %s WHERE {condition}", [tx.dialect.adapt_uuid(batch), *ids]
     )
     return tuple(by_id[key] for key in members)

@@ -183,13 +183,16 @@ def _restore_batch(tx: Tx, candidates: Candidates, endpoint: EndpointSnapshot, n
     ]
     if not heads:
         return
-    oldest, timestamp = min(heads, key=lambda each: (each.due or 0.0, each.id)), tx.dialect.time(now)
+    oldest, timestamp = (
+        min(heads, key=lambda each: (each.due or 0.0, each.id)),
+        tx.dialect.adapt_datetime(now),
+    )
     tx.execute(
         _MEMBERS.format(columns=_get_columns_sql(tx.dialect)),
         [timestamp, timestamp, endpoint.endpoint_id, oldest.batch],
     )
     members, blocked = list[ClaimedDelivery](), set[str | None]()
-    for *columns, must_wait in tx.rows():
+    for *columns, must_wait in tx.fetchall():
         delivery = _build_delivery(_DeliveryRow._make(columns), endpoint)
         if must_wait and delivery.lane is not None:
             blocked.add(delivery.lane)
@@ -285,11 +288,11 @@ def _take_sendable(
 
 def _get_columns_sql(dialect: Dialect) -> str:
     return _COLUMNS.format(
-        occurred=dialect.epoch("occurred_at"),
-        created=dialect.epoch("created_at"),
-        started=dialect.epoch("COALESCE(started_at, created_at)"),
-        expires=dialect.epoch("expires_at"),
-        due_at=dialect.epoch("due_at"),
+        occurred=dialect.epoch_sql("occurred_at"),
+        created=dialect.epoch_sql("created_at"),
+        started=dialect.epoch_sql("COALESCE(started_at, created_at)"),
+        expires=dialect.epoch_sql("expires_at"),
+        due_at=dialect.epoch_sql("due_at"),
     )
 
 
@@ -300,26 +303,26 @@ def _read_earliest(
 
     One extra row shows whether there are more.
     """
-    columns, time = _get_columns_sql(tx.dialect), tx.dialect.time
+    columns, time = _get_columns_sql(tx.dialect), tx.dialect.adapt_datetime
     # The deliveries of an expired claim can be due earlier than the state row's `due_at`.
     since = {
         key: EPOCH if endpoints[key].has_expired_claim else endpoints[key].state.due_at or now
         for key in sizes
     }
-    if tx.dialect.at_once:
+    if tx.dialect.supports_batch_queries:
         arrays = (
             format_array_literal("bigint", sizes),
             format_array_literal("timestamptz", since.values()),
             format_array_literal("int", [size + 1 for size in sizes.values()]),
         )
         tx.execute(_LATERAL.format(columns=columns, free=_UNCLAIMED), [*arrays, now])
-        yield from tx.rows()
+        yield from tx.fetchall()
         return
     for key, size in sizes.items():
         for priority in (0, 1, 2, ORDERED):
             values = [key, priority, time(since[key]), time(now), size + 1]
             tx.execute(_BY_PRIORITY.format(columns=columns, free=_UNCLAIMED), values)
-            yield from tx.rows()
+            yield from tx.fetchall()
 
 
 def _read_multi_tenant(
@@ -358,10 +361,10 @@ def _read_round_robin(
     if queue_key not in cursors:
         cursors[queue_key] = -1
         return []
-    timestamp = tx.dialect.time(now)
+    timestamp = tx.dialect.adapt_datetime(now)
     statement = _ROUND_ROBIN.format(columns=_get_columns_sql(tx.dialect), free=_UNCLAIMED)
     tx.execute(statement, [*queue_key, cursors.pop(queue_key), timestamp, timestamp, size])
-    rows = tx.rows()
+    rows = tx.fetchall()
     if len(rows) == size:
         *_, last_turn = rows[-1]
         cursors[queue_key] = last_turn
@@ -406,7 +409,7 @@ def _finish_unsendable(
     if exhausted_ids := [
         key for (state, _), ids in ids_by_state.items() if state == EXHAUSTED for key in ids
     ]:
-        condition, values = tx.dialect.among("delivery_id", exhausted_ids)
+        condition, values = tx.dialect.in_condition("delivery_id", exhausted_ids)
         tx.execute(
             f"""UPDATE webhooks_app_attempt SET status = 'dead'
             WHERE {condition} AND status = 'awaiting_receipt'""",
@@ -432,19 +435,19 @@ def claim_one(
 
     A pending delivery gets a due time, so that workers find it if this claim expires.
     """
-    time = tx.dialect.time
+    time = tx.dialect.adapt_datetime
     tx.execute(
         f"""SELECT {_get_columns_sql(tx.dialect)}, state FROM webhooks_app_delivery
         WHERE id = %s AND endpoint_id = %s AND (lease_until IS NULL OR lease_until < %s)""",
         [delivery_id, endpoint.endpoint_id, time(now)],
     )
-    row = tx.row()
+    row = tx.fetchone()
     if row is None:
         return None
     tx.execute(
         """UPDATE webhooks_app_delivery SET lease_token = %s, lease_until = %s,
         due_at = CASE WHEN state = 'pending' THEN COALESCE(due_at, %s) END WHERE id = %s""",
-        [tx.dialect.uuid(token), time(until), time(now), delivery_id],
+        [tx.dialect.adapt_uuid(token), time(until), time(now), delivery_id],
     )
     *columns, state = row
     return replace(_build_delivery(_DeliveryRow._make(columns), endpoint), trigger="manual", state=state)

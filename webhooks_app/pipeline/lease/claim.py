@@ -87,10 +87,10 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
     """
     if not states.rows:
         return []
-    condition, values = states.tx.dialect.among("e.id", list(states.rows))
+    condition, values = states.tx.dialect.in_condition("e.id", list(states.rows))
     states.tx.execute(_ENDPOINTS.format(ids=condition), values)
     by_owner: dict[EndpointOwner, list[_EndpointRow]] = {}
-    for row in map(_EndpointRow._make, states.tx.rows()):
+    for row in map(_EndpointRow._make, states.tx.fetchall()):
         by_owner.setdefault((row.tenant_id, row.partner_id), []).append(row)
 
     def look_up(owner: EndpointOwner) -> _Tenancy:
@@ -190,7 +190,9 @@ def claim_due(
     """
     tx, now = states.tx, states.now
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
-    lease = Lease(token=new_token(), claimed_at=now, until=now, mark=time.monotonic(), scheduler=scheduler)
+    lease = Lease(
+        token=new_token(), claimed_at=now, until=now, monotonic_start=time.monotonic(), scheduler=scheduler
+    )
     endpoints = read_endpoints(states, hold_on_error=True)
     if not endpoints:
         return lease
@@ -307,12 +309,17 @@ def _mark_claimed(
     """Store the lease token in the deliveries, which reserves them until `until`."""
     if not deliveries:
         return
-    condition, ids = tx.dialect.among("id", sorted(delivery.id for delivery in deliveries))
+    condition, ids = tx.dialect.in_condition("id", sorted(delivery.id for delivery in deliveries))
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET
         lapses = lapses + CASE WHEN lease_token IS NULL THEN 0 ELSE 1 END,
         lease_token = %s, lease_until = %s, due_at = COALESCE(due_at, %s) WHERE {condition}""",
-        [tx.dialect.uuid(token), tx.dialect.time(until), tx.dialect.time(now), *ids],
+        [
+            tx.dialect.adapt_uuid(token),
+            tx.dialect.adapt_datetime(until),
+            tx.dialect.adapt_datetime(now),
+            *ids,
+        ],
     )
 
 
@@ -342,4 +349,4 @@ def _schedule_polls(
             elif not counts[key] and key not in candidates.poll_again:  # Avoid a busy loop.
                 state.next_at = now + BLOCKED_POLL_INTERVAL
             else:
-                lease.more = True
+                lease.has_more = True

@@ -76,11 +76,14 @@ def resume_failed_probes(tx: Tx, policies: Mapping[int, Policy], now: datetime) 
     for endpoint_id, policy in policies.items():
         rule = policy.breaker
         if rule is not None:
-            start, end = tx.dialect.time(now), tx.dialect.time(get_probe_retry_time(rule, now))
+            start, end = (
+                tx.dialect.adapt_datetime(now),
+                tx.dialect.adapt_datetime(get_probe_retry_time(rule, now)),
+            )
             delivery_ids: list[int] = []
             for priority in Delivery.Priority.values:
                 tx.execute(_FAILED_PROBES_SQL, [endpoint_id, priority, start, end, MAX_SCANNED_RETRIES])
-                delivery_ids += [delivery_id for (delivery_id,) in tx.rows()]
-            condition, values = tx.dialect.among("id", delivery_ids)
+                delivery_ids += [delivery_id for (delivery_id,) in tx.fetchall()]
+            condition, values = tx.dialect.in_condition("id", delivery_ids)
             mark_endpoints_due(tx, [endpoint_id], now)
             tx.execute(f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}", [start, *values])

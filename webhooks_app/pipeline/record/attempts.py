@@ -152,8 +152,8 @@ def _build_row(
         sent.body_sha256 if sent else None,
         sent.signature if sent else "",
         *response,
-        dialect.time(outcome.due_at),
-        dialect.time(attempt.done.finished_at),
+        dialect.adapt_datetime(outcome.due_at),
+        dialect.adapt_datetime(attempt.done.finished_at),
     )
 
 

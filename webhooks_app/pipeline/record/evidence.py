@@ -48,7 +48,7 @@ def append_evidence(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
             (
                 delivery.id,
                 *_build_entry(previous.get(delivery.id, CHAIN_START), entry, digest),
-                tx.dialect.time(now),
+                tx.dialect.adapt_datetime(now),
             )
         )
     tx.insert("webhooks_app_evidence", _TYPES, rows)
@@ -74,7 +74,11 @@ def append_receipt(tx: Tx, attempt: Attempt, receipt: Receipt, now: datetime) ->
         },
     }
     previous = _read_last_positions(tx, [delivery.pk]).get(delivery.pk, CHAIN_START)
-    row = (delivery.pk, *_build_entry(previous, entry, bytes(receipt.body_sha256)), tx.dialect.time(now))
+    row = (
+        delivery.pk,
+        *_build_entry(previous, entry, bytes(receipt.body_sha256)),
+        tx.dialect.adapt_datetime(now),
+    )
     tx.insert("webhooks_app_evidence", _TYPES, [row])
 
 
@@ -94,8 +98,8 @@ def _read_last_positions(tx: Tx, delivery_ids: Sequence[int]) -> dict[int, Chain
     """Return the number and hash of each delivery's last entry."""
     if not delivery_ids:
         return {}
-    condition, ids = tx.dialect.among("delivery_id", delivery_ids)
+    condition, ids = tx.dialect.in_condition("delivery_id", delivery_ids)
     tx.execute(
         f"SELECT delivery_id, number, hash FROM webhooks_app_evidence WHERE {condition} ORDER BY number", ids
     )
-    return {key: (number, bytes(digest)) for key, number, digest in tx.rows()}
+    return {key: (number, bytes(digest)) for key, number, digest in tx.fetchall()}

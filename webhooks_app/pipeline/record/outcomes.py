@@ -80,10 +80,10 @@ def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: flo
     if done.sent is None:
         raise ValueError("A released delivery has no outcome.")
     delivery, result, policy = done.delivery, done.sent.result, endpoint.policy
-    receipt_within = (
+    receipt_seconds = (
         current().RECEIPT_SECONDS if endpoint.wants_receipts and not done.is_operational else None
     )
-    if result.ok and receipt_within is None and parse_control_header(result, policy) is None:
+    if result.ok and receipt_seconds is None and parse_control_header(result, policy) is None:
         outcome = get_success_outcome(delivery.step, delivery.deferrals)
         return EvaluatedAttempt(delivery, done, outcome, result, classify_responsiveness(result))
     facts = DeliveryContext(
@@ -95,8 +95,8 @@ def evaluate_result(done: SendResult, endpoint: EndpointSnapshot, *, chance: flo
         expires_at=None if delivery.expires is None else _to_datetime(delivery.expires),
         replay_until=_to_datetime(get_retention_deadline(delivery, endpoint, done.payload)),
         state=delivery.state,
-        takes_others=_accepts_other_events(endpoint, done.finished_at),
-        receipt_within=receipt_within,
+        accepts_other_events=_accepts_other_events(endpoint, done.finished_at),
+        receipt_seconds=receipt_seconds,
     )
     jitter = chance
     if policy.jitter_kind == "delivery" and not (delivery.is_ping or endpoint.atomic_batches):
@@ -215,7 +215,7 @@ class _HealthUpdater:
             return
         if self._policy.warns_redirect and attempt.outcome.error == "redirect":
             self._warn_of_redirects(attempt)
-        facts = state.health.after(health, attempt.done.finished_at, self._policy.auto_disable)
+        facts = state.health.after_attempt(health, attempt.done.finished_at, self._policy.auto_disable)
         state.consecutive_failures, state.failing_from = facts.consecutive, facts.failing_from
         state.first_failure_at, state.last_failure_at = facts.first_failure_at, facts.last_failure_at
         state.last_error = attempt.outcome.error

@@ -44,10 +44,10 @@ def apply_receipt(
         accepted = attempts.filter(error__in=(MISSING, "")).order_by("-number").first()
         effect = get_receipt_effect(
             state=delivery.state,
-            is_taken=accepted is not None,
+            is_accepted=accepted is not None,
             # An erased event has no digests to compare with.
-            is_same=not digests or bytes(receipt.body_sha256) in digests,
-            by_hand=accepted is not None and (is_recorded or accepted.trigger == "manual"),
+            digest_matches=not digests or bytes(receipt.body_sha256) in digests,
+            is_manual=accepted is not None and (is_recorded or accepted.trigger == "manual"),
         )
         if effect in ("delivers", "ends"):
             last = accepted or attempts.order_by("-number").first()
@@ -86,7 +86,7 @@ def fail_unconfirmed_attempts(tx: Tx, lease: Lease, evaluated: Sequence[Evaluate
         if each.delivery.number > 1 and each.delivery.trigger != "manual"
     ]
     if retried_ids:
-        condition, ids = tx.dialect.among("delivery_id", retried_ids)
+        condition, ids = tx.dialect.in_condition("delivery_id", retried_ids)
         tx.execute(
             f"""UPDATE webhooks_app_attempt SET status = 'failed'
             WHERE {condition} AND status = 'awaiting_receipt'""",

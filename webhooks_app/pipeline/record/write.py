@@ -41,7 +41,7 @@ class Recorded:
 
     Attributes:
         events: operational events are waiting for fan-out.
-        more: more deliveries are already due.
+        has_more: more deliveries are already due.
         unrecorded: results that were skipped because their endpoints' state rows are locked.
         reported: the delivery IDs of the recorded probes.
     """
@@ -51,7 +51,7 @@ class Recorded:
     ended: list[FailedDelivery] = field(default_factory=list)
     changes: list[HealthChange] = field(default_factory=list)
     events: bool = False
-    more: bool = False
+    has_more: bool = False
     unrecorded: list[SendResult] = field(default_factory=list)
     reported: set[int] = field(default_factory=set)
 
@@ -119,9 +119,9 @@ def _record(
     return recorded
 
 
-def _is_current_ping(each: EvaluatedAttempt, lease: Lease, states: States) -> bool:
+def _is_current_ping(attempt: EvaluatedAttempt, lease: Lease, states: States) -> bool:
     """Return whether the attempt is a ping whose lease still holds the probe token."""
-    return each.delivery.is_ping and states.rows[each.delivery.endpoint_id].probe_token == lease.token
+    return attempt.delivery.is_ping and states.rows[attempt.delivery.endpoint_id].probe_token == lease.token
 
 
 def _update_deliveries(
@@ -131,17 +131,19 @@ def _update_deliveries(
     others = [each for each in evaluated if not each.succeeded]
     updated: set[int] = set()
     if delivered:
-        condition, ids = tx.dialect.among("id", delivered)
-        timestamp = tx.dialect.time(now)
-        tx.execute(_DELIVERED.format(condition), [timestamp, timestamp, *ids, tx.dialect.uuid(lease.token)])
-        updated.update(delivery_id for (delivery_id,) in tx.rows())
+        condition, ids = tx.dialect.in_condition("id", delivered)
+        timestamp = tx.dialect.adapt_datetime(now)
+        tx.execute(
+            _DELIVERED.format(condition), [timestamp, timestamp, *ids, tx.dialect.adapt_uuid(lease.token)]
+        )
+        updated.update(delivery_id for (delivery_id,) in tx.fetchall())
     if others:
-        item, values = tx.dialect.values(
+        item, values = tx.dialect.values_table(
             _UNDELIVERED_TYPES, [_build_undelivered_row(each, tx.dialect, now) for each in others]
         )
-        condition, ids = tx.dialect.among("id", [each.delivery.id for each in others])
-        tx.execute(_UNDELIVERED.format(item, condition), [*values, *ids, tx.dialect.uuid(lease.token)])
-        updated.update(delivery_id for (delivery_id,) in tx.rows())
+        condition, ids = tx.dialect.in_condition("id", [each.delivery.id for each in others])
+        tx.execute(_UNDELIVERED.format(item, condition), [*values, *ids, tx.dialect.adapt_uuid(lease.token)])
+        updated.update(delivery_id for (delivery_id,) in tx.fetchall())
     return updated
 
 
@@ -174,18 +176,18 @@ priority = CASE WHEN priority = 0 AND v.scheduled THEN 1 ELSE priority END
 FROM {} WHERE id = v.delivery AND {} AND lease_token = %s RETURNING id"""
 
 
-def _build_undelivered_row(each: EvaluatedAttempt, dialect: Dialect, now: datetime) -> tuple[Any, ...]:
-    outcome = each.outcome
+def _build_undelivered_row(attempt: EvaluatedAttempt, dialect: Dialect, now: datetime) -> tuple[Any, ...]:
+    outcome = attempt.outcome
     ended = None if outcome.state == PENDING else now
     return (
-        each.delivery.id,
+        attempt.delivery.id,
         str(outcome.state),
         outcome.error,
-        dialect.time(None if each.ends else each.due_at),
+        dialect.adapt_datetime(None if attempt.ends else attempt.due_at),
         outcome.step,
         outcome.deferrals,
-        dialect.time(ended),
-        each.delivery.trigger == "schedule" or each.ends,
+        dialect.adapt_datetime(ended),
+        attempt.delivery.trigger == "schedule" or attempt.ends,
     )
 
 
@@ -210,13 +212,13 @@ def _clear_claims(tx: Tx, lease: Lease, ids: Collection[int], due_at: datetime |
     """Release the deliveries that this lease still holds, and return their IDs."""
     if not ids:
         return set()
-    condition, values = tx.dialect.among("id", sorted(ids))
+    condition, values = tx.dialect.in_condition("id", sorted(ids))
     tx.execute(
         f"""UPDATE webhooks_app_delivery SET lease_token = NULL, lease_until = NULL,
         due_at = COALESCE(%s, due_at) WHERE {condition} AND lease_token = %s RETURNING id""",
-        [tx.dialect.time(due_at), *values, tx.dialect.uuid(lease.token)],
+        [tx.dialect.adapt_datetime(due_at), *values, tx.dialect.adapt_uuid(lease.token)],
     )
-    return {delivery_id for (delivery_id,) in tx.rows()}
+    return {delivery_id for (delivery_id,) in tx.fetchall()}
 
 
 # After these changes, sending to the endpoint resumes immediately.
@@ -335,7 +337,7 @@ def _schedule_polls(
     for key, state in states.rows.items():
         release_claim(state, lease.token, freed[key])
         state.next_at = get_next_poll_time(replace(lease.endpoints[key], state=state), states.now)
-        recorded.more = recorded.more or (state.next_at is not None and state.next_at <= states.now)
+        recorded.has_more = recorded.has_more or (state.next_at is not None and state.next_at <= states.now)
     states.save()
 
 
@@ -361,8 +363,8 @@ def record_secret_use(
     if len(used_at) >= MAX_TRACKED_SECRETS:
         used_at.clear()
     used_at.update({(endpoint.public_id, endpoint.revision): now for endpoint in due})
-    condition, ids = tx.dialect.among("endpoint_id", [endpoint.endpoint_id for endpoint in due])
-    timestamp = tx.dialect.time(now)
+    condition, ids = tx.dialect.in_condition("endpoint_id", [endpoint.endpoint_id for endpoint in due])
+    timestamp = tx.dialect.adapt_datetime(now)
     tx.execute(
         f"""UPDATE webhooks_app_endpointsecret SET last_used_at = %s
         WHERE {condition} AND (expires_at IS NULL OR expires_at > %s)""",

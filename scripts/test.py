@@ -148,9 +148,9 @@ def main(arguments: Sequence[str]) -> int:
         variables = {**HASHING, "WEBHOOKS_NOT_RUN": str(notes)}
         codes = run_some(arguments, present, variables) if arguments else run_all(present, variables)
         skipped = set(notes.read_text().splitlines()) if notes.exists() else set()
-    without = [f"tests that need {PACKAGES[package]} (package {package})" for package in lacking]
+    without = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in lacking]
     without += [f"{OPTIONAL}samples for {LANGUAGES[name]} (package {name})" for name in languages]
-    return report([*without, *sorted(skipped)], codes)
+    return report(sorted({*without, *skipped}), codes)
 
 
 if __name__ == "__main__":

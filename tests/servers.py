@@ -10,7 +10,13 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from scripts.kafka_server import OptionalServerError
-from scripts.services import Postgres, RabbitMQ, Redis, Server, ServerError
+from scripts.services import PACKAGES, Postgres, RabbitMQ, Redis, Server, ServerError, missing
+
+
+def requires(package: str) -> pytest.MarkDecorator:
+    """Skip a test that starts its own server if that server's Debian package is not installed."""
+    reason = f"not run: {PACKAGES[package]} is not installed (package {package})"
+    return pytest.mark.skipif(package in missing(), reason=reason)
 
 
 def private(make: Callable[[], Server]) -> Iterator[Server]:

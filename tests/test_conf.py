@@ -56,7 +56,7 @@ def test_custom_policies_respect_bounds_in_any_setting_order() -> None:
     ("key", "value", "words", "hint"),
     [
         ("POLICIES", [], "must be a dict", "base"),
-        ("POLICIES", {"strict": {"base": "standard"}}, 'in "strict": the name is a preset', "base"),
+        ("POLICIES", {"strict": {"base": "standard"}}, 'in "strict": the name is already used', "base"),
         ("POLICIES", {"mine": {"jitter": 0.1}}, 'in "mine": base: must be one of standard, strict', "base"),
         ("POLICIES", {"mine": {"base": "quick", "jiter": 0.1}}, "jiter: unknown field", "base"),
         ("POLICIES", {"mine": "quick"}, 'in "mine": must be an object', "base"),

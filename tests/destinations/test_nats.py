@@ -13,6 +13,7 @@ import pytest
 import trustme
 
 from scripts.services import Nats, Server
+from tests.servers import requires
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.nats import NATS
@@ -101,6 +102,7 @@ class TestNATS(Conformance):
             sent = send(self.config(f"nats://localhost:{port}/orders"), [event(1)])
         assert errors(sent) == ["invalid_response"]
 
+    @requires("nats-server")
     def test_tls(self):
         found = {name: self._by_tls(name) for name in ("localhost", "other.example.com")}
         assert found == {"localhost": ["", "tls", "tls"], "other.example.com": ["tls", "tls", "tls"]}
@@ -121,6 +123,7 @@ class TestNATS(Conformance):
             return errors(sent + send(self.config(url), [event(1)]) + send(self.config(plain), [event(1)]))
 
     @pytest.mark.parametrize("way", ["token", "key", "account"])
+    @requires("nats-server")
     def test_logins_without_a_password(self, way: str):
         """A missing-stream error shows that authentication succeeded."""
         user = Key("U", b"u")

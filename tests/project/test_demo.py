@@ -49,7 +49,7 @@ def wait_until_gone(folder: Path, seconds: float) -> None:
 @pytest.fixture(autouse=True)
 def alone() -> Iterator[None]:
     """Serialize these tests across processes, because they inspect the directories of all runs."""
-    with (Path(tempfile.gettempdir()) / "webhooks-demo-tests.lock").open("w") as lock:
+    with (Path(tempfile.gettempdir()) / f"webhooks-demo-tests-{os.getuid()}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from scripts.processes import wait_until
 from scripts.services import Postgres, Redis
+from tests.servers import requires
 
 STARTED = """
 import sys, time
@@ -47,6 +48,7 @@ def test_durable_postgres_keeps_rows_after_crash(own_postgres: Postgres):
     assert own_postgres.sql("SELECT n FROM kept") == "7"
 
 
+@requires("redis-server")
 def test_server_dies_with_the_process_that_started_it():
     owner = subprocess.Popen([sys.executable, "-c", STARTED], stdout=subprocess.PIPE, text=True)
     with owner:
@@ -58,6 +60,7 @@ def test_server_dies_with_the_process_that_started_it():
     assert wait_until(lambda: not Path(folder).exists(), seconds=5)
 
 
+@requires("redis-server")
 def test_nothing_is_left_after_close():
     with Redis() as server:
         folder = server.folder

@@ -107,7 +107,7 @@ def _node(status: dict[str, Any]) -> str:
 
 
 def _warned(health: dict[str, Any]) -> str:
-    times = [f"{health['warnings']}× failing"] if health["warnings"] else []
+    times = [f"failure warnings: {health['warnings']}"] if health["warnings"] else []
     return ", ".join(times + [health["health_warning"]] * bool(health["health_warning"])) or "-"
 
 

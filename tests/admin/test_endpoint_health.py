@@ -71,7 +71,7 @@ def test_page_shows_all_health_fields(boss: Client) -> None:
         "since 2026-10-01 12:30",
         "next probe 2026-10-01 12:30:45",
         "consecutive successes: 1",
-        "1× failing, redirect",
+        "failure warnings: 1, redirect",
         "not applicable under this policy",
         "50.0% of 2 since",
         "now 480 ms, p50 40 ms, p95 15,000 ms, p99 15,000 ms",

@@ -111,7 +111,7 @@ def test_overview_links_to_all_endpoints_that_need_attention(boss: Client) -> No
     page = text(boss)
     assert "6 of 9 webhooks are failing 1 more was disabled automatically." in page
     assert "Disabled after days of failures." in page
-    assert "Paused Its failed deliveries have not been recovered." in page
+    assert "Paused The failed deliveries of this webhook have not been recovered." in page
     [value] = re.findall(r'\?state=(\w+)">Show all 8 ', boss.get(PAGE).content.decode())
     found = listed(boss, "endpoint", state=value)
     assert len(found) == 8

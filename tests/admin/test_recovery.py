@@ -100,7 +100,7 @@ def test_recovery_job_shows_delivery_outcomes(
     for row, values in zip(rows_, [*states, {"state": "cancelled"}], strict=True):
         Delivery.objects.filter(pk=row.pk).update(**values)
     page = boss.get(url).content.decode()
-    told = ("1 of 4 delivered", "1 failed again", "1 failed and is being retried", "1 canceled")
+    told = ("1 of 4 delivered", "1 delivery failed again", "1 failed and is being retried", "1 canceled")
     assert [text for text in told if text not in page] == []
     assert f"?q={endpoint.public_id}&amp;state=failed" in page
     assert "view failed deliveries" not in staff("view_job").get(url).content.decode()

@@ -148,7 +148,7 @@ def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
         check_endpoint_url("https://hooks.customer.com/")
     for rebound in ("127.0.0.1", "169.254.169.254"):
         answers["billing.internal"] = ("10.1.2.3", rebound)
-        with pytest.raises(InvalidRequest, match="refused address"):
+        with pytest.raises(InvalidRequest, match="blocked address"):
             check_endpoint_url("https://billing.internal/")
 
 
@@ -157,8 +157,8 @@ def test_allowed_host_may_have_a_private_address(app, settings, monkeypatch):
     [
         ("10.1.2.3", "(private); see the ALLOW_NETWORKS setting"),
         ("fc00::1", "; see the ALLOW_NETWORKS setting"),
-        ("169.254.169.254", "the name resolves to a refused address (cloud metadata)"),
-        ("198.51.100.1", "the name resolves to a refused address (denied by the operator)"),
+        ("169.254.169.254", "the name resolves to a blocked address (cloud metadata)"),
+        ("198.51.100.1", "the name resolves to a blocked address (denied by the operator)"),
     ],
 )
 def test_blocked_address_error_names_a_setting_only_if_it_would_help(app, address, said):

@@ -42,6 +42,7 @@ MAX_RESENT = 5
 RESEND_PERMISSIONS = ("change_endpoint", "view_attempt", "view_delivery", VIEW_EVENT)
 # Labels for the bulk retry's status filter. An empty status selects failed deliveries.
 STATUS_LABELS = {
+    # In the API, "dead" means finished without being delivered, and "failed" means still being retried.
     "dead": "Failed or canceled",
     "failed": "Retrying",
     "cancelled": "Canceled",

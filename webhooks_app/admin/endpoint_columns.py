@@ -96,7 +96,7 @@ class EndpointColumns:
 
     @admin.display(description="fields")
     def fields_display(self, endpoint: Endpoint) -> str:
-        """Return the snapshot's field paths. The name `fields` is reserved by ModelAdmin."""
+        """Return the paths of the payload fields to send. The name `fields` is reserved by ModelAdmin."""
         return ", ".join(endpoint.fields) or texts.EMPTY_VALUE
 
     @admin.display(description="versions")
@@ -144,7 +144,7 @@ class EndpointColumns:
     def warned(self, endpoint: Endpoint) -> str:
         """Return the number of warnings for the current outage, and the health warning's error code."""
         state = endpoint.state
-        times = f"{state.warnings}× failing" if state.warnings else ""
+        times = f"failure warnings: {state.warnings}" if state.warnings else ""
         return ", ".join(part for part in (times, state.health_warning) if part) or texts.EMPTY_VALUE
 
     @admin.display(description="last success / last failure / failing since")
@@ -216,7 +216,9 @@ class EndpointColumns:
         wait = f", due for {found.seconds:,.0f} s" if found.seconds else ""
         return f"{found.deliveries:,}{' or more' if found.more else ''}{wait}"
 
-    @admin.display(description="delivered / retried / failed / dead")
+    @admin.display(
+        description="successful attempts / retried attempts / final failed attempts / failed deliveries"
+    )
     def counts(self, endpoint: Endpoint) -> str:
         """Return the endpoint's delivery and attempt counters."""
         state = endpoint.state

@@ -179,7 +179,7 @@ def _affected_rows(watches: Iterable[tuple[Binding, Watch]], instance: Model, us
 def _lock(binding: Binding, condition: Q, using: str, instance: Model | None = None) -> list[_Row]:
     """Lock and return the matching rows, so that the later of two concurrent events includes both changes."""
     model = binding.model
-    # Without an instance, only the default manager says which rows a proxy stands for.
+    # Without an instance, only the default manager determines which rows belong to a proxy.
     manager = model._default_manager if model._meta.proxy and instance is None else model._base_manager
     rows = model._base_manager.using(using).filter(pk__in=manager.filter(condition).values("pk"))
     if UPDATED in binding.events and connections[using].features.has_select_for_no_key_update:

@@ -75,7 +75,7 @@ def find_broader_patterns(before: Sequence[str], after: Sequence[str]) -> list[s
 
 # These types are sent to a single endpoint on request and never to other subscribers.
 NEVER_FANNED_OUT = frozenset({"webhook.test", "webhook.ping", "webhook.verify"})
-# This prefix is reserved for the app's own events about endpoints. Projects cannot emit such types.
+# This prefix is reserved for operational events about endpoints. Projects cannot emit such types.
 RESERVED_TYPE_PREFIX = "webhook."
 ATTEMPT_EXHAUSTED: Final = "webhook.attempt_exhausted"
 # These go to platform and partner endpoints, and to tenant endpoints only if the policy sets `notify_tenant`.

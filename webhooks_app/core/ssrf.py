@@ -175,7 +175,7 @@ def _explain_credentials(scheme: str) -> str:
 
 
 def _explain_character(url: str, index: int) -> str:
-    """Return a message that names the invalid character at `index` and says how to correct it."""
+    """Return a message that names the invalid character at `index` and explains how to correct it."""
     character = url[index]
     origin = _ORIGIN.match(url)
     if origin is not None and index >= origin.end():
@@ -339,7 +339,7 @@ def _parse_and_check_address(text: str, networks: Networks) -> Address:
 def _check_address(address: Address, networks: Networks, rule: str) -> Address:
     if reason := _find_block_reason(address, networks):
         setting = "" if reason in (_METADATA_REASON, _DENIED_REASON) else "ALLOW_NETWORKS"
-        raise Refused(rule, f"the name resolves to a refused address ({reason})", setting=setting)
+        raise Refused(rule, f"the name resolves to a blocked address ({reason})", setting=setting)
     if _is_in_networks(address, networks.nat64):
         _check_address(IPv4Address(int(address) & 0xFFFFFFFF), networks, rule)
     return address

@@ -67,7 +67,8 @@ _failures: dict[Client, tuple[float, AttemptResult]] = {}
 def exchange(request: Request, client: Client) -> Steps[AttemptResult]:
     """Send a request with an access token. If a cached token is rejected, renew it and retry once.
 
-    Every policy retries a final 401 response, because issuing a newer token may have revoked this one.
+    If the last response is 401, the delivery is retried later under any policy, because issuing a newer
+    token may have revoked this one.
     """
     deadline, cached = monotonic() + request.total_timeout, _tokens.get(client)
     token = yield from _get_token(request, client, deadline)

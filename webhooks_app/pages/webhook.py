@@ -55,7 +55,7 @@ _RATE_LIMITS: Final = {
 
 
 def get_waiting_reason(endpoint: Endpoint, metrics: Report) -> str:
-    """Return why pending deliveries are held back, or "" if they are not or another banner says so."""
+    """Return why pending deliveries are held back, or "" if they are not or a banner explains it."""
     if not metrics.waiting or not endpoint.state.enabled or endpoint.state.paused:
         return ""
     if held := get_hold_reason(endpoint.state):

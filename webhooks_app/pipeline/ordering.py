@@ -119,7 +119,8 @@ def _query_each(
 ) -> list[tuple[Any, ...]]:
     """Run a query for each key, in one statement if the database supports lateral joins.
 
-    The query's parameters are `before`, then the key (an endpoint ID and optionally a lane), then `after`.
+    The query's parameters are `before`, then the key (an endpoint ID and optionally an ordering group),
+    then `after`.
     """
     if not keys:
         return []

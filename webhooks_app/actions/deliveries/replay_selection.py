@@ -32,7 +32,8 @@ STATUSES = {
 class ReplayRequest:
     """The events to replay, selected by ID or by the range from `since` to `until` (exclusive).
 
-    `webhook_id` is `same`, `new`, or None to follow the endpoint's policy.
+    `webhook_id` selects the value of the `webhook-id` header and is not an endpoint ID. It is `same` for the
+    original event ID, `new` for a new ID, or None to follow the endpoint's policy.
     """
 
     event_ids: tuple[str, ...] | None = None

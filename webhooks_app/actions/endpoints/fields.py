@@ -86,7 +86,7 @@ def check_headers_resubmitted(
             errors.add(
                 "headers",
                 f"the stored value of {entry['name']} is not sent to another host; "
-                "also send headers, and either set a new value or omit this header",
+                "include `headers` in this request, and either give this header a new value or leave it out",
             )
     elif isinstance(changes["headers"], list | tuple):
         for index, item in enumerate(changes["headers"]):

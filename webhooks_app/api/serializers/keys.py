@@ -9,7 +9,9 @@ class VerificationKey(serializers.Serializer):
     """A public key that verifies a webhook's signatures."""
 
     id = serializers.CharField(help_text="The webhook's ID and the version of the key.")
-    signing = serializers.ListField(child=serializers.CharField(), help_text="The schemes that use the key.")
+    signing = serializers.ListField(
+        child=serializers.CharField(), help_text="The signature schemes that use this key."
+    )
     public_key = serializers.CharField()
     expires_at = Timestamp(allow_null=True, help_text="When a rotated key stops signing; otherwise null.")
 

@@ -43,9 +43,13 @@ class Figures(serializers.Serializer):
     webhook_id = serializers.CharField(allow_null=True)
     tenant_id = serializers.CharField(allow_null=True, help_text="The webhook's tenant.")
     event_type = serializers.CharField(allow_null=True)
-    http_status = serializers.IntegerField(allow_null=True, help_text="Also null if there was no response.")
+    http_status = serializers.IntegerField(
+        allow_null=True,
+        help_text="The HTTP status. Null if there was no response or results are not grouped by status.",
+    )
     error = serializers.CharField(
-        allow_null=True, help_text="The error code. Also null for successful attempts."
+        allow_null=True,
+        help_text="The error code. Null if the attempts succeeded or results are not grouped by error.",
     )
     attempts = serializers.IntegerField()
     delivered = serializers.SerializerMethodField(help_text="Attempts that succeeded.")

@@ -123,8 +123,9 @@ class WebhookInput(StrictSerializer):
     )
     ordering = Choice(
         choices=Endpoint.Ordering.values,
-        help_text="`fifo`: deliveries are sent in order, with a `max_in_flight` of 1. `subject`: in "
-        "order for each event owner. Applies to new events.",
+        help_text="`fifo`: deliveries are sent in order, with a `max_in_flight` of 1. `subject`: events "
+        "with the same `owner`, or the same `subject` if they have no owner, are sent in order. "
+        "Applies to new events.",
     )
     rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
     format = Choice(
@@ -290,7 +291,7 @@ class Webhook(serializers.Serializer):
     description = serializers.CharField(allow_blank=True)
     policy = serializers.CharField()
     policy_overrides = serializers.DictField()
-    headers = serializers.SerializerMethodField(help_text="Sent with every request.")
+    headers = serializers.SerializerMethodField(help_text="Custom headers that are sent with every request.")
     authentication = serializers.SerializerMethodField(
         help_text="The authentication settings without secrets, or null."
     )
@@ -457,7 +458,7 @@ class Match(serializers.Serializer):
     """Whether a webhook would receive the event."""
 
     webhook_id = serializers.CharField(source="endpoint.public_id")
-    matches = serializers.SerializerMethodField(help_text="Whether it would receive the event.")
+    matches = serializers.SerializerMethodField(help_text="Whether the webhook would receive the event.")
     reason = serializers.ChoiceField(
         choices=["scope", "environment", "event_type", "identity", "disabled"],
         allow_null=True,

@@ -286,7 +286,7 @@ class JobViewSet(ApiViewSet):
     def cancel(self, request: Request, id: str) -> Response:
         """Cancel a job.
 
-        A running job stops within moments. Deliveries that it has already queued are still sent.
+        A running job stops shortly afterward. Deliveries that it has already queued are still sent.
         """
         job = get_job(self.actor, id)
         self.validated_data()

@@ -42,7 +42,7 @@ class EventViewSet(ApiViewSet):
     """Create, list and retrieve events."""
 
     def body_limit(self) -> int:
-        """Return the largest accepted body, with room for the escapes that JSON libraries write."""
+        """Return the largest accepted body, allowing for the escapes that JSON libraries write."""
         single = max_input_bytes(conf.current().MAX_BODY_BYTES)
         is_batch = self.action == "batch" or cloudevents.is_batch(self.request.META)
         return max(MAX_BATCH_BYTES, single) if is_batch else single
@@ -158,7 +158,7 @@ class EventViewSet(ApiViewSet):
     )
     @action(detail=True)
     def evidence(self, request: Request, id: str) -> Response:
-        """Get the evidence of an event.
+        """Get the tamper-evident record of an event's delivery attempts.
 
         Returns a hash chain of all attempts to send the event to your webhooks. Verify it with
         `webhooks_verify`. The chain is empty if the operator has not enabled evidence.

@@ -32,7 +32,12 @@ class Command(DatabaseCommand):
         )
         parser.add_argument("--since", help=f"The start of the time range: {TIME_OPTION_HELP}.")
         parser.add_argument("--until", help="The end of the time range (exclusive).")
-        parser.add_argument("--status", type=trim, help="One of dead, failed or succeeded. Default: all.")
+        parser.add_argument(
+            "--status",
+            type=trim,
+            help="Filter by delivery status: dead (failed permanently or canceled), failed (still being "
+            "retried) or succeeded. Default: all.",
+        )
         parser.add_argument(
             "--to", type=trim, metavar="WEBHOOK", help="Send the events to this webhook instead."
         )

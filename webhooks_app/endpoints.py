@@ -188,7 +188,7 @@ def list(
             filters[f"{name}_id"] = errors.check(_owner_filter, name, owner)
     if environment is not ...:
         filters["environment"] = errors.check(fields.clean_environment, environment)
-    errors.finish()
+    errors.raise_if_any()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
 
 

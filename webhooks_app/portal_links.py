@@ -63,7 +63,7 @@ def create_portal_link(
         ) from None
     errors = fields.ErrorCollector()
     errors.check(fields.clean_environment, environment)
-    errors.finish()
+    errors.raise_if_any()
     site = conf.current().SITE_URL or (request.build_absolute_uri("/") if request else "")
     with argument_names():
         link = create_link(

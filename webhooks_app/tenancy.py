@@ -31,7 +31,7 @@ from .models import Endpoint, Partner, Tenant
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-_HOST_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
+_BACKEND_ERROR_NOTE = 'Raised by the class in WEBHOOKS["TENANCY"].'
 # Stands in for a retention period that cannot be looked up, so that nothing expires or is deleted.
 UNKNOWN_RETENTION_DAYS = 15_000
 
@@ -48,23 +48,26 @@ def _instance(path: str | None) -> Any:
     try:
         return import_string(path)()
     except Exception as error:
-        error.add_note(_HOST_ERROR_NOTE)
+        error.add_note(_BACKEND_ERROR_NOTE)
         raise
 
 
 def _call(instance: Any, method: str, *args: str | None) -> Any:
-    """Call a method of the TENANCY class. An exception keeps its type and is marked for `is_host_error`."""
+    """Call a method of the TENANCY class.
+
+    An exception keeps its type and is marked for `is_tenancy_backend_error()`.
+    """
     try:
         return getattr(instance, method)(*args)
     except Exception as error:
-        if not is_host_error(error):
-            error.add_note(_HOST_ERROR_NOTE)
+        if not is_tenancy_backend_error(error):
+            error.add_note(_BACKEND_ERROR_NOTE)
         raise
 
 
-def is_host_error(error: Exception) -> bool:
+def is_tenancy_backend_error(error: Exception) -> bool:
     """Return whether the TENANCY class raised this exception."""
-    return _HOST_ERROR_NOTE in getattr(error, "__notes__", ())
+    return _BACKEND_ERROR_NOTE in getattr(error, "__notes__", ())
 
 
 def ask_backend_for_partner(backend: Any, tenant_id: str) -> str | None:
@@ -99,15 +102,19 @@ def check_not_suspended(alias: str, endpoint: Endpoint) -> None:
         raise Conflict("the webhook's tenant or partner is suspended", code="tenant_suspended")
 
 
-def has_left_partner(tenant_id: str | None, chosen_by: str | None, in_table: str | None) -> bool:
-    """Return whether the tenant has left `chosen_by`, the partner (if any) that configured its endpoint.
+def has_left_partner(
+    tenant_id: str | None, configuring_partner_id: str | None, stored_partner_id: str | None
+) -> bool:
+    """Return whether the tenant has left the partner (if any) that configured its endpoint.
 
-    `in_table` is the partner stored in the Tenant model. A TENANCY class takes precedence over it.
+    `stored_partner_id` is the partner stored in the Tenant model. A TENANCY class takes precedence over it.
     """
-    if tenant_id is None or chosen_by is None:
+    if tenant_id is None or configuring_partner_id is None:
         return False
     backend = get_tenancy_backend()
-    return chosen_by != (in_table if backend is None else ask_backend_for_partner(backend, tenant_id))
+    return configuring_partner_id != (
+        stored_partner_id if backend is None else ask_backend_for_partner(backend, tenant_id)
+    )
 
 
 def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
@@ -147,7 +154,7 @@ def load_tenant_names(tenant_ids: Collection[str]) -> Mapping[str, str]:
     return method(tenant_ids) if method is not None and tenant_ids else {}
 
 
-def name_owners(endpoints: Iterable[Endpoint]) -> None:
+def attach_owner_names(endpoints: Iterable[Endpoint]) -> None:
     """Set `owner_name` on each endpoint."""
     rows = list(endpoints)
     names = load_tenant_names({row.tenant_id for row in rows if row.tenant_id is not None})
@@ -217,12 +224,12 @@ def load_retention_days(alias: str, tenant_id: str | None) -> int:
     return resolve_retention_days(tenant_id, rows.values_list("retention_days", flat=True).first())
 
 
-def resolve_retention_days(tenant_id: str | None, in_table: int | None = None) -> int:
+def resolve_retention_days(tenant_id: str | None, stored_days: int | None = None) -> int:
     """Return a tenant's retention in days.
 
-    A TENANCY class takes precedence over the stored `in_table` value.
+    A TENANCY class takes precedence over `stored_days`.
     """
-    backend, days = get_tenancy_backend(), in_table
+    backend, days = get_tenancy_backend(), stored_days
     if backend is not None:
         days = None if tenant_id is None else _call(backend, "retention_days", tenant_id)
     return days or current().RETENTION_DAYS

@@ -124,9 +124,9 @@ def _word(health: dict[str, Any]) -> str:
 
 
 def check_page(fields: dict[str, str], health: dict[str, Any], status: dict[str, Any]) -> None:
-    assert [part.split(" 2")[0] for part in fields["situation"].split(", ")] == _situation(health)
+    assert [part.split(" 2")[0] for part in fields["status_display"].split(", ")] == _situation(health)
     assert _lines(fields["breaker"]) == _breaker(health["breaker"])
-    assert fields["warned"] == _warned(health)
+    assert fields["warnings_display"] == _warned(health)
     assert fields["state__consecutive_failures"] == str(health["consecutive_failures"])
     assert fields["concurrency_limit"] == str(health["window"])
     moments = (health[name] for name in ("last_success_at", "last_failure_at", "failing_since"))

@@ -13,7 +13,7 @@ from webhooks_app.core.matching import (
     EventAttributes,
     Subscription,
     check_patterns,
-    find_broader_patterns,
+    find_uncovered_patterns,
     is_subscribed,
 )
 from webhooks_app.core.validation import InvalidValue
@@ -84,7 +84,7 @@ def test_partner_chosen_endpoint_matches_only_partner_events(partner_id: str | N
     ],
 )
 def test_broader_patterns_are_detected(before: list[str], after: list[str], added: list[str]) -> None:
-    assert find_broader_patterns(before, after) == added
+    assert find_uncovered_patterns(before, after) == added
 
 
 def in_order(value: Any) -> str:

@@ -63,7 +63,7 @@ def post(issuer, transport_to):
 
     def send(**changes):
         request = request_to(issuer.server, total_timeout=5, **changes)
-        return run_steps(oauth.exchange(request, client), transport.post)
+        return run_steps(oauth.send_with_token(request, client), transport.post)
 
     return send
 
@@ -153,5 +153,5 @@ def test_invalid_lifetime_falls_back_to_the_default(issuer, post, life):
 def test_the_token_url_is_guarded(issuer, transport_to):
     client = Client("http://169.254.169.254/token", "me", "secret")
     transport = transport_to(issuer.server)
-    result = run_steps(oauth.exchange(request_to(issuer.server), client), transport.post)
+    result = run_steps(oauth.send_with_token(request_to(issuer.server), client), transport.post)
     assert (result.error, result.detail) == ("token_unavailable", "ssrf_blocked")

@@ -28,7 +28,7 @@ from ..models import Delivery, Endpoint, Event
 from ..pages import texts
 from ..pages.deliveries import ERROR_LABELS
 from ..pages.forms import TimestampField, TrimMixin
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from . import display
 from .base import ReadOnlyAdmin, get_selected_rows, may_read_events, run_for_each, staff_actor
 from .delivery_list import LastErrorFilter, PeriodFilter, StateFilter, build_delivery_rows, get_time_column
@@ -168,7 +168,7 @@ class DeliveryAdmin(ReadOnlyAdmin):
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.about = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
-            name_owners([changelist.about] if changelist.about else [])
+            attach_owner_names([changelist.about] if changelist.about else [])
         return changelist
 
     @admin.display(description="event")

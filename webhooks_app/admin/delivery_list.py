@@ -21,7 +21,7 @@ from ..pages.deliveries import (
     get_hold_reason,
     summarize_response,
 )
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from .base import RecentFilter, get_visible_endpoint, may_read_events
 
 # These states have their own indexes, so they are fast to find among many successful deliveries.
@@ -141,7 +141,7 @@ class DeliveryRow:
 def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
     """Build display rows from deliveries whose events and endpoints are prefetched."""
     prefetch_related_objects(deliveries, "endpoint__state")
-    name_owners({row.endpoint for row in deliveries if hasattr(row, "endpoint")})
+    attach_owner_names({row.endpoint for row in deliveries if hasattr(row, "endpoint")})
     may_see_attempts = request.user.has_perm("webhooks_app.view_attempt")
     last = fetch_last_attempts(deliveries) if may_see_attempts else {}
     may_read, column = may_read_events(request), get_time_column(request)

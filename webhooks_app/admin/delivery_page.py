@@ -17,7 +17,7 @@ from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages import texts
 from ..pages.attempts import describe_attempt, preview_request
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS
 from .delivery_list import build_delivery_rows
@@ -37,7 +37,7 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
         attempt.endpoint = delivery.endpoint
     hidden = find_hidden_responses(actor, attempts)
     endpoint = get_visible_endpoint(request, delivery)
-    name_owners([endpoint] if endpoint else [])
+    attach_owner_names([endpoint] if endpoint else [])
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
     attempt_views = [describe_attempt(row, possessive, may_read=row.pk not in hidden) for row in attempts]
     row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])

@@ -20,7 +20,7 @@ from . import display
 HEALTH_FIELDS = (
     "ever_matched",
     "breaker",
-    "warned",
+    "warnings_display",
     "state__consecutive_failures",
     "attempt_times",
     "disable_progress",
@@ -55,7 +55,7 @@ class EndpointColumns:
     admin_site: admin.AdminSite
 
     @admin.display(description="status")
-    def situation(self, endpoint: Any) -> str:
+    def status_display(self, endpoint: Any) -> str:
         """Return the endpoint's status, with the reason and time if it is not receiving events."""
         if endpoint.deleted_at:
             return f"deleted {texts.format_timestamp(endpoint.deleted_at)}"
@@ -141,7 +141,7 @@ class EndpointColumns:
         return format_html_join("", '<div class="wh-line">{}</div>', ((part,) for part in parts))
 
     @admin.display(description="warnings")
-    def warned(self, endpoint: Endpoint) -> str:
+    def warnings_display(self, endpoint: Endpoint) -> str:
         """Return the number of warnings for the current outage, and the health warning's error code."""
         state = endpoint.state
         times = f"failure warnings: {state.warnings}" if state.warnings else ""

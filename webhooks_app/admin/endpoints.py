@@ -27,7 +27,7 @@ from ..ops.overview import needs_attention
 from ..pages import texts
 from ..pages.forms import add_action_errors
 from ..pages.webhook import build_endpoint_rows
-from ..tenancy import find_tenants, name_owners
+from ..tenancy import attach_owner_names, find_tenants
 from .base import (
     MAX_COUNTED_ROWS,
     ConditionFilter,
@@ -234,7 +234,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                 return self.response_post_save_change(request, endpoint)
         attach_health([endpoint])
         summary_fields = (
-            ("public_id", "situation"),
+            ("public_id", "status_display"),
             ("tenant_id", "environment"),
             ("partner_id", "chosen_by_partner"),
             ("created_at", "updated_at"),
@@ -267,7 +267,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     ) -> tuple[list[str], dict[str, int], set[str], list[str]]:
         """List only the endpoints, because their deliveries and attempts are kept."""
         rows = list(objs)
-        name_owners(rows)
+        attach_owner_names(rows)
         names = [f"{texts.get_display_name(each)} ({each})" for each in rows]
         return names, {str(self.opts.verbose_name_plural): len(names)}, set(), []
 

@@ -10,7 +10,7 @@ from ..actions.jobs.job import cancel_job
 from ..models import Job
 from ..ops.recovered import count_recovery_outcomes
 from ..pages import texts
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from .base import ReadOnlyAdmin, get_selected_rows, get_visible_endpoint, make_recent_filter, run_for_each
 
 MAX_CANCELLED = 100
@@ -63,7 +63,7 @@ class JobAdmin(ReadOnlyAdmin):
         job = context["original"]
         context |= {"title": job.get_kind_display(), "subtitle": None}
         if endpoint := get_visible_endpoint(request, job):
-            name_owners([endpoint])
+            attach_owner_names([endpoint])
             context["subtitle"] = texts.get_display_name(endpoint)
         context["recovered"] = count_recovery_outcomes(self.alias(request), job)
         return super().render_change_form(request, context, *args, **kwargs)

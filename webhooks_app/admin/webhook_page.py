@@ -25,7 +25,7 @@ from ..pages.webhook import (
     get_waiting_reason,
     summarize_configuration,
 )
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from . import display
 from .base import staff_actor
 from .deliveries import RESEND_PERMISSIONS
@@ -34,7 +34,7 @@ from .delivery_list import build_delivery_rows
 
 def build_heading_context(context: RequestContext, endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the context for the heading on every tab: the owner, the status and the tab links."""
-    name_owners([endpoint])
+    attach_owner_names([endpoint])
     owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,

@@ -162,8 +162,8 @@ def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict
             raise NotFound("task not found", code="task_not_found")
         return {**response, "result": METHODS[request["method"]](actor, params)}
     except InvalidRequest as error:
-        faults = [{"field": path, "description": message} for path, message in error.errors]
-        data = {"@type": f"{TYPES}.BadRequest", "fieldViolations": faults}
+        violations = [{"field": path, "description": message} for path, message in error.errors]
+        data = {"@type": f"{TYPES}.BadRequest", "fieldViolations": violations}
         return {**response, "error": {"code": -32602, "message": "Invalid parameters", "data": [data]}}
     except ActionError as error:
         domain = "a2a-protocol.org" if error.code in CODES else "webhooks_app"
@@ -173,11 +173,11 @@ def answer(actor: Actor, request: Json, has_task: Callable[[str], bool]) -> dict
 
 
 def _validate_ids(params: Json, *names: str) -> list[str]:
-    faults = ErrorCollector()
+    errors = ErrorCollector()
     result = [
-        faults.check(partial(clean_text, name, at_most=MAX_ID_LENGTH), params.get(name)) for name in names
+        errors.check(partial(clean_text, name, at_most=MAX_ID_LENGTH), params.get(name)) for name in names
     ]
-    faults.finish()
+    errors.raise_if_any()
     return [value for value in result if value]
 
 

@@ -279,16 +279,16 @@ class Key(NamedTuple):
         """Parse the request parameters. Raises InvalidRequest."""
         name, arguments, delivery = (params.get(each) for each in ("name", "arguments", "delivery"))
         url = delivery.get("url") if isinstance(delivery, Mapping) else None
-        arguments, faults = {} if arguments is None else arguments, ErrorCollector()
+        arguments, errors = {} if arguments is None else arguments, ErrorCollector()
         if not isinstance(name, str):
-            faults.add("name", "must be a string")
+            errors.add("name", "must be a string")
         if not isinstance(url, str):
-            faults.add("delivery/url", "must be a string")
+            errors.add("delivery/url", "must be a string")
         if not isinstance(arguments, Mapping) or arguments.keys() - ARGUMENTS["properties"].keys():
-            faults.add("arguments", "must match the inputSchema of the event")
+            errors.add("arguments", "must match the inputSchema of the event")
         else:
-            found = faults.check(clean_identity_ids, arguments.get("identityIds"))
-        faults.finish()
+            found = errors.check(clean_identity_ids, arguments.get("identityIds"))
+        errors.raise_if_any()
         return cls(url, name, found)  # type: ignore[arg-type]
 
     def id(self, actor: Actor) -> str:

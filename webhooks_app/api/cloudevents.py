@@ -23,7 +23,7 @@ _REQUIRED_HEADERS: Final = frozenset(
     {f"{_HEADER_PREFIX}{name}" for name in ("SPECVERSION", "ID", "SOURCE", "TYPE")}
 )
 # Maps `emit()` arguments and API fields to CloudEvents attribute names for error messages.
-NAMES: Final[Names] = {
+FIELD_NAMES: Final[Names] = {
     "tenant": "tenantid",
     "tenant_id": "tenantid",
     "identity": "identityid",

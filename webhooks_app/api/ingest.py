@@ -35,7 +35,7 @@ Names = Mapping[str, str]
 PathMapper = Callable[[str, str], str]
 PartnerLookup = Callable[[str], str | None]
 # Maps `emit()` arguments to API field names for error messages.
-NAMES: Final[Names] = {
+FIELD_NAMES: Final[Names] = {
     "tenant": "tenant_id",
     "identity": "identity_id",
     "owner kind": "owner/kind",
@@ -44,14 +44,14 @@ NAMES: Final[Names] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class IngestResult:
     """The recorded events in request order, and the caller's remaining storage quota, if it has one."""
 
     refs: list[EventRef]
     quota: Quota | None
 
 
-def ingest(actor: Actor, values: Mapping[str, Any], names: Names = NAMES) -> Recorded:
+def ingest(actor: Actor, values: Mapping[str, Any], names: Names = FIELD_NAMES) -> IngestResult:
     """Record one event for a tenant in the caller's scope. Platform callers can omit the tenant.
 
     Args:
@@ -66,14 +66,16 @@ def ingest(actor: Actor, values: Mapping[str, Any], names: Names = NAMES) -> Rec
 
 
 def ingest_many(
-    actor: Actor, events: Sequence[Mapping[str, Any]], *, at: str = "", names: Names = NAMES
-) -> Recorded:
+    actor: Actor, events: Sequence[Mapping[str, Any]], *, path_prefix: str = "", names: Names = FIELD_NAMES
+) -> IngestResult:
     """Record several events atomically. Errors are those of `ingest()`, with the event's index.
 
     Args:
-        at: The path of the list in the request, such as `events/`.
+        path_prefix: The path of the list in the request, such as `events/`.
     """
-    return _ingest(actor, events, lambda index, path: f"{at}{index}/{_rename_path(path, names)}".rstrip("/"))
+    return _ingest(
+        actor, events, lambda index, path: f"{path_prefix}{index}/{_rename_path(path, names)}".rstrip("/")
+    )
 
 
 def resolve_tenant(actor: Actor, requested: str | None, partner: PartnerLookup | None = None) -> str | None:
@@ -123,7 +125,7 @@ def rename_error_paths(name: Callable[[str], str]) -> Iterator[None]:
         raise type(error)(message, code=error.code, fix=error.fix) from None
 
 
-def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper) -> Recorded:
+def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper) -> IngestResult:
     tenant = partial(resolve_tenant, actor, partner=_load_partners(actor, events).get)
     items = []
     for index, values in enumerate(events):
@@ -146,7 +148,7 @@ def _ingest(actor: Actor, events: Sequence[Mapping[str, Any]], name: PathMapper)
             tenants, ids = {item["tenant"] for item in items}, [ref.id for ref in refs if ref.created]
             tenant_id = tenants.pop() if len(tenants) == 1 else None
             audit.record(actor, "events.created", tenant_id, details={"event_ids": ids})
-    return Recorded(refs, quota)
+    return IngestResult(refs, quota)
 
 
 def _calculate_storage_bytes(

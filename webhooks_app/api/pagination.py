@@ -37,11 +37,11 @@ class KeysetPagination(BasePagination):
     """Paginate a queryset by its ordering, which must be descending and unique. The default is `-pk`.
 
     Attributes:
-        part: Limits the rows that one page scans. None means no limit.
+        scan_limiter: Limits the rows that one page scans. None means no limit.
         weight: Estimates a row's size in bytes. A page ends early when it reaches `MAX_PAGE_BYTES`.
     """
 
-    part: ScanLimiter | None = None
+    scan_limiter: ScanLimiter | None = None
     weight: Callable[[Any], int] = staticmethod(lambda row: 0)
     next_cursor: str | None = None
 
@@ -50,7 +50,7 @@ class KeysetPagination(BasePagination):
         keys = [str(name).removeprefix("-") for name in queryset.query.order_by] or ["pk"]
 
         def read(last: Key | None, limit: int) -> tuple[list[Any], Key | None]:
-            scan_range, lowest = (Q(), None) if self.part is None else self.part(last, limit)
+            scan_range, lowest = (Q(), None) if self.scan_limiter is None else self.scan_limiter(last, limit)
             rows = queryset.filter(scan_range, build_range_filter(keys, last, lowest))
             results = list(rows.order_by(*(f"-{key}" for key in keys))[: limit + 1])
             limit = self._count_fitting_rows(results, limit)

@@ -62,10 +62,10 @@ def _find_pattern_error(name: object, *, is_only_entry: bool, seen: set[str]) ->
 
 def matches(pattern: str, event_type: str) -> bool:
     """Return whether a pattern matches an event type."""
-    return not find_broader_patterns([pattern], [event_type])
+    return not find_uncovered_patterns([pattern], [event_type])
 
 
-def find_broader_patterns(before: Sequence[str], after: Sequence[str]) -> list[str]:
+def find_uncovered_patterns(before: Sequence[str], after: Sequence[str]) -> list[str]:
     """Return the patterns in `after` that match event types not covered by `before`."""
     prefixes = (
         ("",) if EVERYTHING in before else tuple(name[:-1] for name in before if name.endswith(WILDCARDS))

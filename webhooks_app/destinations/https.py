@@ -115,7 +115,7 @@ def _send_request(config: EndpointConfig, method: str, headers: Headers, body: b
         certificates=config.certificates,
     )
     if config.oauth is not None:
-        return (yield from oauth.exchange(request, config.oauth))
+        return (yield from oauth.send_with_token(request, config.oauth))
     result: AttemptResult = yield request
     return result
 

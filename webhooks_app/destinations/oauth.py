@@ -64,7 +64,7 @@ _tokens: dict[Client, Token] = {}
 _failures: dict[Client, tuple[float, AttemptResult]] = {}
 
 
-def exchange(request: Request, client: Client) -> Steps[AttemptResult]:
+def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
     """Send a request with an access token. If a cached token is rejected, renew it and retry once.
 
     If the last response is 401, the delivery is retried later under any policy, because issuing a newer

@@ -22,7 +22,7 @@ class Endpoint(TolerantJsonModel):
         "authentication": stored_json.read_authentication,
     }
 
-    # The display name of the tenant or partner, set by `tenancy.name_owners`.
+    # The display name of the tenant or partner, set by `tenancy.attach_owner_names`.
     owner_name = ""
 
     class Environment(models.TextChoices):

@@ -16,7 +16,7 @@ from ..db.transactions import reading
 from ..models import Delivery, Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.totals import get_combined_statistics
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from .doctor.finding import Finding, Level, ok, warning
 from .doctor.flow import (
     DELAY_WARNING_THRESHOLD,
@@ -172,7 +172,7 @@ def _find_issues(endpoints: QuerySet[Endpoint], since: datetime) -> tuple[list[I
     chosen = [row for rows in zip_longest(*groups) for row in rows if row][:MAX_LISTED_ISSUES]
     shown = [row for group in groups for row in group if row in chosen]
     counts = count_undelivered(endpoints.db, [row.pk for row in shown], since)
-    name_owners(shown)
+    attach_owner_names(shown)
     issues = [_build_issue(endpoints.db, row, counts[row.pk]) for row in shown]
     return issues, sum(group[0].total for group in groups if group)
 
@@ -221,7 +221,7 @@ def summarize_endpoints(
         hours.setdefault(each.webhook_id, []).append(each)
     failures = count_failures(alias, now - DAY, now, endpoint_ids=endpoint_ids)
     counts = count_undelivered(alias, endpoint_ids, now - DAY, include_ignored=include_ignored)
-    name_owners(endpoints)
+    attach_owner_names(endpoints)
     found = []
     for endpoint in endpoints:
         hourly = failures.apply(hours.get(endpoint.public_id, []), endpoint.pk)
@@ -277,7 +277,7 @@ def count_undelivered(
 def _get_active_jobs(alias: str) -> list[Job]:
     unfinished = Job.objects.using(alias).filter(state__in=[Job.State.QUEUED, Job.State.RUNNING])
     found = list(unfinished.order_by("pk").select_related("endpoint")[:MAX_LISTED_JOBS])
-    name_owners(job.endpoint for job in found if job.endpoint is not None)
+    attach_owner_names(job.endpoint for job in found if job.endpoint is not None)
     return found
 
 

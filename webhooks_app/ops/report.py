@@ -83,7 +83,7 @@ class Report:
 
 
 def build_report(alias: str, endpoint: Endpoint, period: Period, *, include_ignored: bool = False) -> Report:
-    """Collect the report for an endpoint. Call `name_owners()` on the endpoint first."""
+    """Collect the report for an endpoint. Call `attach_owner_names()` on the endpoint first."""
     now = transactions.db_now(alias)
     cause = owner_cause = None
     if endpoint.state.is_failing:

@@ -17,7 +17,7 @@ from ..core.retry import backoff
 from ..db import transactions
 from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx
-from ..tenancy import ask_backend_for_partner, get_tenancy_backend, is_host_error, load_partner_ids
+from ..tenancy import ask_backend_for_partner, get_tenancy_backend, is_tenancy_backend_error, load_partner_ids
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
@@ -82,7 +82,7 @@ class Backoff(Generic[K]):
                         results[key] = lookup(key)
                         self._failures.pop(key, None)
             except Exception as error:
-                if not is_host_error(error):
+                if not is_tenancy_backend_error(error):
                     raise
                 self._report(key, error, blocked_for=time.monotonic() - started)
         return results

@@ -34,7 +34,7 @@ from ..pages.webhook import (
     summarize_configuration,
 )
 from ..routing import reverse_url
-from ..tenancy import name_owners
+from ..tenancy import attach_owner_names
 from .deliveries import build_delivery_rows
 from .errors import describe_error
 from .forms import SettingsForm
@@ -75,7 +75,7 @@ def _parse_page_number(text: str | None) -> int:
 
 def get_header_context(endpoint: Endpoint, tab: str) -> dict[str, Any]:
     """Return the template context for the header of an endpoint's pages."""
-    name_owners([endpoint])
+    attach_owner_names([endpoint])
     owner, name = texts.get_endpoint_names(endpoint)
     return {
         "endpoint": endpoint,

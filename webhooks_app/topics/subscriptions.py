@@ -84,13 +84,13 @@ def create_subscription(
         "authentication": authentication,
         "enabled": enabled,
     }
-    faults = ErrorCollector()
-    faults.check(rules.check_choice, "from", start, (EARLIEST, LATEST))
-    subscription.environment = faults.check(_validate_environment, actor, environment) or ""
-    _apply_changes(subscription, values, faults)
-    faults.check(check_topic, url, start)
-    faults.check(check_topic_not_published, url)
-    faults.finish()
+    errors = ErrorCollector()
+    errors.check(rules.check_choice, "from", start, (EARLIEST, LATEST))
+    subscription.environment = errors.check(_validate_environment, actor, environment) or ""
+    _apply_changes(subscription, values, errors)
+    errors.check(check_topic, url, start)
+    errors.check(check_topic_not_published, url)
+    errors.raise_if_any()
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         now = transactions.db_now(alias)
@@ -112,20 +112,20 @@ def update_subscription(
     Raises the same errors as `create_subscription()`, or NotFound if the subscription has been deleted.
     """
     _require_permission(actor)
-    faults = ErrorCollector()
+    errors = ErrorCollector()
     for name in changes.keys() - EDITABLE_FIELDS:
-        faults.add(str(name), "cannot be changed; create another subscription")
+        errors.add(str(name), "cannot be changed; create another subscription")
     if not changes:
-        faults.add("", "must name at least one field to change")
-    faults.finish()
+        errors.add("", "must name at least one field to change")
+    errors.raise_if_any()
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         rows = visible_subscriptions(actor).select_for_update(no_key=True)
         locked = rows.filter(pk=subscription.pk).first()
         if locked is None:
             raise not_found("subscription_not_found")
-        _apply_changes(locked, changes, faults)
-        faults.finish()
+        _apply_changes(locked, changes, errors)
+        errors.raise_if_any()
         now = transactions.db_now(alias)
         locked.updated_at = locked.next_at = now
         locked.claim, locked.error = None, ""
@@ -167,7 +167,7 @@ def delete_subscription(actor: Actor, subscription: TopicSubscription) -> None:
 
 
 def _apply_changes(
-    subscription: TopicSubscription, values: Mapping[str, Any], faults: ErrorCollector
+    subscription: TopicSubscription, values: Mapping[str, Any], errors: ErrorCollector
 ) -> None:
     """Validate the values and set them on the subscription."""
     validators = {
@@ -177,13 +177,13 @@ def _apply_changes(
         "enabled": _validate_enabled,
     }
     for name in values.keys() & validators.keys():
-        setattr(subscription, name, faults.check(validators[name], values[name]))
+        setattr(subscription, name, errors.check(validators[name], values[name]))
     if "authentication" in values:
-        subscription.authentication = faults.check(
+        subscription.authentication = errors.check(
             _validate_authentication, subscription, values["authentication"]
         )
     if subscription.tenant_id and subscription.tenant_attribute:
-        faults.add("tenant_attribute", "must be null if tenant_id is set")
+        errors.add("tenant_attribute", "must be null if tenant_id is set")
 
 
 def _validate_environment(actor: Actor, value: str | None) -> str:

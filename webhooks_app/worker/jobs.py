@@ -29,7 +29,7 @@ from ..db.reconnect import close_broken_connections
 from ..db.transactions import Tx, close_if_broken, is_transient_error, run_transaction
 from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
-from ..tenancy import is_host_error
+from ..tenancy import is_tenancy_backend_error
 from .background import BackgroundThread, PerProcess
 from .throttle import bulk_throttle
 
@@ -156,7 +156,10 @@ def _write(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
 
 def _postpone(alias: str, job: Job, error: Exception) -> bool:
     """Schedule a retry if the error may be temporary, and return whether one was scheduled."""
-    if not (is_host_error(error) or isinstance(error, OperationalError | ConnectionError | TimeoutError)):
+    if not (
+        is_tenancy_backend_error(error)
+        or isinstance(error, OperationalError | ConnectionError | TimeoutError)
+    ):
         return False
     close_broken_connections()
     now = transactions.db_now(alias)

@@ -69,7 +69,7 @@ def create_api_key(
     errors.check(fields.clean_environment, environment)
     errors.check(_validate_name, name)
     errors.check(_validate_expiry, expires_at)
-    errors.finish()
+    errors.raise_if_any()
     require_django_permissions(
         actor, {name for permission in granted or () for name in get_django_permissions(permission)}
     )

@@ -83,7 +83,7 @@ def create_link(
     scope = next((name for name in ("tenant", "partner") if owner.get(f"{name}_id")), "")
     if owner and not scope:
         errors.add("tenant_id", "is required: the portal is for customers")
-    errors.finish()
+    errors.raise_if_any()
     require_django_permissions(
         actor, {name for permission in permissions for name in get_django_permissions(permission)}
     )

@@ -161,7 +161,7 @@ def list_missed_events(
     require(actor, WEBHOOKS_READ)
     errors = ErrorCollector()
     check_time_range(since, until, errors)
-    errors.finish()
+    errors.raise_if_any()
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))

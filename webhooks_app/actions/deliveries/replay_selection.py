@@ -66,7 +66,7 @@ def clean_request(
             errors.add("status", f"must be one of {', '.join(STATUSES)}")
     if webhook_id not in (None, SAME, NEW):
         errors.add("webhook_id", f"must be {SAME} or {NEW}")
-    errors.finish()
+    errors.raise_if_any()
     ids = None if event_ids is None else tuple(event_ids)
     return ReplayRequest(event_ids=ids, since=since, until=until, status=status, webhook_id=webhook_id)
 
@@ -167,27 +167,27 @@ def find_pending_copies(alias: str, endpoint: Endpoint, events: Sequence[Event])
     return {copy.replay_of: copy for copy in copies if copy.replay_of is not None}
 
 
-def create_copies(alias: str, events: Sequence[Event], marker: ReplayMetadata) -> dict[int, Event]:
+def create_copies(alias: str, events: Sequence[Event], metadata: ReplayMetadata) -> dict[int, Event]:
     """Create a copy of each event and return the copies by the original's primary key.
 
     Copies are never fanned out, so the caller must create their deliveries. If the original's body is removed
     before a copy is sent, the delivery fails with `event_unavailable`.
     """
-    copies = Event.objects.using(alias).bulk_create([_build_copy(event, marker) for event in events])
+    copies = Event.objects.using(alias).bulk_create([_build_copy(event, metadata) for event in events])
     return {event.pk: copy for event, copy in zip(events, copies, strict=True)}
 
 
-def _build_copy(event: Event, marker: ReplayMetadata) -> Event:
+def _build_copy(event: Event, metadata: ReplayMetadata) -> Event:
     replay = {
         "original_event_id": event.public_id,
-        "replayed_at": format_timestamp(marker.replayed_at),
-        "request_id": marker.request_id,
+        "replayed_at": format_timestamp(metadata.replayed_at),
+        "request_id": metadata.request_id,
     }
     return Event(
         **{name: getattr(event, name) for name in _COPIED_FIELDS},
         public_id=new_id("evt"),
-        recorded_at=marker.replayed_at,
-        fanned_out_at=marker.replayed_at,
+        recorded_at=metadata.replayed_at,
+        fanned_out_at=metadata.replayed_at,
         replay_of=event.pk,
         outbox_alias=REPLAY_COPY_ALIAS,
         replay=encode(replay).decode(),

@@ -31,10 +31,12 @@ _HOST_CHANGED_MESSAGE: Final = "the stored {} is not used for another host"
 # The sections whose credentials a receiving host could reuse, with the name of each secret field.
 _SECRET_FIELDS: Final = {"oauth": "client_secret", "login": "password"}
 
-Stored = Mapping[str, Any]
+StoredCredentials = Mapping[str, Any]
 
 
-def clean_authentication(public_id: str, data: object, stored: Stored | None) -> dict[str, Any] | None:
+def clean_authentication(
+    public_id: str, data: object, stored: StoredCredentials | None
+) -> dict[str, Any] | None:
     """Validate the `authentication` field and return the value to store, or None if it is empty.
 
     An omitted secret keeps its stored value. Raise InvalidValue for invalid input.
@@ -60,7 +62,7 @@ def clean_authentication(public_id: str, data: object, stored: Stored | None) ->
     return result or None
 
 
-def redact_authentication(stored: Stored | None) -> dict[str, Any] | None:
+def redact_authentication(stored: StoredCredentials | None) -> dict[str, Any] | None:
     """Return the stored authentication settings without their secrets."""
     if stored is None:
         return None
@@ -72,7 +74,7 @@ def redact_authentication(stored: Stored | None) -> dict[str, Any] | None:
     }
 
 
-def reencrypt_authentication(public_id: str, stored: Stored | None) -> dict[str, Any] | None:
+def reencrypt_authentication(public_id: str, stored: StoredCredentials | None) -> dict[str, Any] | None:
     """Return the stored settings with their secrets re-encrypted.
 
     Raise EncryptionError if decryption fails.
@@ -105,7 +107,7 @@ def check_token_url(actor: Actor, data: object) -> None:
         raise InvalidRequest([(path, message) for _, message in error.errors]) from None
 
 
-def check_login_supported(url: str, stored: Stored | None) -> None:
+def check_login_supported(url: str, stored: StoredCredentials | None) -> None:
     """Raise InvalidValue if an HTTP endpoint has a broker login."""
     if (stored or {}).get("login") and get_broker(url) is None:
         raise InvalidValue(
@@ -113,7 +115,7 @@ def check_login_supported(url: str, stored: Stored | None) -> None:
         )
 
 
-def check_credentials_resubmitted(changes: Mapping[str, Any], stored: Stored | None) -> None:
+def check_credentials_resubmitted(changes: Mapping[str, Any], stored: StoredCredentials | None) -> None:
     """Raise InvalidValue if a stored password or client secret would be kept when the URL's origin changes.
 
     Otherwise the new host would receive the password or an access token.
@@ -131,7 +133,7 @@ def check_credentials_resubmitted(changes: Mapping[str, Any], stored: Stored | N
 
 def _clean_object(
     path: str, value: object, *, required: Collection[str] = (), optional: Collection[str] = ()
-) -> Stored:
+) -> StoredCredentials:
     """Validate that the value is a mapping with all required keys and no unknown ones, and return it."""
     if not isinstance(value, Mapping):
         raise InvalidValue(path, "must be an object, or null")
@@ -146,7 +148,7 @@ def _clean_object(
     return value
 
 
-def _clean_client_certificate(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
+def _clean_client_certificate(public_id: str, data: object, existing: StoredCredentials) -> dict[str, Any]:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -175,7 +177,7 @@ def _clean_client_certificate(public_id: str, data: object, existing: Stored) ->
     }
 
 
-def _decrypt_stored_key(public_id: str, path: str, existing: Stored) -> str:
+def _decrypt_stored_key(public_id: str, path: str, existing: StoredCredentials) -> str:
     """Decrypt the stored private key, to check it against a renewed certificate."""
     if "sealed" not in existing:
         raise InvalidValue(path, "is required: none is stored")
@@ -218,7 +220,7 @@ def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
     return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
 
 
-def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
+def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> dict[str, Any]:
     path = f"{FIELD}/oauth"
     optional = ("client_secret", "scope", "audience")
     data = _clean_object(path, data, required=("token_url", "client_id"), optional=optional)
@@ -241,7 +243,7 @@ def _clean_oauth(public_id: str, data: object, existing: Stored) -> dict[str, An
     return result
 
 
-def _clean_login(public_id: str, data: object, existing: Stored) -> dict[str, Any]:
+def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> dict[str, Any]:
     path = f"{FIELD}/login"
     data = _clean_object(path, data, optional=("username", "password"))
     username = data.get("username")

@@ -41,20 +41,20 @@ class ErrorCollector:
             self.add(error.path, error.message)
         return None
 
-    def finish(self) -> None:
+    def raise_if_any(self) -> None:
         """Raise InvalidRequest if any errors were collected."""
         if self._errors:
             raise InvalidRequest(self._errors)
 
 
-Stored = Mapping[str, Any]
+StoredHeader = Mapping[str, Any]
 
 # Used during validation in place of a secret header's value that the request leaves unchanged.
 _PLACEHOLDER_VALUE = "kept"
 
 
 def clean_headers(
-    endpoint_public_id: str, data: object, stored: Iterable[Stored] = ()
+    endpoint_public_id: str, data: object, stored: Iterable[StoredHeader] = ()
 ) -> list[dict[str, Any]]:
     """Validate custom headers and return the list to store.
 
@@ -66,7 +66,7 @@ def clean_headers(
     stored = list(stored)
     stored_secrets = _index_secret_headers(stored)
     checked = check_custom_headers(_add_placeholders(data, stored_secrets), get_header_names(stored))
-    items: Sequence[Stored] = data  # type: ignore[assignment]
+    items: Sequence[StoredHeader] = data  # type: ignore[assignment]
     return [
         _build_header_entry(endpoint_public_id, item, header, stored_secrets)
         for item, header in zip(items, checked, strict=True)
@@ -74,7 +74,7 @@ def clean_headers(
 
 
 def check_headers_resubmitted(
-    changes: Mapping[str, Any], stored: Iterable[Stored], errors: ErrorCollector
+    changes: Mapping[str, Any], stored: Iterable[StoredHeader], errors: ErrorCollector
 ) -> None:
     """Add an error for each secret header that would keep its value when the URL's origin changes.
 
@@ -95,12 +95,12 @@ def check_headers_resubmitted(
                 errors.add(f"headers/{index}/value", message)
 
 
-def get_header_names(stored: Iterable[Stored]) -> list[str]:
+def get_header_names(stored: Iterable[StoredHeader]) -> list[str]:
     """Return the names of stored headers, which are safe to include in the audit log."""
     return [entry["name"] for entry in stored]
 
 
-def redact_headers(stored: Iterable[Stored]) -> list[dict[str, Any]]:
+def redact_headers(stored: Iterable[StoredHeader]) -> list[dict[str, Any]]:
     """Return stored headers for display. Secret values are omitted, whether or not they are encrypted."""
     return [
         {"name": entry["name"], "secret": True}
@@ -110,7 +110,7 @@ def redact_headers(stored: Iterable[Stored]) -> list[dict[str, Any]]:
     ]
 
 
-def is_secret_header(entry: Stored) -> bool:
+def is_secret_header(entry: StoredHeader) -> bool:
     """Return whether a stored header's value must be hidden."""
     return is_secret(entry["name"], entry.get("secret"))
 
@@ -120,11 +120,11 @@ def build_secret_header(endpoint_public_id: str, name: str, value: str) -> dict[
     return {"name": name, "secret": True, "sealed": encrypt_header(endpoint_public_id, name, value)}
 
 
-def _index_secret_headers(stored: Iterable[Stored]) -> dict[str, Stored]:
+def _index_secret_headers(stored: Iterable[StoredHeader]) -> dict[str, StoredHeader]:
     return {entry["name"].lower(): entry for entry in stored if is_secret_header(entry)}
 
 
-def _add_placeholders(data: object, stored_secrets: Mapping[str, Stored]) -> object:
+def _add_placeholders(data: object, stored_secrets: Mapping[str, StoredHeader]) -> object:
     """Add a placeholder to headers that keep their stored value, so that they pass validation."""
     if not isinstance(data, list | tuple):
         return data
@@ -134,7 +134,7 @@ def _add_placeholders(data: object, stored_secrets: Mapping[str, Stored]) -> obj
     ]
 
 
-def _keeps_stored_value(item: object, stored_secrets: Mapping[str, Stored]) -> bool:
+def _keeps_stored_value(item: object, stored_secrets: Mapping[str, StoredHeader]) -> bool:
     return (
         isinstance(item, Mapping)
         and item.get("secret") is True
@@ -144,7 +144,10 @@ def _keeps_stored_value(item: object, stored_secrets: Mapping[str, Stored]) -> b
 
 
 def _build_header_entry(
-    endpoint_public_id: str, item: Stored, header: CustomHeader, stored_secrets: Mapping[str, Stored]
+    endpoint_public_id: str,
+    item: StoredHeader,
+    header: CustomHeader,
+    stored_secrets: Mapping[str, StoredHeader],
 ) -> dict[str, Any]:
     if not header.secret:
         flag = {"secret": False} if is_secret(header.name) else {}

@@ -158,7 +158,7 @@ def register_endpoint(
     errors.check(check_token_url, actor, data["authentication"])
     if target is not None:
         errors.check(check_login_supported, url, columns["authentication"])
-    errors.finish()
+    errors.raise_if_any()
     require_event_access(actor, columns["events"])
     for name, value in {
         **apply_format_history(columns, endpoint, since=0.0),

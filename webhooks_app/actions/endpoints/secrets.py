@@ -76,12 +76,12 @@ def rotate_secret(
     errors.check(_validate_overlap, overlap_hours)
     requested_schemes = None if signing is None else errors.check(keys.clean_signing, signing)
     supplied_key = errors.check(keys.parse_supplied_key, secret)
-    errors.finish()
+    errors.raise_if_any()
     has_earlier = would_block_earlier_events(actor, endpoint)
     alias = conf.current().DATABASE
     schemes = requested_schemes or _load_schemes(alias, endpoint)
     errors.check(keys.check_key_compatible, supplied_key, schemes)
-    errors.finish()
+    errors.raise_if_any()
     # Generate the keys before locking, because a key management service can take seconds.
     key_material = keys.generate_keys(endpoint.public_id, schemes, supplied_key)
     with locked_endpoint(actor, endpoint) as (current, _):
@@ -91,7 +91,7 @@ def rotate_secret(
         if requested_schemes is None and _load_schemes(alias, current) != schemes:
             raise Conflict("another request changed the webhook's signing schemes", fix="Retry the request.")
         errors.check(partial(keys.check_receipts, enabled=current.receipts), schemes)
-        errors.finish()
+        errors.raise_if_any()
         now = transactions.db_now(alias)
         until = now + timedelta(hours=overlap_hours)
         last_version = _expire_old_keys(

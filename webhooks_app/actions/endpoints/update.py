@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from ... import conf
 from ...core.envelope import format_timestamp
-from ...core.matching import find_broader_patterns
+from ...core.matching import find_uncovered_patterns
 from ...core.ssrf import Target
 from ...db import transactions
 from ...destinations.kinds import get_destination_type
@@ -202,7 +202,7 @@ def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: Error
     columns = fields.clean_fields(changes, endpoint, errors)
     if DEAD_LETTER_FIELD in changes:
         columns[DEAD_LETTER_FIELD] = errors.check(clean_dead_letter_to, endpoint, changes[DEAD_LETTER_FIELD])
-    errors.finish()
+    errors.raise_if_any()
     return columns
 
 
@@ -216,7 +216,7 @@ def _check_consistency(
     errors.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
         errors.check(partial(check_receipts, enabled=True), get_current_schemes(endpoint.secrets.all()))
-    errors.finish()
+    errors.raise_if_any()
 
 
 def _changes_recipient(endpoint: Endpoint, changes: Mapping[str, Any]) -> bool:
@@ -257,7 +257,7 @@ def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Coll
     old_ids, new_ids = before.identity_ids, columns.get("identity_ids", before.identity_ids)
     if old_ids is not None and (new_ids is None or not set(new_ids) <= set(old_ids)):
         return events  # type: ignore[no-any-return]
-    return find_broader_patterns(before.events, events)
+    return find_uncovered_patterns(before.events, events)
 
 
 def _apply_changes(

@@ -148,7 +148,7 @@ def _validate_filters(
     if event_type is not None and not _is_event_type(event_type):
         errors.add("event_type", "must be an event type such as order.paid")
     check_time_range(since, until, errors)
-    errors.finish()
+    errors.raise_if_any()
 
 
 def _is_event_type(text: object) -> bool:

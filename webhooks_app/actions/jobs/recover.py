@@ -169,7 +169,7 @@ def _validate_range(since: object, until: object) -> None:
     if since is None:
         errors.add("since", "is required")
     check_time_range(since, until, errors)
-    errors.finish()
+    errors.raise_if_any()
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,12 +77,12 @@ def count_erasable(actor: Actor, **labels: str | None) -> int:
     """Count the matching events that have a payload. The arguments and exceptions are those of `erase`."""
     require_operator(actor)
     criteria = _drop_unset(**labels)
-    faults = ErrorCollector()
+    errors = ErrorCollector()
     for name in criteria:
-        faults.check(_validate_label, name, criteria[name])
+        errors.check(_validate_label, name, criteria[name])
     if not criteria:
-        faults.add("tenant_id", "give at least one of tenant_id, identity_id and subject")
-    faults.finish()
+        errors.add("tenant_id", "give at least one of tenant_id, identity_id and subject")
+    errors.raise_if_any()
     alias = conf.current().DATABASE
     fanned_out = Event.objects.using(alias).filter(has_payload(), **criteria).count()
     return fanned_out + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()

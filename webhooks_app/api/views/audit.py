@@ -24,7 +24,7 @@ class AuditViewSet(ApiViewSet):
         """List the audit log."""
         actor, rows = self.actor, AuditEntry.objects.using(conf.current().DATABASE)
         owners = get_visible_owners(actor)
-        self.paginator.part = (
+        self.paginator.scan_limiter = (
             limit_scan_per_owner(AuditEntry, owners, "id", is_filtered=bool(self.filters))
             if owners
             else limit_scan(rows, "pk")

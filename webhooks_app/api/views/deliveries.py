@@ -67,7 +67,7 @@ class DeliveryViewSet(ApiViewSet):
         columns = {"webhook_id": "public_id", "tenant_id": "tenant_id"}
         lookups = {columns[name]: filters.pop(name) for name in columns if name in filters}
         endpoints = visible_endpoints(self.actor).filter(**lookups)
-        self.paginator.part = limit_delivery_scan(
+        self.paginator.scan_limiter = limit_delivery_scan(
             endpoints, is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
         )
         rows = Delivery.objects.using(conf.current().DATABASE).filter(
@@ -164,7 +164,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def deliveries(self, request: Request, id: str) -> Response:
         """List a webhook's deliveries."""
         endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.part = limit_scan_per_endpoint(
+        self.paginator.scan_limiter = limit_scan_per_endpoint(
             [endpoint.pk], "event_id", is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
         )
         rows = endpoint.deliveries.using(conf.current().DATABASE)
@@ -182,7 +182,7 @@ class WebhookDeliveryViewSet(ApiViewSet):
     def attempts(self, request: Request, id: str) -> Response:
         """List a webhook's attempts."""
         endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.part = limit_scan_per_owner(
+        self.paginator.scan_limiter = limit_scan_per_owner(
             Attempt,
             {"endpoint_id": [endpoint.pk]},
             "id",
@@ -264,7 +264,7 @@ class JobViewSet(ApiViewSet):
     def list(self, request: Request) -> Response:
         """List jobs."""
         owners, filters = get_visible_owners(self.actor), self.filters
-        self.paginator.part = (
+        self.paginator.scan_limiter = (
             limit_scan_per_owner(Job, owners, "id", is_filtered=bool(filters)) if owners else None
         )
         rows = visible_jobs(self.actor).filter(**filters).select_related("endpoint")

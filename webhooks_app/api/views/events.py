@@ -22,7 +22,7 @@ from ...models import Event, OutboxEntry
 from ...pipeline.send import read_payloads
 from ...tenancy import load_partner_id
 from .. import cloudevents
-from ..ingest import Recorded, ingest, ingest_many
+from ..ingest import IngestResult, ingest, ingest_many
 from ..parsers import get_media_type
 from ..schema import Operation
 from ..serializers import events as serializers
@@ -55,7 +55,7 @@ class EventViewSet(ApiViewSet):
         platform-wide list by creation order. New events appear after a short delay.
         """
         scan, keys = plan_event_scan(self.actor, self.filters)
-        self.paginator.part = limit_scan(scan, *keys)
+        self.paginator.scan_limiter = limit_scan(scan, *keys)
         # Exclude the copies that replays create.
         rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
         return self.respond_with_page(self.paginate_queryset(rows.order_by(*(f"-{key}" for key in keys))))
@@ -84,13 +84,13 @@ class EventViewSet(ApiViewSet):
         if cloudevents.is_batch(request.META):
             self._throttle_batch(self.payload())
             events = cloudevents.CloudEventList().run_validation(self.payload())
-            recorded = ingest_many(self.actor, events, names=cloudevents.NAMES)
+            recorded = ingest_many(self.actor, events, names=cloudevents.FIELD_NAMES)
             self._set_quota_headers(recorded)
             data = serializers.EventsAccepted({"data": recorded.refs}).data
             return Response(data, status=self.operation.status)
         if self._is_binary() or get_media_type(request.META) == cloudevents.STRUCTURED:
             event = cloudevents.CloudEvent().run_validation(self.payload())
-            recorded = ingest(self.actor, event, cloudevents.NAMES)
+            recorded = ingest(self.actor, event, cloudevents.FIELD_NAMES)
         else:
             recorded = ingest(self.actor, self.validated_data())
         self._set_quota_headers(recorded)
@@ -118,7 +118,7 @@ class EventViewSet(ApiViewSet):
         if extra_requests:
             CallerThrottle().count(self.request, self, extra_requests)
 
-    def _set_quota_headers(self, recorded: Recorded) -> None:
+    def _set_quota_headers(self, recorded: IngestResult) -> None:
         if recorded.quota is not None:
             self.headers["Storage-Limit"] = str(recorded.quota.limit)
             self.headers["Storage-Remaining"] = str(recorded.quota.remaining)
@@ -139,7 +139,7 @@ class EventViewSet(ApiViewSet):
         """
         body = self.payload()
         self._throttle_batch(body.get("events") if isinstance(body, dict) else None)
-        recorded = ingest_many(self.actor, self.validated_data()["events"], at="events/")
+        recorded = ingest_many(self.actor, self.validated_data()["events"], path_prefix="events/")
         self._set_quota_headers(recorded)
         return self.respond({"data": recorded.refs})
 

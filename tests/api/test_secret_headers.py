@@ -47,7 +47,7 @@ def test_secret_headers_cannot_be_redirected_to_another_host(
     refused = mine.patch(path, {"url": other})
     assert refused.status_code == 400
     told = [error["message"] for error in refused.json()["errors"]]
-    assert [name in message for name, message in zip(("Authorization", "DD-API-KEY"), told, strict=True)]
+    assert all(name in message for name, message in zip(("Authorization", "DD-API-KEY"), told, strict=True))
     kept = [{"name": "DD-API-KEY", "secret": True}, {"name": "authorization", "secret": True}]
     assert list(errors(mine.patch(path, {"url": other, "headers": kept}))) == [
         "headers/0/value",

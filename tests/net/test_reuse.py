@@ -167,8 +167,8 @@ class TestTrailingData:
         server = serve(answers(OK + extra))
         transport = transport_to(server)
         for _ in range(3):
-            result = transport.post(request_to(server))
-            assert (result.http_status, result.body) == (200, b"ok")
+            result = transport.post(request_to(server, connect_timeout=10, total_timeout=10))
+            assert (result.http_status, result.body) == (200, b"ok"), result
         assert server.connections == 3
 
     def test_bytes_that_come_later(self, serve, transport_to):

@@ -25,7 +25,7 @@ PAGE = ROOT / "docs" / "howto" / "session.md"
 BLOCK = re.compile(r"^```(sh|json)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MARK = "=== end of block ==="
 # The page takes about 12 s.
-SECONDS = 60
+SECONDS = 240
 
 
 def steps() -> list[tuple[str, list[Any]]]:

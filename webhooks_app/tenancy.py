@@ -25,7 +25,7 @@ from django.utils.module_loading import import_string
 
 from .conf import current
 from .core.ids import stringify_id
-from .db.transactions import Tx, reading
+from .db.transactions import Tx, open_cursor
 from .exceptions import Conflict
 from .models import Endpoint, Partner, Tenant
 
@@ -134,7 +134,7 @@ def load_partner_ids(tx: Tx, tenant_ids: Collection[str]) -> dict[str, str]:
 
 def load_partner_id(alias: str, tenant_id: str) -> str | None:
     """Return the tenant's partner ID, or None if the tenant is unknown or has no partner."""
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         return load_partner_ids(tx, [tenant_id]).get(tenant_id)
 
 

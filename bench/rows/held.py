@@ -23,7 +23,7 @@ from webhooks_app.worker import polling, tick
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30
 
-# With ordering, the first ten rows head ten ordering groups and await a retry. The others are parked.
+# With ordering, the first ten rows head ten ordering groups and await a retry. The others are descheduled.
 _HELD = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, lane, due_at, attempts,
 step, deferrals, lapses, position, occurred_at, last_error, created_at, started_at)
 SELECT endpoint, n, 'pending', CASE WHEN %(lane)s THEN 3 ELSE n %% 3 END,

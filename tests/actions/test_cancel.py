@@ -96,12 +96,12 @@ def test_next_delivery_in_the_ordering_group_becomes_due(wakes, django_capture_o
     Endpoint.objects.filter(pk=endpoint.pk).update(ordering="subject")
     values = {"lane": "-5:order1:1", "priority": Delivery.Priority.ORDERED}
     head = make_delivery(endpoint, position=1, due_at=timezone.now() + DAY, **values)
-    parked = make_delivery(endpoint, make_event(), position=2, **values)
-    Delivery.objects.filter(pk=parked.pk).update(due_at=None)
+    descheduled = make_delivery(endpoint, make_event(), position=2, **values)
+    Delivery.objects.filter(pk=descheduled.pk).update(due_at=None)
     with django_capture_on_commit_callbacks(execute=True):
         cancel(OPERATOR, head)
-    parked.refresh_from_db()
-    assert parked.due_at <= timezone.now()
+    descheduled.refresh_from_db()
+    assert descheduled.due_at <= timezone.now()
     assert (set(wakes), ringing()) == ({FAN_OUT}, [endpoint.pk])
 
 

@@ -18,7 +18,7 @@ from webhooks_app.actions.jobs.hasten import MAX_INLINE_DELIVERIES, HastenSteps
 from webhooks_app.actions.jobs.job import BATCH_SIZE
 from webhooks_app.core.policies import PRESETS
 from webhooks_app.core.states import CANCELLED
-from webhooks_app.db.transactions import reading
+from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Endpoint, Job
 from webhooks_app.pipeline.lease import probes
 from webhooks_app.pipeline.lease.probes import resume_failed_probes
@@ -110,7 +110,7 @@ def test_deferred_deliveries_are_found_among_those_due_soon(endpoint: Endpoint) 
     with connection.cursor() as cursor:
         # At this size the planner prefers a sort. For a large table it prefers a primary key scan.
         cursor.execute("SET LOCAL enable_sort = off")
-    with explained() as plans, reading("default") as tx:
+    with explained() as plans, open_cursor("default") as tx:
         resume_failed_probes(tx, {endpoint.pk: patient}, now)
     assert Delivery.objects.filter(due_at=now).count() == 3 * probes.MAX_SCANNED_RETRIES  # Per priority.
     assert plans.indexes_read() == {"webhooks_delivery_due"}
@@ -122,7 +122,7 @@ def test_search_for_deferred_deliveries_reads_few_ordinary_retries(endpoint: End
     policy = PRESETS["exponential"]
     assert policy.breaker is not None
     patient = replace(policy, breaker=replace(policy.breaker, open_seconds=86_400.0))
-    with explained(analyze=True) as plans, reading("default") as tx:
+    with explained(analyze=True) as plans, open_cursor("default") as tx:
         resume_failed_probes(tx, {endpoint.pk: patient}, timezone.now())
     assert plans.most_read(DELIVERY) <= probes.MAX_SCANNED_RETRIES
 

@@ -20,7 +20,7 @@ from webhooks_app.actions.deliveries.eligible import has_payload
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.core.envelope import build_parts, build_replay_envelope, format_timestamp
 from webhooks_app.core.states import DEAD_LETTERED, DELIVERED, EXHAUSTED, PENDING
-from webhooks_app.db.transactions import reading
+from webhooks_app.db.transactions import open_cursor
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
@@ -144,7 +144,7 @@ def test_a_copy_is_never_fanned_out_and_never_replayed():
     original = event_with_body({})
     anew(row, original)
     copy = Event.objects.get(replay_of=original.pk)
-    with reading("default") as tx:
+    with open_cursor("default") as tx:
         assert not read_operational_events(tx, 1, exhausted=False)
     assert anew(row, copy) == anew(other, copy, webhook_id="same") == 0
     assert replay(OPERATOR, other, since=timezone.now() - DAY).queued == 1

@@ -145,10 +145,10 @@ def test_only_the_first_delivery_of_an_ordering_group_becomes_due():
     head = make_delivery(
         row, events[0], position=1, step=3, attempts=3, due_at=timezone.now() + DAY, **values
     )
-    parked = make_delivery(row, events[1], position=2, **values)
-    Delivery.objects.filter(pk=parked.pk).update(due_at=None)
+    descheduled = make_delivery(row, events[1], position=2, **values)
+    Delivery.objects.filter(pk=descheduled.pk).update(due_at=None)
     assert by_id(row, *events) == 2
     head.refresh_from_db()
-    parked.refresh_from_db()
+    descheduled.refresh_from_db()
     assert head.due_at <= timezone.now()
-    assert (head.position, parked.position, parked.due_at) == (1, 2, None)
+    assert (head.position, descheduled.position, descheduled.due_at) == (1, 2, None)

@@ -151,16 +151,16 @@ def test_stop_request_takes_effect_after_the_current_batch():
 
 def test_batches_are_throttled_only_during_live_traffic(monkeypatch):
     monkeypatch.setattr(recover_module, "BATCH_SIZE", 5)
-    rests: list[float] = []
+    delays: list[float] = []
     recovery(endpoint_with_dead(10))
-    run_jobs(rest=rests.append)
-    assert set(rests) == {0.0}
-    rests.clear()
+    run_jobs(sleep=delays.append)
+    assert set(delays) == {0.0}
+    delays.clear()
     bulk_throttle.record_live_traffic()
     recovery(endpoint_with_dead(10))
-    run_jobs(rest=rests.append)
-    assert rests
-    assert all(0 < each <= MAX_DELAY_SECONDS for each in rests)
+    run_jobs(sleep=delays.append)
+    assert delays
+    assert all(0 < each <= MAX_DELAY_SECONDS for each in delays)
 
 
 def test_internal_error_fails_only_its_own_job(monkeypatch):

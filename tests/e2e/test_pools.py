@@ -44,7 +44,7 @@ def test_deploy_in_the_middle_of_a_batch(stage, pool):
 
 
 @pytest.mark.chaos
-def test_parked_deliveries_survive_a_deploy(stage):
+def test_waiting_deliveries_survive_a_deploy(stage):
     """Deliveries held by `max_in_flight=1` use no attempts and are sent in order after the restart."""
     stage.receiver.on("a", Reply(delay=0.2))
     stage.endpoint(max_in_flight=1)

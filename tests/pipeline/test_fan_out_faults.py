@@ -9,7 +9,7 @@ import pytest
 from django.db import OperationalError, connections
 from django.utils import timezone
 
-from webhooks_app.db.transactions import reading
+from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Event, OutboxEntry
 from webhooks_app.pipeline import send
 from webhooks_app.pipeline.fan_out import batch, entries
@@ -368,10 +368,10 @@ def test_temporarily_unreadable_body_does_not_block_others(
     def reading_half(alias: str) -> Any:
         if alias == "second":
             raise OperationalError("the server is down")
-        return reading(alias)
+        return open_cursor(alias)
 
     with monkeypatch.context() as patch:
-        patch.setattr(send, "reading", reading_half)
+        patch.setattr(send, "open_cursor", reading_half)
         for _ in range(4):
             inline.deliver([endpoint.pk])
         assert receiver.ids() == [here.id]

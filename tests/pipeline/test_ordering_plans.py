@@ -1,4 +1,4 @@
-"""Ordering queries read only group heads and due deliveries, however many deliveries are parked."""
+"""Ordering queries read only group heads and due deliveries, however many deliveries are descheduled."""
 
 from datetime import timedelta
 
@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from tests.plans import explained
 from webhooks_app.models import Delivery, Endpoint
-from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE
+from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
 from webhooks_app.worker import inline
 
 from .driving import claim, ringing
@@ -17,16 +17,16 @@ from .receiver import Receiver, reply
 
 pytestmark = [pytest.mark.django_db, pytest.mark.pg, pytest.mark.usefixtures("tables_as_new")]
 
-PARKED = 8_000
+DESCHEDULED = 8_000
 TABLE = "webhooks_app_delivery"
 
 
 @pytest.fixture
 def held() -> Endpoint:
-    """An endpoint with a blocked ordering group of thousands of parked deliveries."""
+    """An endpoint with a blocked ordering group of thousands of descheduled deliveries."""
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
-    crowd(endpoint, head.lane or "", PARKED)
+    crowd(endpoint, head.lane or "", DESCHEDULED)
     Delivery.objects.exclude(pk=head.pk).update(due_at=None)
     Delivery.objects.filter(pk=head.pk).update(due_at=timezone.now() + timedelta(hours=1))
     with connection.cursor() as cursor:
@@ -34,7 +34,7 @@ def held() -> Endpoint:
     return endpoint
 
 
-def test_lease_does_not_scan_parked_deliveries(held: Endpoint):
+def test_lease_does_not_scan_descheduled_deliveries(held: Endpoint):
     owned(held, "blocked", 2)
     for owner in ("a", "b", "c"):
         owned(held, owner, 3)
@@ -42,10 +42,10 @@ def test_lease_does_not_scan_parked_deliveries(held: Endpoint):
         assert len(claim(held).groups) == 3
     plans.check()
     assert {"webhooks_delivery_due", "webhooks_delivery_lane"} <= plans.indexes()
-    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
+    assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE
 
 
-def test_recording_and_advancing_do_not_scan_parked_deliveries(held: Endpoint, receiver: Receiver):
+def test_recording_and_advancing_do_not_scan_descheduled_deliveries(held: Endpoint, receiver: Receiver):
     rows = owned(held, "a", MAX_GROUP_SIZE)
     receiver.script(held, *[reply(200)] * 5, reply(500))
     with explained() as plans:
@@ -62,10 +62,10 @@ def test_retry_of_head_reads_only_one_send_group(held: Endpoint):
     with explained(analyze=True) as plans:
         assert len(claim(held).deliveries) == MAX_GROUP_SIZE
     plans.check()
-    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
+    assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE
 
 
-def test_sweep_does_not_scan_parked_deliveries(held: Endpoint):
+def test_sweep_does_not_scan_descheduled_deliveries(held: Endpoint):
     with explained(analyze=True) as plans:
         inline.deliver()
         assert ringing() == []
@@ -83,4 +83,4 @@ def test_groups_behind_blocked_fifo_group_are_found_by_index(held: Endpoint):
         assert not claim(held).deliveries
     plans.check()
     assert any("lane > ''" in each[0] for each in plans.statements)
-    assert plans.most_read(TABLE) <= MAX_PARKED_PER_LEASE
+    assert plans.most_read(TABLE) <= MAX_DESCHEDULED_PER_LEASE

@@ -11,7 +11,7 @@ from webhooks_app.core.states import CANCELLED
 from webhooks_app.models import Delivery, Endpoint, EndpointState
 from webhooks_app.pipeline.admission import MAX_LEASE_SIZE
 from webhooks_app.pipeline.lease import choice
-from webhooks_app.pipeline.ordering import MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE
+from webhooks_app.pipeline.ordering import MAX_DESCHEDULED_PER_LEASE, MAX_GROUP_SIZE
 from webhooks_app.worker import inline
 
 from .conftest import Clock
@@ -33,7 +33,7 @@ def states(rows: list[Delivery]) -> list[str]:
     return [found[row.pk] for row in rows]
 
 
-def parked() -> int:
+def descheduled() -> int:
     return Delivery.objects.filter(state="pending", due_at=None).count()
 
 
@@ -108,7 +108,7 @@ def test_failing_owner_blocks_only_itself(receiver: Receiver, clock: Clock):
     inline.deliver([endpoint.pk])
     assert states(bad) == ["delivered", *["pending"] * 3]
     assert states(good) == ["delivered"] * 4
-    assert parked() == 2
+    assert descheduled() == 2
     check_lanes()
     clock.advance(seconds=34)
     run_path()
@@ -129,24 +129,24 @@ def test_large_backlog_behind_blocked_head_does_not_starve_others(window: int, r
     while not (held := claim(endpoint)).deliveries:
         leases += 1
         assert ringing() == [endpoint.pk] or next_look(endpoint) < 0.2
-        assert leases <= 10_000 / MAX_PARKED_PER_LEASE + 1
+        assert leases <= 10_000 / MAX_DESCHEDULED_PER_LEASE + 1
     send(held)()
     inline.deliver([endpoint.pk])
     assert set(states(others)) == {"delivered"}
-    assert parked() == 10_000
+    assert descheduled() == 10_000
     check_lanes()
 
 
-def test_new_delivery_in_blocked_group_is_parked(receiver: Receiver):
+def test_new_delivery_in_blocked_group_is_descheduled(receiver: Receiver):
     endpoint = ordered("subject")
     (head,) = owned(endpoint, "blocked")
     block(head)
-    crowd(endpoint, head.lane or "", MAX_PARKED_PER_LEASE)
+    crowd(endpoint, head.lane or "", MAX_DESCHEDULED_PER_LEASE)
     claim(endpoint)
-    assert parked() == MAX_PARKED_PER_LEASE
+    assert descheduled() == MAX_DESCHEDULED_PER_LEASE
     owned(endpoint, "blocked")
     claim(endpoint)
-    assert parked() == MAX_PARKED_PER_LEASE + 1
+    assert descheduled() == MAX_DESCHEDULED_PER_LEASE + 1
     assert not receiver.requests
 
 
@@ -189,25 +189,25 @@ def test_new_deliveries_are_sent_after_active_send_group_ends(receiver: Receiver
     rows += owned(endpoint, "a", 2)
     inline.deliver([endpoint.pk])
     assert not receiver.requests
-    assert parked() == 2
+    assert descheduled() == 2
     send(held)()
     assert ringing() == [endpoint.pk]
     inline.deliver([endpoint.pk])
     assert receiver.ids() == ids_of(rows)
 
 
-def park_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
-    """Create an ordering group whose head awaits a retry and whose other deliveries are parked."""
+def deschedule_behind(endpoint: Endpoint, count: int = 3) -> list[Delivery]:
+    """Create an ordering group whose head awaits a retry and whose other deliveries are descheduled."""
     rows = owned(endpoint, "a", count)
     block(rows[0])
     claim(endpoint)
-    assert parked() == count - 1
+    assert descheduled() == count - 1
     return rows
 
 
 def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
     endpoint = ordered("subject")
-    head, *others = park_behind(endpoint)
+    head, *others = deschedule_behind(endpoint)
     finish_pending_batch(ALIAS, endpoint.pk, FinalState(CANCELLED), only=[head.pk])
     check_lanes()
     inline.deliver([endpoint.pk])
@@ -217,7 +217,7 @@ def test_canceled_head_unblocks_next_immediately(receiver: Receiver):
 
 def test_expired_head_unblocks_next_immediately(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
-    head, *others = park_behind(endpoint)
+    head, *others = deschedule_behind(endpoint)
     Delivery.objects.filter(pk=head.pk).update(expires_at=timezone.now() + timedelta(minutes=1))
     clock.advance(hours=1)
     inline.deliver([endpoint.pk])
@@ -226,9 +226,9 @@ def test_expired_head_unblocks_next_immediately(receiver: Receiver, clock: Clock
     check_books()
 
 
-def test_expired_parked_delivery_ends_when_group_resumes(receiver: Receiver, clock: Clock):
+def test_expired_descheduled_delivery_ends_when_group_resumes(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
-    rows = park_behind(endpoint)
+    rows = deschedule_behind(endpoint)
     Delivery.objects.filter(pk=rows[1].pk).update(expires_at=timezone.now() + timedelta(minutes=1))
     clock.advance(hours=1)
     inline.deliver([endpoint.pk])
@@ -242,7 +242,7 @@ def test_permanently_rejected_head_unblocks_next(answer: Any, receiver: Receiver
     head, *others = owned(endpoint, "a", 3)
     receiver.script(endpoint, reply(500), answer)
     inline.deliver([endpoint.pk])
-    assert parked() == 2
+    assert descheduled() == 2
     clock.advance(hours=1)
     inline.deliver([endpoint.pk])
     assert states([head])[0] in ("exhausted", "failed_permanent")
@@ -250,9 +250,9 @@ def test_permanently_rejected_head_unblocks_next(answer: Any, receiver: Receiver
     assert receiver.ids() == ids_of([head, head, *others])
 
 
-def test_sweep_finds_retry_of_head_and_resumes_parked_deliveries(receiver: Receiver, clock: Clock):
+def test_sweep_finds_retry_of_head_and_resumes_descheduled_deliveries(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
-    rows = park_behind(endpoint)
+    rows = deschedule_behind(endpoint)
     assert ringing() == []
     clock.advance(hours=1)
     assert ringing() == [endpoint.pk]
@@ -262,7 +262,7 @@ def test_sweep_finds_retry_of_head_and_resumes_parked_deliveries(receiver: Recei
 
 @pytest.mark.parametrize("name", ["disabled", "deleted"])
 @pytest.mark.parametrize("lanes", [1, 3])
-def test_parked_deliveries_end_with_their_endpoint(
+def test_descheduled_deliveries_end_with_their_endpoint(
     name: str, lanes: int, receiver: Receiver, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ):
     """Deliveries are ended in small batches, each in a transaction."""
@@ -272,7 +272,7 @@ def test_parked_deliveries_end_with_their_endpoint(
         rows = owned(endpoint, str(number), 20)
         block(rows[0])
     claim(endpoint)
-    assert parked() == 19 * lanes
+    assert descheduled() == 19 * lanes
     clock.advance(hours=1)
     if name == "disabled":
         EndpointState.objects.update(enabled=False)
@@ -290,10 +290,10 @@ def test_parked_deliveries_end_with_their_endpoint(
     check_books()
 
 
-def test_parked_deliveries_survive_if_endpoint_is_reenabled_in_time(receiver: Receiver, clock: Clock):
+def test_descheduled_deliveries_survive_if_endpoint_is_reenabled_in_time(receiver: Receiver, clock: Clock):
     """No delivery became due while the endpoint was disabled, because the head was awaiting its retry."""
     endpoint = ordered("subject")
-    rows = park_behind(endpoint)
+    rows = deschedule_behind(endpoint)
     EndpointState.objects.update(enabled=False)
     run_path()
     assert set(states(rows)) == {"pending"}
@@ -305,7 +305,7 @@ def test_parked_deliveries_survive_if_endpoint_is_reenabled_in_time(receiver: Re
 
 def test_paused_ordering_group_resumes_in_order(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
-    rows = park_behind(endpoint)
+    rows = deschedule_behind(endpoint)
     EndpointState.objects.update(paused_at=timezone.now())
     clock.advance(hours=2)
     rows += owned(endpoint, "a", 2)
@@ -318,7 +318,7 @@ def test_paused_ordering_group_resumes_in_order(receiver: Receiver, clock: Clock
 
 def test_existing_groups_stay_ordered_after_ordering_is_turned_off(receiver: Receiver, clock: Clock):
     endpoint = ordered("subject")
-    rows = park_behind(endpoint)
+    rows = deschedule_behind(endpoint)
     Endpoint.objects.update(ordering="none")
     loose = owned(endpoint, "a", 2)
     assert [row.lane for row in loose] == [None, None]

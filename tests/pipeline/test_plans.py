@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 
 from tests.plans import BIG, explained
-from webhooks_app.db.transactions import reading
+from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Attempt, Delivery, Endpoint, EndpointState, Event, OutboxEntry
 from webhooks_app.ops.doctor.flow import check_outbox
 from webhooks_app.pipeline.fan_out import batch
@@ -97,7 +97,7 @@ def test_stale_backlog_statistics_do_not_cause_scan(
 
 def test_long_identity_lists_use_hash_lookup():
     """A linear search of 1,000 identities for hundreds of endpoints and events would take seconds."""
-    with reading(ALIAS) as tx:
+    with open_cursor(ALIAS) as tx:
         expression, values = tx.dialect.filter_json_array("identity_ids", [f"u{n}" for n in range(500)])
         tx.execute(f"EXPLAIN SELECT {expression} FROM webhooks_app_endpoint", values)
         assert "hashed SubPlan" in str(tx.fetchall())

@@ -196,7 +196,7 @@ def test_lock_wait_times_out():
                 lambda tx: EndpointState.objects.filter(pk=endpoint.pk).update(window=9),
                 durable=True,
                 short_lock_timeout=False,
-                skip=False,
+                skip_locked=False,
             )
         done.set()
         return time.monotonic() - started

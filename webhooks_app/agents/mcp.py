@@ -417,7 +417,7 @@ def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResul
         number=1,
         timestamp=int(_now().timestamp()),
     )
-    return https.send(proof.build_challenge_config(config.within(LONGEST_WAIT)), message).result
+    return https.send(proof.build_challenge_config(config.with_max_timeout(LONGEST_WAIT)), message).result
 
 
 def _load_config(endpoint: Endpoint) -> EndpointConfig:

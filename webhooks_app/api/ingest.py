@@ -16,7 +16,7 @@ from ..actions.access.actor import Actor
 from ..actions.access.quotas import Quota, charge
 from ..core.ids import IdError, tenant_event_id
 from ..core.matching import EventAttributes
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..events import EventRef, emit_many
 from ..exceptions import ActionError, InvalidEvent, InvalidRequest, NotFound
 from ..models import OutboxEntry
@@ -186,7 +186,7 @@ def _count_deliveries(actor: Actor, items: Sequence[Mapping[str, Any]]) -> list[
     partner_id = own if is_partner else load_partner_id(alias, own)
     tenants = {item["tenant"] for item in items}
     identities = {item["identity"] for item in items if item["identity"] is not None}
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         found = read_subscribers(tx, tenants, [own] if is_partner else [], identities=identities)
     subscribers = replace(found, platform=[])
     return [len(subscribers.find_matching(_build_event_facts(item, partner_id))) for item in items]
@@ -207,7 +207,7 @@ def _load_partners(actor: Actor, events: Sequence[Mapping[str, Any]]) -> Mapping
     if actor.scope != "partner":
         return {}
     tenant_ids = {values["tenant_id"] for values in events if values.get("tenant_id") is not None}
-    with reading(conf.current().DATABASE) as tx:
+    with open_cursor(conf.current().DATABASE) as tx:
         return load_partner_ids(tx, tenant_ids)
 
 

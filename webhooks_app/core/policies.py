@@ -119,7 +119,7 @@ class Policy:
         pairs = zip(self.waits, accumulate(self.waits), strict=True)
         return max((wait for wait, end in pairs if self.window is None or end < self.window), default=0.0)
 
-    def within(self, seconds: float) -> "Policy":
+    def with_max_timeout(self, seconds: float) -> "Policy":
         """Return a copy of the policy with ``total_timeout`` capped at ``seconds``."""
         return replace(self, total_timeout=min(self.total_timeout, seconds))
 

@@ -8,7 +8,7 @@ from django.db import connections
 from django.db.models import CharField, F, Lookup, Model, Q, QuerySet
 
 from .. import conf
-from .transactions import reading
+from .transactions import open_cursor
 
 # A row's values for the ordering columns. The last column is unique.
 Key = Sequence[Any]
@@ -70,7 +70,7 @@ def fetch_newest_per_owner(
     field: Any = model._meta.get_field(key)
     bound = [] if last is None else [field.get_db_prep_value(last, connections[alias])]
     found: list[list[Any]] = []
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         for owner, values in owners.items():
             extra_sql = f" AND (t.{owner}, t.{key}) <= (o.owner, %s)" if bound else ""
             rows = _NEWEST_ROWS_SQL.format(

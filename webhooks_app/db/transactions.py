@@ -48,20 +48,21 @@ class StatementTimeout(Exception):
 class Tx:
     """The database alias, cursor and SQL dialect of an open transaction.
 
-    If `skip` is true, queries skip rows that other transactions have locked instead of waiting for them.
+    If `skip_locked` is true, queries skip rows that other transactions have locked instead of waiting for
+    them.
     """
 
     alias: str
     cursor: Any
     dialect: Dialect
-    skip: bool = False
+    skip_locked: bool = False
 
     @property
     def lock_clause(self) -> str:
         """The locking clause to append to a SELECT."""
         return (
             f"{self.dialect.row_lock_sql} {self.dialect.skip_locked_sql}"
-            if self.skip
+            if self.skip_locked
             else self.dialect.row_lock_sql
         )
 
@@ -83,11 +84,11 @@ class Tx:
 
 
 @contextmanager
-def reading(alias: str, *, skip: bool = False) -> Iterator[Tx]:
+def open_cursor(alias: str, *, skip_locked: bool = False) -> Iterator[Tx]:
     """Yield a `Tx` without starting a transaction, for reads or for use inside the caller's transaction."""
     connection = connections[alias]
     with connection.cursor() as cursor:
-        yield Tx(alias, cursor, get_dialect(connection), skip)
+        yield Tx(alias, cursor, get_dialect(connection), skip_locked)
 
 
 def run_transaction(
@@ -103,35 +104,37 @@ def run_transaction(
 
     Args:
         durable: Pass False for changes that are safe to lose in a database crash.
-        skip_locked: Use a short lock timeout and then retry with `tx.skip` set, so that one locked row does
-            not delay the others.
+        skip_locked: Use a short lock timeout and then retry with `tx.skip_locked` set, so that one locked row
+            does not delay the others.
 
     Raises:
         DatabaseError: The error is not transient, or the last retry failed.
     """
-    skip = False
+    timed_out = False
     for delay in _RETRY_DELAYS_SECONDS:
         try:
-            return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip=skip)
+            return _run_once(
+                alias, work, durable=durable, short_lock_timeout=skip_locked, skip_locked=timed_out
+            )
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
             close_if_broken(alias, error)
-            skip = skip or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
+            timed_out = timed_out or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
-    return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip=skip)
+    return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip_locked=timed_out)
 
 
 def _run_once(
-    alias: str, work: Callable[[Tx], T], *, durable: bool, short_lock_timeout: bool, skip: bool
+    alias: str, work: Callable[[Tx], T], *, durable: bool, short_lock_timeout: bool, skip_locked: bool
 ) -> T:
     connection = connections[alias]
     limits = get_dialect(connection).timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
     if limits and _can_bypass_atomic(connection):
-        with _raw_transaction(connection, limits), reading(alias, skip=skip) as tx:
+        with _raw_transaction(connection, limits), open_cursor(alias, skip_locked=skip_locked) as tx:
             return work(tx)
-    with _atomic_with_own_limits(connection), reading(alias, skip=skip) as tx:
+    with _atomic_with_own_limits(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
         if limits:
             tx.cursor.execute(limits)
         return work(tx)

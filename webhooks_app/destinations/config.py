@@ -81,9 +81,9 @@ class EndpointConfig:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
         return _find_shape(self.format_history, created)
 
-    def within(self, seconds: float) -> "EndpointConfig":
+    def with_max_timeout(self, seconds: float) -> "EndpointConfig":
         """Return a copy whose timeouts do not exceed `seconds`."""
-        return replace(self, policy=self.policy.within(seconds))
+        return replace(self, policy=self.policy.with_max_timeout(seconds))
 
     def with_invalid_keys(self) -> "EndpointConfig":
         """Return a copy with random signing keys, to test that the receiver rejects invalid signatures."""

@@ -11,7 +11,7 @@ from django.db import transaction
 from ..conf import current
 from ..core.untrusted import escape_unprintable
 from ..db.dialect import get_column_types
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..models import InboundEvent
 from ..pipeline import publisher
 from .deduplication import assign_ids, has_collision, record_if_duplicate_request
@@ -69,7 +69,7 @@ def store_request(
         # A fixed order prevents a deadlock between two requests that contain the same events.
         values = [(*account, key, *_build_columns(assigned[key], headers)) for key in sorted(assigned)]
         with transaction.atomic(using=alias) if needs_transaction else nullcontext():
-            with reading(alias) as tx:
+            with open_cursor(alias) as tx:
                 tx.insert("webhooks_app_inboundevent", _COLUMN_TYPES, values, suffix=_COUNT_DUPLICATE_SQL)
             if not has_collision(rows, assigned):
                 break

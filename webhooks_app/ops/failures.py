@@ -14,7 +14,7 @@ from django.db.models import F, Q
 
 from ..conf import current
 from ..core.states import CANCELLED, UNDELIVERED_STATES
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..models import Delivery, Statistic
 from .statistics import Metrics
 
@@ -69,7 +69,7 @@ def count_failures(
     """
     origin = since.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     counts: defaultdict[int, Counter[datetime]] = defaultdict(Counter)
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         condition, ids = (
             ("TRUE", []) if endpoint_ids is None else tx.dialect.in_condition("endpoint_id", endpoint_ids)
         )

@@ -12,7 +12,7 @@ from django.db.models.functions import RowNumber
 from ..core.causes import Cause, explain_failure
 from ..core.states import CANCELLED, PENDING, UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, EndpointState, Job, Statistic
 from ..models.endpoint import FAILING, IGNORED
 from ..pipeline.totals import get_combined_statistics
@@ -266,7 +266,7 @@ def count_undelivered(
     Each count stops at MAX_COUNTED_DELIVERIES. The portal passes `include_ignored`, because an operator's
     "Ignore" must not hide missing events from the customer.
     """
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         condition, ids = tx.dialect.in_condition("s.endpoint_id", endpoint_ids)
         tx.execute(
             _UNDELIVERED.format(ids=condition), [tx.dialect.adapt_datetime(since), include_ignored, *ids]

@@ -12,7 +12,7 @@ from ..core.causes import Cause, explain_failure
 from ..core.states import PENDING
 from ..core.texts import say
 from ..db import transactions
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..models import Delivery, Endpoint, Statistic
 from .failures import FAILED_STATES, count_failures, count_recovered
 from .health import format_owner_possessive
@@ -125,7 +125,7 @@ def _read_statistics(
     """Return the metrics for each interval, and the counts of the most frequent responses."""
     spans, answers = [Metrics(start) for start in period.moments(now)], []
     first = period.moments(now)[0]
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         # Stop at `now`, because a minute that starts later belongs to no interval.
         begin, end = tx.dialect.adapt_datetime(first), tx.dialect.adapt_datetime(now)
         range_params = [endpoint_id, endpoint_id, begin, endpoint_id, end]

@@ -54,7 +54,7 @@ def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -
     if not letters:
         return set()
     target_ids = {target for _, target, _ in letters}
-    mark_endpoints_due(replace(tx, skip=True), target_ids, now)
+    mark_endpoints_due(replace(tx, skip_locked=True), target_ids, now)
     item, params = tx.dialect.values_table(_LETTER_TYPES, sorted(letters))
     condition, ids = tx.dialect.in_condition("d.id", [delivery_id for delivery_id, _, _ in letters])
     timestamp = tx.dialect.adapt_datetime(now)

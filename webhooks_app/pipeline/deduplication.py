@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from ..core.envelope import replace_id
 from ..core.ids import alternate_event_id
-from ..db.transactions import Tx, reading
+from ..db.transactions import Tx, open_cursor
 from ..models import OutboxEntry
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -105,6 +105,6 @@ def _replacement_id(tx: Tx, outbox_alias: str, entry: OutboxEntry) -> str | None
     key = EventKey(entry.event_id, entry.tenant_id, entry.environment)
     if _find(tx, [key.event_id]).keys() <= {key}:
         return None
-    with reading(outbox_alias) as outbox:
+    with open_cursor(outbox_alias) as outbox:
         new_id, existing = resolve_ids(outbox, [key.alternate()])[key.alternate()]
     return None if existing else new_id

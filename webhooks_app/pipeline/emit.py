@@ -24,7 +24,7 @@ from ..core.strict_json import UnserializableValue
 from ..core.trimming import trim
 from ..core.untrusted import format_field_name
 from ..db.dialect import Dialect, get_column_types
-from ..db.transactions import Tx, reading
+from ..db.transactions import Tx, open_cursor
 from ..event_types import get_event_type
 from ..exceptions import EventTooLarge, InvalidEvent
 from ..ids import new_id
@@ -244,7 +244,7 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
         EventTooLarge: an envelope exceeds MAX_BODY_BYTES.
     """
     if all(draft.event_id is None for draft in drafts):
-        with reading(alias) as tx:
+        with open_cursor(alias) as tx:
             owner = drafts[0].sequence_owner()
             if (
                 len(drafts) == 1
@@ -256,7 +256,7 @@ def append_to_outbox(alias: str, drafts: Sequence[Draft], settings: Settings) ->
             return _append(tx, drafts, settings)
     while True:
         try:
-            with transaction.atomic(using=alias), reading(alias) as tx:
+            with transaction.atomic(using=alias), open_cursor(alias) as tx:
                 return _append(tx, drafts, settings)
         except _LostRaceError:
             continue

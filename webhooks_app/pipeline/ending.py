@@ -6,7 +6,7 @@ from datetime import datetime
 
 from ..db.transactions import Tx
 from .operational_events import write_failure_events
-from .ordering import promote_heads
+from .ordering import schedule_group_heads
 from .scheduling import mark_endpoints_due
 from .statistics import count_finished_without_request
 from .work import FailedDelivery
@@ -24,13 +24,13 @@ def finish_without_request(
     *,
     state: str,
     error: str = "",
-    promote_limit: int = 1,
+    schedule_limit: int = 1,
 ) -> tuple[list[FailedDelivery], set[int]]:
     """Finish the deliveries that are pending and not in flight. The caller holds the state row locks.
 
     Args:
         error: the error code to store. If it is empty, each delivery keeps its last error.
-        promote_limit: how many following deliveries of each ordering group become due. Pass more than 1 if
+        schedule_limit: how many following deliveries of each ordering group become due. Pass more than 1 if
             the whole group is going to fail.
 
     Returns:
@@ -54,5 +54,5 @@ def finish_without_request(
     count_finished_without_request(tx, ended)
     # The next deliveries of their ordering groups become due.
     lanes = {(endpoint_id, lane) for _id, endpoint_id, *_, lane in rows if lane is not None}
-    mark_endpoints_due(tx, promote_heads(tx, lanes, now, limit=promote_limit), now)
+    mark_endpoints_due(tx, schedule_group_heads(tx, lanes, now, limit=schedule_limit), now)
     return ended, write_failure_events(tx, ended, now)

@@ -227,7 +227,8 @@ def lock_buckets(tx: Tx, limits: Mapping[str, Rate], now: datetime) -> dict[str,
         suffix="ON CONFLICT (key) DO NOTHING",
     )
     condition, values = tx.dialect.in_condition("key", keys)
-    # Wait for the lock even if `tx.skip` is set, because a bucket is locked only for one short transaction.
+    # Wait for the lock even if `tx.skip_locked` is set, because a bucket is locked only for one short
+    # transaction.
     tx.execute(f"{_LOCK.format(condition)} {tx.dialect.row_lock_sql}", values)
     stored = {key: (tokens, tx.dialect.parse_datetime(at)) for key, tokens, at in tx.fetchall()}
     # A bucket that was pruned between the two statements had been full for a long time.

@@ -60,7 +60,7 @@ def send_now(alias: str, delivery_id: int) -> ManualResult:
     configs, (delivery,) = ConfigCache(), lease.deliveries
     in_flight, config = prepare_sending(alias, lease, configs), configs.get(delivery.endpoint_id)
     if config is not None:
-        configs.add({delivery.endpoint_id: config.within(LONGEST_WAIT)})
+        configs.add({delivery.endpoint_id: config.with_max_timeout(LONGEST_WAIT)})
     for steps in in_flight.iter_send_steps(configs, lambda: False):
         run_steps(steps, post)
     recorded = _record(alias, in_flight)
@@ -94,7 +94,10 @@ def _claim_delivery(tx: Tx, delivery_id: int) -> Lease:
     endpoints, now = read_endpoints(states), states.now
     if not endpoints or endpoints[0].deleted:
         raise GoneError
-    token, endpoint = new_token(), replace(endpoints[0], policy=endpoints[0].policy.within(LONGEST_WAIT))
+    token, endpoint = (
+        new_token(),
+        replace(endpoints[0], policy=endpoints[0].policy.with_max_timeout(LONGEST_WAIT)),
+    )
     until = now + LEASE_MARGIN + timedelta(seconds=endpoint.policy.total_timeout)
     delivery = claim_one(tx, delivery_id, endpoint, token=token, until=until, now=now)
     if delivery is None:

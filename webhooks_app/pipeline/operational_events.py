@@ -17,7 +17,7 @@ from ..core.ids import system_event_id
 from ..core.matching import ATTEMPT_EXHAUSTED, OPERATIONAL_TYPES
 from ..core.states import CANCELLED
 from ..db.dialect import get_column_types
-from ..db.transactions import Tx, reading
+from ..db.transactions import Tx, open_cursor
 from ..destinations.policy import resolve_policy
 from ..ids import new_id
 from ..models import AuditEntry, Endpoint, Event
@@ -216,7 +216,7 @@ def resolve_partners(alias: str) -> None:
     events = Event.objects.using(alias).filter(fanned_out_at=None, fan_out_cursor=PARTNER_UNKNOWN)
     endpoints = Endpoint.objects.using(alias).filter(pk__in=events.values("about_endpoint_id"))
     tenants = {key: str(tenant_id) for key, tenant_id in endpoints.values_list("pk", "tenant_id")}
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         partners = look_up_partners(tx, set(tenants.values()), _partner_lookups)
     for key, tenant_id in tenants.items():
         if tenant_id in partners:

@@ -1,11 +1,11 @@
 """Ordering groups: deliveries with the same endpoint and `lane` column, which are sent in `position` order.
 
 A lease claims the oldest rows of a group, and one request slot sends them in sequence. A group is blocked
-while its first row is in flight or waits for a retry. Due rows behind it are then parked by setting `due_at`
-to NULL. Otherwise they would hide the due rows of other groups, and the periodic sweep would find them
-repeatedly.
+while its first row is in flight or waits for a retry. Due rows behind it are then descheduled by setting
+`due_at` to NULL. Otherwise they would hide the due rows of other groups, and the periodic sweep would find
+them repeatedly.
 
-A FIFO endpoint has the single group "". Its rows are not parked behind a request in flight, because they will
+A FIFO endpoint has the single group "". Its rows are not descheduled behind a request in flight, because they will
 be sent shortly, unless other groups remain from an earlier ordering mode.
 
 Invariant: the pending row with the lowest position in each group has a `due_at`.
@@ -25,14 +25,14 @@ Lane: TypeAlias = tuple[int, str]
 FIFO_LANE = ""
 
 MAX_GROUP_SIZE = 50
-MAX_PARKED_PER_LEASE = 500
+MAX_DESCHEDULED_PER_LEASE = 500
 
 _ORDER = "state = 'pending' AND lane IS NOT NULL"
 _HEADS = """SELECT {columns}, lane, COALESCE(due_at > %s, FALSE), COALESCE(lease_until >= %s, FALSE)
 FROM webhooks_app_delivery WHERE endpoint_id = {endpoint} AND lane = {lane} AND {order}
 ORDER BY position LIMIT %s"""
-# This scans the due rows instead of the group, which can have millions of parked rows. It includes rows with
-# an expired lease, because they hide other rows too.
+# This scans the due rows instead of the group, which can have millions of descheduled rows. It includes rows
+# with an expired lease, because they hide other rows too.
 _DUE = """SELECT id, endpoint_id, lane FROM webhooks_app_delivery WHERE endpoint_id = {endpoint}
 AND priority = 3 AND state = 'pending' AND due_at <= %s AND (lease_until IS NULL OR lease_until < %s)
 ORDER BY due_at, id LIMIT %s"""
@@ -68,10 +68,12 @@ def read_heads(
     return heads
 
 
-def park_blocked(tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime) -> tuple[set[int], set[int]]:
-    """Park the due rows of blocked ordering groups. `blocked` maps each group to the row that blocks it.
+def deschedule_blocked(
+    tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime
+) -> tuple[set[int], set[int]]:
+    """Deschedule the due rows of blocked ordering groups. `blocked` maps each group to the row that blocks it.
 
-    Return the IDs of the parked deliveries, and the IDs of the endpoints that have more due rows.
+    Return the IDs of the descheduled deliveries, and the IDs of the endpoints that have more due rows.
     """
     busy = {(key, lane) for (key, lane), row in blocked.items() if lane == FIFO_LANE and row.is_leased}
     mixed = {
@@ -79,34 +81,34 @@ def park_blocked(tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime) -> t
     }
     hiding = {(key, lane) for key, lane in blocked if (key, lane) not in busy or key in mixed}
     endpoints = sorted({endpoint_id for endpoint_id, _ in hiding})
-    # Park at least as many rows as a lease reads, or the next lease would read them again.
-    limit = max(MAX_GROUP_SIZE, MAX_PARKED_PER_LEASE // max(1, len(endpoints)))
+    # Deschedule at least as many rows as a lease reads, or the next lease would read them again.
+    limit = max(MAX_GROUP_SIZE, MAX_DESCHEDULED_PER_LEASE // max(1, len(endpoints)))
     timestamp = tx.dialect.adapt_datetime(now)
     due = _query_each(tx, _DUE, [(each,) for each in endpoints], after=(timestamp, timestamp, limit))
-    to_park = {delivery_id: key for delivery_id, key, lane in due if (key, lane) in hiding}
-    if to_park:
-        condition, values = tx.dialect.in_condition("id", sorted(to_park))
+    to_deschedule = {delivery_id: key for delivery_id, key, lane in due if (key, lane) in hiding}
+    if to_deschedule:
+        condition, values = tx.dialect.in_condition("id", sorted(to_deschedule))
         tx.execute(f"UPDATE webhooks_app_delivery SET due_at = NULL WHERE {condition}", values)
-    due_counts, parked = Counter(key for _, key, _ in due), Counter(to_park.values())
-    more = {each for each in endpoints if due_counts[each] == limit or due_counts[each] > parked[each]}
-    return set(to_park), more
+    due_counts, descheduled = Counter(key for _, key, _ in due), Counter(to_deschedule.values())
+    more = {each for each in endpoints if due_counts[each] == limit or due_counts[each] > descheduled[each]}
+    return set(to_deschedule), more
 
 
-def promote_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int = 1) -> set[int]:
+def schedule_group_heads(tx: Tx, lanes: Collection[Lane], now: datetime, *, limit: int = 1) -> set[int]:
     """Make the first rows of these groups due, after earlier rows were finished or moved.
 
     The caller holds the state row locks. `limit` is the number of rows per group, and is more than 1 if the
     whole group is going to fail. Return the IDs of the endpoints that now have a due row.
     """
     rows = _query_each(tx, _FIRST, sorted(set(lanes)), after=(limit,))
-    parked = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
-    if parked:
-        condition, values = tx.dialect.in_condition("id", sorted(parked))
+    descheduled = {delivery_id: endpoint_id for delivery_id, endpoint_id, due_at in rows if due_at is None}
+    if descheduled:
+        condition, values = tx.dialect.in_condition("id", sorted(descheduled))
         tx.execute(
             f"UPDATE webhooks_app_delivery SET due_at = %s WHERE {condition}",
             [tx.dialect.adapt_datetime(now), *values],
         )
-    return set(parked.values())
+    return set(descheduled.values())
 
 
 def _query_each(

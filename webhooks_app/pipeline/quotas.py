@@ -45,9 +45,9 @@ def charge(tx: Tx, costs: Mapping[str, int], now: datetime) -> Collection[str]:
 
     Call this after acquiring all other locks.
     """
-    # `tx.skip` means that another transaction holds a lock for long. It could be one of these rows, so don't
-    # wait.
-    if not costs or tx.skip or (rate := get_storage_rate()) is None:
+    # `tx.skip_locked` means that another transaction holds a lock for long. It could be one of these rows, so
+    # don't wait.
+    if not costs or tx.skip_locked or (rate := get_storage_rate()) is None:
         return ()
     buckets = lock_buckets(tx, dict.fromkeys(costs, rate), now)
     for key, bucket in buckets.items():

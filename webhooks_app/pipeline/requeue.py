@@ -15,7 +15,7 @@ from ..db.locks import reserve_positions
 from ..db.transactions import Tx
 from ..models import Delivery, Event
 from ..models.delivery import KEEP_FAILURE_TIME
-from .ordering import promote_heads
+from .ordering import schedule_group_heads
 from .scheduling import mark_endpoints_due
 
 RETRY: Final = int(Delivery.Priority.RETRY)
@@ -72,7 +72,7 @@ def queue(
     positions = {event_id: TEMPORARY_POSITION + index for index, event_id in enumerate(lanes)}
     queued = _reopen(tx, items, positions, priority=priority, now=now, include_delivered=include_delivered)
     queued += _create(tx, endpoint_id, items, positions, priority=priority, now=now)
-    promote_heads(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
+    schedule_group_heads(tx, {(endpoint_id, lane) for lane in lanes.values()}, now)
     if lanes:
         _assign_positions(tx, endpoint_id, list(lanes))
     return queued
@@ -194,8 +194,8 @@ def restart(
 ) -> int:
     """Restart the retry schedule of pending deliveries, and return how many were restarted.
 
-    Deliveries in flight are skipped, and parked deliveries stay parked. `priority` applies only to unordered
-    deliveries.
+    Deliveries in flight are skipped, and descheduled deliveries stay descheduled. `priority` applies only to
+    unordered deliveries.
     """
     if not waiting:
         return 0
@@ -210,14 +210,14 @@ def restart(
         [timestamp, priority, timestamp, timestamp, *ids, timestamp],
     )
     restarted = int(tx.cursor.rowcount)
-    promote_heads(tx, {(endpoint_id, each.lane) for each in waiting if each.lane is not None}, now)
+    schedule_group_heads(tx, {(endpoint_id, each.lane) for each in waiting if each.lane is not None}, now)
     return restarted
 
 
 def make_due_now(tx: Tx, endpoint_id: int, delivery_ids: Collection[int], now: datetime) -> int:
     """Make deliveries that are scheduled for later due now, and return how many were changed.
 
-    Deliveries in flight are skipped, and parked deliveries stay parked.
+    Deliveries in flight are skipped, and descheduled deliveries stay descheduled.
     """
     if not delivery_ids:
         return 0

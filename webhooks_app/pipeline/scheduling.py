@@ -76,7 +76,8 @@ def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> 
     Call this in the transaction that makes deliveries due. The state rows stay locked until it commits, so a
     concurrent lease cannot mark the endpoints as idle.
 
-    Return the IDs skipped because `tx.skip` is set and their rows are locked. The caller should retry them.
+    Return the IDs skipped because `tx.skip_locked` is set and their rows are locked. The caller should retry
+    them.
     """
     if not endpoint_ids:
         return set()
@@ -86,7 +87,7 @@ def mark_endpoints_due(tx: Tx, endpoint_ids: Collection[int], now: datetime) -> 
         tx.execute(
             _MARK_DUE_SQL.format(ids=condition, lock=tx.lock_clause), [timestamp, *ids, timestamp, timestamp]
         )
-        return set(endpoint_ids) - {key for (key,) in tx.fetchall()} if tx.skip else set()
+        return set(endpoint_ids) - {key for (key,) in tx.fetchall()} if tx.skip_locked else set()
     tx.execute(
         f"""UPDATE webhooks_app_endpointstate SET due_at = %s, next_at = %s
         WHERE {condition} AND (due_at IS NULL OR due_at > %s)""",

@@ -16,7 +16,7 @@ from ..core.formats import add_attributes
 from ..core.formats.traits import get_traits
 from ..core.ids import format_id
 from ..core.states import AttemptResult
-from ..db.transactions import close_if_broken, reading
+from ..db.transactions import close_if_broken, open_cursor
 from ..destinations import batches, https
 from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
@@ -273,7 +273,7 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     An event and its replay copies are omitted, and therefore retried later, if their outbox database is
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up.
     """
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         condition, values = tx.dialect.in_condition("e.id", sorted(event_ids))
         tx.execute(_PAYLOADS_SQL.format(condition), [alias, *values])
         rows = list(map(_PayloadRow._make, tx.fetchall()))
@@ -328,7 +328,7 @@ _OUTBOX_BODIES_SQL = "SELECT id, event_id, body, traceparent FROM webhooks_app_o
 def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
     """Read bodies from another outbox database. Return an empty result if it is unavailable."""
     try:
-        with reading(outbox_alias) as tx:
+        with open_cursor(outbox_alias) as tx:
             condition, values = tx.dialect.in_condition("id", sorted(row.outbox_id for row in rows))
             tx.execute(_OUTBOX_BODIES_SQL.format(condition), values)
             stored = {

@@ -43,20 +43,22 @@ def read_topic(
     subscription: TopicSubscription,
     *,
     stopping: Callable[[], bool],
-    rest: Callable[[float], object],
+    sleep: Callable[[float], object],
     is_over: Callable[[], bool] = lambda: False,
 ) -> None:
     """Read a claimed subscription until `stopping()` is true or an error occurs, then release the claim.
 
     Args:
-        rest: Called with the number of seconds to sleep when reading must pause.
+        sleep: Called with the number of seconds to sleep when reading must pause.
         is_over: Returns whether to yield the thread to another subscription. It is not called while records
             are waiting to be stored.
     """
     error = ""
     try:
         source = get_source(subscription.url)
-        _Consumer(alias, subscription, source, build_place(subscription, source)).run(stopping, rest, is_over)
+        _Consumer(alias, subscription, source, build_place(subscription, source)).run(
+            stopping, sleep, is_over
+        )
     except ClaimLostError:
         logger.info("Subscription %s was changed or claimed by another worker.", subscription)
         return
@@ -104,7 +106,7 @@ class _Consumer:
         self._error = ""
 
     def run(
-        self, stopping: Callable[[], bool], rest: Callable[[float], object], is_over: Callable[[], bool]
+        self, stopping: Callable[[], bool], sleep: Callable[[float], object], is_over: Callable[[], bool]
     ) -> None:
         """Read until `stopping()` is true. Raises TopicError, ClaimLostError or a database error."""
         subscription = self._subscription
@@ -115,13 +117,13 @@ class _Consumer:
             records: list[Record] = []
             while not stopping() and (records or not is_over()):
                 if self._check_backlog(reader):
-                    rest(1.0)
+                    sleep(1.0)
                 elif records := records or self._call_reader(reader, reader.read):
                     if self._try_store(records):
                         self._call_reader(reader, reader.acknowledge)
                         records = []
                     else:
-                        rest(1.0)
+                        sleep(1.0)
 
     def _try_store(self, records: list[Record]) -> bool:
         """Try to store the records, and return whether that succeeded.

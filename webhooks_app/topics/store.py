@@ -13,7 +13,7 @@ from ..core.strict_json import loads
 from ..core.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
 from ..db.drivers import sqlstate
-from ..db.transactions import db_now, reading
+from ..db.transactions import db_now, open_cursor
 from ..events import emit_many
 from ..exceptions import InvalidEvent
 from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
@@ -82,7 +82,7 @@ def _write_batch(
     for index in _find_stored_before_upgrade(alias, subscription, records, events):
         del events[index]
     with transaction.atomic(using=alias):
-        with reading(alias) as tx:
+        with open_cursor(alias) as tx:
             if limits := tx.dialect.timeouts_sql(durable=True):
                 tx.execute(limits)
         row = filter_claimed(alias, subscription).select_for_update(no_key=True).first()

@@ -50,7 +50,7 @@ STEPS: Mapping[str, JobSteps] = {
 
 
 def run_jobs(
-    *, stopping: Callable[[], bool] = lambda: False, rest: Callable[[float], object] = lambda seconds: None
+    *, stopping: Callable[[], bool] = lambda: False, sleep: Callable[[float], object] = lambda seconds: None
 ) -> bool:
     """Run pending jobs until none can be claimed, and return whether any ran.
 
@@ -59,7 +59,7 @@ def run_jobs(
 
     Args:
         stopping: called between batches. If it returns True, the function returns.
-        rest: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
+        sleep: called after each batch with the seconds to sleep, which leaves capacity for live traffic.
     """
     alias, worked = current().DATABASE, False
     while job_ids := _get_next_jobs(alias):
@@ -68,7 +68,7 @@ def run_jobs(
                 return worked
             began = time.monotonic()
             worked = run_batch(alias, job_id) or worked
-            rest(bulk_throttle.get_delay(time.monotonic() - began))
+            sleep(bulk_throttle.get_delay(time.monotonic() - began))
     return worked
 
 
@@ -149,8 +149,8 @@ def _write(tx: Tx, steps: JobSteps, job: Job, batch: JobBatch) -> BatchResult:
         state = Job.State.FAILED if written.error else Job.State.SUCCEEDED
         finish_job(tx, held, state, done=done, skipped=skipped, error=written.error)
     else:
-        rest = timedelta(seconds=written.delay_seconds or 0.0)
-        save_progress(tx, held, cursor=batch.cursor, done=done, skipped=skipped, rest=rest)
+        delay = timedelta(seconds=written.delay_seconds or 0.0)
+        save_progress(tx, held, cursor=batch.cursor, done=done, skipped=skipped, delay=delay)
     return written
 
 
@@ -206,7 +206,7 @@ class JobThread(BackgroundThread):
 
     def _poll(self) -> None:
         if _get_unclaimed_jobs(current().DATABASE).exists():
-            run_jobs(stopping=lambda: not self._renew_lock(), rest=self._stopping.wait)
+            run_jobs(stopping=lambda: not self._renew_lock(), sleep=self._stopping.wait)
             if self._lock_for(0):
                 self._wakeup.set()  # A job may have been created while this thread held the lock.
 

@@ -196,7 +196,9 @@ class Worker:
         self._poller.poll_soon(is_full=self._last_lease_full and self._has_due_endpoints)
 
     def _mark_unscheduled_due(self, tx: Tx) -> set[int]:
-        return mark_endpoints_due(replace(tx, skip=True), self._unscheduled, self._poller.get_database_time())
+        return mark_endpoints_due(
+            replace(tx, skip_locked=True), self._unscheduled, self._poller.get_database_time()
+        )
 
     def _fan_out(self) -> None:
         """Fan out one batch.

@@ -9,7 +9,7 @@ from django.db import DatabaseError, InterfaceError, connections
 
 from ..conf import current
 from ..db import transactions
-from ..db.transactions import reading
+from ..db.transactions import open_cursor
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
@@ -61,7 +61,7 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
     """Query the outbox databases for pending events, and find the earliest poll time at or after `since`."""
     outboxes = current().OUTBOX_DATABASES
     pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         # Pass the value as a table. With a plain parameter, PostgreSQL would plan the query again on every
         # poll.
         item, value = tx.dialect.values_table({"since": "timestamptz"}, [(tx.dialect.adapt_datetime(since),)])
@@ -89,7 +89,7 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
 
 def has_overdue_work(alias: str, result: PollResult) -> bool:
     """Return whether any due endpoint or pending event has waited too long for the active processes."""
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         since, now, late = (
             tx.dialect.adapt_datetime(each) for each in (result.since, result.now, result.now - OVERDUE_AFTER)
         )

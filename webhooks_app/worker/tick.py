@@ -55,7 +55,7 @@ def _disable_expired(tx: Tx, now: datetime) -> list[HealthChange]:
     if not endpoint_ids:
         return []
     # Locked endpoints are left for a later sweep.
-    states, changes = lock_states(replace(tx, skip=True), endpoint_ids), list[HealthChange]()
+    states, changes = lock_states(replace(tx, skip_locked=True), endpoint_ids), list[HealthChange]()
     # Check again under the lock, because an endpoint may have been renewed. Renewing also locks the state
     # row.
     condition, ids = tx.dialect.in_condition("id", endpoint_ids)
@@ -117,7 +117,7 @@ def _repair_poll_times(tx: Tx, now: datetime) -> None:
         max((endpoint_id for endpoint_id, _ in rows), default=0) if len(rows) == ENDPOINTS_PER_SWEEP else 0,
     )
     if missed := [endpoint_id for endpoint_id, has_missed in rows if has_missed]:
-        states = lock_states(replace(tx, skip=True), missed)
+        states = lock_states(replace(tx, skip_locked=True), missed)
         for state in states.rows.values():
             state.due_at, state.next_at = EPOCH, now
         states.save()
@@ -131,7 +131,7 @@ def _issue_warnings(tx: Tx, now: datetime) -> list[HealthChange]:
     if not endpoint_ids:
         return []
     # Locked endpoints are left for a later sweep.
-    states, changes = lock_states(replace(tx, skip=True), endpoint_ids), list[HealthChange]()
+    states, changes = lock_states(replace(tx, skip_locked=True), endpoint_ids), list[HealthChange]()
     for endpoint in read_endpoints(states, hold_on_error=True):
         if endpoint.enabled:
             changes += _update_warnings(endpoint.state, endpoint.policy, now)

@@ -64,7 +64,7 @@ class TopicThreads(BackgroundThread):
                 current().DATABASE,
                 subscription,
                 stopping=self._stopping.is_set,
-                rest=self._stopping.wait,
+                sleep=self._stopping.wait,
                 is_over=lambda: self._others_wait and time.monotonic() > until,
             )
         except Exception:  # The claim will expire, and the topic will be read again.

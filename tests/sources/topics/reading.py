@@ -241,7 +241,7 @@ class Topics:
             store.store_records(*arguments)
 
         monkeypatch.setattr(reading, "store_records", write)
-        reading.read_topic("default", found, stopping=lambda: written() == [0, 1], rest=lambda seconds: None)
+        reading.read_topic("default", found, stopping=lambda: written() == [0, 1], sleep=lambda seconds: None)
         found.refresh_from_db()
         assert (written(), found.refused, found.error, found.claim) == ([0, 1], 0, "", None)
 

@@ -24,7 +24,7 @@ from ... import conf
 from ...core.rate import Rate, count_tokens
 from ...core.ssrf import Target
 from ...db import transactions
-from ...db.transactions import reading
+from ...db.transactions import open_cursor
 from ...destinations.network import check_endpoint_url, get_net_options
 from ...exceptions import InvalidRequest, QuotaExceeded, TooManyRequests
 from ...models import RateBucket
@@ -127,7 +127,7 @@ def load_quotas(scope: str, ids: Collection[str]) -> dict[str, Quota]:
     if rate is None:
         return {}
     keys = {get_quota_key(scope, each): each for each in ids}
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         left = read_remaining(tx, keys, transactions.db_now(alias))
     return {keys[key]: Quota(int(rate.burst), int(tokens)) for key, tokens in left.items()}
 

@@ -152,7 +152,7 @@ def send_test(
     message = _build_test_message(current, config, attempt, event)
     check_quota(actor)
     with limit_waiting(actor, LONGEST_WAIT):
-        stored_bytes, config = config.policy.reply_bytes, config.within(LONGEST_WAIT)
+        stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
         config = proof.build_challenge_config(config) if challenge else config
         needs_handshake = is_plain and config.is_http and proof.needs_verification(current.state, "handshake")
         consent = proof.perform_handshake(config) if needs_handshake else None

@@ -11,7 +11,7 @@ from django.db.models import Q, QuerySet
 from ... import conf
 from ...core.states import CANCELLED, PENDING, State
 from ...db import transactions
-from ...db.transactions import reading
+from ...db.transactions import open_cursor
 from ...exceptions import Conflict
 from ...models import Delivery, Endpoint
 from ...pipeline import announce, publisher
@@ -62,7 +62,7 @@ def select_pending(alias: str, endpoint_id: int) -> QuerySet[Delivery]:
 
 def finish_deliveries(alias: str, keys: Collection[int], end: FinalState, now: datetime) -> int:
     """Finish pending, unleased deliveries and return the count. Lock their endpoints' state rows first."""
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         ended, _ = finish_without_request(tx, keys, now, state=end.state, error=end.error)
     publisher.wake_on_commit(alias)
     transaction.on_commit(lambda: announce.report_failed_deliveries(ended, now), using=alias, robust=True)

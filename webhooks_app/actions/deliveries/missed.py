@@ -43,7 +43,9 @@ class TimeRange:
     until: datetime | None = None
 
     @classmethod
-    def within(cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None) -> "TimeRange":
+    def clamp_to_retention(
+        cls, eligible: EligibleEvents, since: datetime | None, until: datetime | None
+    ) -> "TimeRange":
         """Return the time range, clamped to the endpoint's retention period. Either bound can be None."""
         return cls(since=max(since or eligible.retention_cutoff, eligible.retention_cutoff), until=until)
 
@@ -165,7 +167,7 @@ def list_missed_events(
     alias = conf.current().DATABASE
     current = get_endpoint(actor, endpoint.public_id)
     eligible = EligibleEvents(alias, current, transactions.db_now(alias), partner_id=get_partner_id(actor))
-    window, position = TimeRange.within(eligible, since, until), _parse_cursor(cursor)
+    window, position = TimeRange.clamp_to_retention(eligible, since, until), _parse_cursor(cursor)
     with limit_search(actor, "since"):
         found, next_position = _Search(current, eligible, window).page(position, limit)
     keys = {event.pk: key for event in found if (key := get_delivery_pk(event)) is not None}

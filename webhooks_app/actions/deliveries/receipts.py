@@ -9,7 +9,7 @@ from ...core.ids import parse_id
 from ...core.receipts import Receipt, is_signed
 from ...core.signing.keys import Secret
 from ...db import transactions
-from ...db.transactions import reading
+from ...db.transactions import open_cursor
 from ...destinations.config import load_keys
 from ...exceptions import Conflict, NotFound, PermissionDenied
 from ...models import Delivery, Endpoint
@@ -36,7 +36,7 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
     if endpoint is None:
         raise NotFound("the webhook does not exist or does not use receipts", code="webhook_not_found")
     _check_signature(alias, endpoint, receipt, signature)
-    with transaction.atomic(using=alias), reading(alias) as tx:
+    with transaction.atomic(using=alias), open_cursor(alias) as tx:
         now = lock_states(tx, [endpoint.pk]).now
         deliveries = Delivery.objects.using(alias).filter(endpoint=endpoint)
         delivery = deliveries.filter(event__public_id=receipt.webhook_id).first()

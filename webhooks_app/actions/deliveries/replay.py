@@ -11,7 +11,7 @@ from ... import conf
 from ...core.ids import EVENT_ID
 from ...core.states import PENDING
 from ...db import transactions
-from ...db.transactions import reading
+from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict, InvalidRequest
 from ...models import Delivery, Endpoint, EndpointState, Event
@@ -248,7 +248,7 @@ class _ReplayPlan:
     def queue(self, alias: str, target: Endpoint) -> None:
         """Make the deliveries due now."""
         priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
-        with reading(alias) as tx:
+        with open_cursor(alias) as tx:
             requeue.restart(tx, target.pk, self.waiting, self.now)
             requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, include_delivered=True)
 

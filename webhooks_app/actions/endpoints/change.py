@@ -10,7 +10,7 @@ from django.db.models import F
 from ... import conf
 from ...core.health import INITIAL_CONCURRENCY
 from ...db import transactions
-from ...db.transactions import reading
+from ...db.transactions import open_cursor
 from ...destinations.policy import get_endpoint_policy
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointState
@@ -90,7 +90,7 @@ def start_generation(
         change = HealthChange("webhook.breaker_closed", endpoint.pk, state.breaker_error)
         details = {"reason": change.reason, "cause": cause}
         audit.record(actor, change.kind, endpoint, details=details, now=now)
-        with reading(alias) as tx:
+        with open_cursor(alias) as tx:
             resume_failed_probes(tx, {endpoint.pk: get_endpoint_policy(endpoint)}, now)
         transaction.on_commit(lambda: announce.report_health_changes([change]), using=alias, robust=True)
     change_state(alias, state, columns, new_generation=True)

@@ -8,7 +8,7 @@ from django.db.models import Max
 from ... import conf
 from ...core.states import FINAL_STATES, PENDING
 from ...db import transactions
-from ...db.transactions import Tx, reading
+from ...db.transactions import Tx, open_cursor
 from ...models import Delivery, Endpoint, EndpointState, Event, Job
 from ...pipeline.requeue import make_due_now as hasten_rows
 from ..access.actor import Actor
@@ -32,7 +32,7 @@ def make_retries_due(actor: Actor, endpoint: Endpoint) -> None:
     now = transactions.db_now(alias)
     delivery_ids = _find_scheduled(alias, endpoint.pk, now)
     if len(delivery_ids) <= MAX_INLINE_DELIVERIES:
-        with reading(alias) as tx:
+        with open_cursor(alias) as tx:
             hasten_rows(tx, endpoint.pk, delivery_ids, now)
         return
     last = Event.objects.using(alias).aggregate(last=Max("pk"))["last"] or 0

@@ -82,7 +82,7 @@ def count_from_earliest(endpoint: Endpoint) -> int:
     """
     alias = conf.current().DATABASE
     eligible = EligibleEvents(alias, endpoint, transactions.db_now(alias))
-    return _count_missed(eligible, endpoint, TimeRange.within(eligible, None, None), "from")
+    return _count_missed(eligible, endpoint, TimeRange.clamp_to_retention(eligible, None, None), "from")
 
 
 def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) -> tuple[int, bool]:
@@ -100,7 +100,7 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
-        window = TimeRange.within(eligible, since, None)
+        window = TimeRange.clamp_to_retention(eligible, since, None)
         return jobs.count_rows(filter_missed(events, endpoint, window, states=CATCH_UP_STATES), "since")
 
     with limit_search(actor, "since"):
@@ -150,7 +150,7 @@ def count_recoverable_since(
     """
     require(actor, WEBHOOKS_REPLAY)
     current, eligible = _load_enabled_endpoint(actor, endpoint)
-    windows = {since: TimeRange.within(eligible, since, None).since for since in start_times}
+    windows = {since: TimeRange.clamp_to_retention(eligible, since, None).since for since in start_times}
     if not windows:
         return {}
     whole = TimeRange(since=min(windows.values()))
@@ -193,7 +193,7 @@ def _prepare_selection(
     current, eligible = _load_enabled_endpoint(actor, endpoint)
     # `until` does not default to now, because an emitter's clock may be ahead. The job's `last` parameter
     # excludes events that are recorded later.
-    window = TimeRange.within(eligible, since, until)
+    window = TimeRange.clamp_to_retention(eligible, since, until)
     if total is None:
         with limit_search(actor, path):
             total = _count_missed(eligible, current, window, path)
@@ -265,7 +265,7 @@ class RecoverSteps:
         now = job.created_at if disabled_at else transactions.db_now(alias)
         eligible = EligibleEvents(alias, endpoint, now, partner_id=partner_id)
         # The start of the range may have passed the retention cutoff since the job was created.
-        window = TimeRange.within(
+        window = TimeRange.clamp_to_retention(
             eligible, parse_time_param(job.params, "since"), parse_time_param(job.params, "until")
         )
         rows = eligible.select_unexpired().filter(

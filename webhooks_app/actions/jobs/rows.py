@@ -45,14 +45,14 @@ def lock_job(tx: Tx, job_id: int, *, claimed_until: datetime, cursor: int) -> Lo
 
 
 def save_progress(
-    tx: Tx, locked_job: LockedJob, *, cursor: int, done: int, skipped: int, rest: timedelta = timedelta()
+    tx: Tx, locked_job: LockedJob, *, cursor: int, done: int, skipped: int, delay: timedelta = timedelta()
 ) -> None:
-    """Save the job's progress and release its claim. Any worker can claim it again after the delay `rest`."""
+    """Save the job's progress and release its claim. Any worker can claim it again after `delay`."""
     Job.objects.using(tx.alias).filter(pk=locked_job.id).update(
         cursor=cursor,
         done=locked_job.done + done,
         skipped=locked_job.skipped + skipped,
-        claimed_until=locked_job.now + rest,
+        claimed_until=locked_job.now + delay,
     )
 
 

@@ -16,7 +16,7 @@ from itertools import chain
 from ...conf import current
 from ...db import transactions
 from ...db.locks import get_fan_out_lock_name, try_lock
-from ...db.transactions import Tx, close_if_broken, reading, run_transaction
+from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from .. import listeners, tracing
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
@@ -158,7 +158,7 @@ def _fan_out_individually(
     alias: str, outbox_alias: str, error: Exception, scheduler: SchedulerState
 ) -> FanOutResult:
     close_if_broken(outbox_alias, error)  # The error may have come from the outbox connection.
-    with reading(outbox_alias) as outbox:
+    with open_cursor(outbox_alias) as outbox:
         selection = select_entries(
             outbox, MAX_EVENTS, scheduler.outbox_cursors.get(outbox_alias), skip=postponed_tenants()
         )
@@ -262,7 +262,7 @@ def _fan_out(
 def _read_outbox(tx: Tx, outbox_alias: str, only: int | None, after: str | None) -> Selection:
     if tx.alias == outbox_alias:
         return _select_entries(tx, only, include_partner=True, after=after)
-    with reading(outbox_alias) as outbox:
+    with open_cursor(outbox_alias) as outbox:
         return _select_entries(outbox, only, after=after)
 
 
@@ -334,7 +334,12 @@ def _match_and_write(
     partner_changed = subscribers.find_partner_changed(item.attributes for item in items)
     result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
     write = partial(write_deliveries, tx, events, keys, subscribers, now=now)
-    if claim and not tx.skip and not partner_changed and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS:
+    if (
+        claim
+        and not tx.skip_locked
+        and not partner_changed
+        and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS
+    ):
         states = lock_states(tx, result.endpoint_ids)
         write()
         for state in states.rows.values():

@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from ...conf import current
 from ...db.dialect import Dialect
-from ...db.transactions import Tx, reading, run_transaction
+from ...db.transactions import Tx, open_cursor, run_transaction
 from ...models import OutboxEntry
 from ...signals import entry_set_aside
 from .. import tracing
@@ -79,7 +79,7 @@ FROM webhooks_app_outboxentry
 
 def has_pending_entries(alias: str, skip: Collection[str | None] = ()) -> bool:
     """Return whether any committed entry is pending, ignoring the tenants in `skip`."""
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         if skip:
             return bool(_count_by_tenant(tx, MAX_EVENTS, "", 1, skip=skip))
         tx.execute(f"SELECT {HAS_PENDING_SQL}")
@@ -178,7 +178,7 @@ UNION ALL SELECT {_FIRST_RECORDED_AT.format(condition=_NO_TENANT)}) AS firsts"""
 
 def get_oldest_pending_time(alias: str) -> datetime | None:
     """Return when the oldest pending entry was recorded. The query reads one entry per tenant."""
-    with reading(alias) as tx:
+    with open_cursor(alias) as tx:
         tx.execute(_OLDEST)
         (recorded_at,) = tx.fetchone()
         return tx.dialect.parse_datetime(recorded_at)

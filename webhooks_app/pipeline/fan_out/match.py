@@ -14,7 +14,7 @@ from django.db import DatabaseError, InterfaceError
 from ...conf import current
 from ...core.matching import NONE, EventAttributes, Subscription, is_subscribed
 from ...core.stored_json import read_object, read_optional_strings, read_strings
-from ...db.transactions import Tx, logger, reading
+from ...db.transactions import Tx, logger, open_cursor
 from .entries import Entry
 
 
@@ -94,7 +94,7 @@ def read_snapshots() -> dict[str, str]:
     result = {}
     for alias in current().OUTBOX_DATABASES:
         try:
-            with reading(alias) as tx:
+            with open_cursor(alias) as tx:
                 tx.execute(tx.dialect.snapshot_sql)
                 (result[alias],) = tx.fetchone()
         except (DatabaseError, InterfaceError) as error:

@@ -20,7 +20,7 @@ from ...db.dialect import Dialect, format_array_literal
 from ...db.transactions import Tx
 from ..admission import EndpointSnapshot
 from ..ending import finish_without_request
-from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, park_blocked, read_heads
+from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
 from ..scheduler_state import SchedulerState
 from ..states import EPOCH
 from ..work import ClaimedDelivery, FailedDelivery, SendGroup
@@ -54,7 +54,7 @@ _Unsendable = tuple[ClaimedDelivery, tuple[str, str]]
 
 
 class _DeliveryRow(NamedTuple):
-    """A row of `_COLUMNS`, with times as Unix timestamps. `due_at` is NULL in parked and finished rows."""
+    """A row of `_COLUMNS`, with Unix timestamps. `due_at` is NULL in descheduled and finished rows."""
 
     id: int
     endpoint_id: int
@@ -83,8 +83,8 @@ class Candidates:
         by_endpoint: the candidate send groups, by endpoint and priority.
         ended: the deliveries that were finished because they can no longer be sent.
         waiting: endpoints with an ordering group that another lease is sending.
-        poll_again: endpoints to poll again immediately, for example because finishing or parking deliveries
-            may have uncovered others.
+        poll_again: endpoints to poll again immediately, for example because finishing or descheduling
+            deliveries may have uncovered others.
         due_times: the due time of each unclaimed delivery that was read, by endpoint.
         bounds: for each endpoint, a lower bound for the due times of deliveries that were not read.
     """
@@ -110,7 +110,7 @@ class Candidates:
         self.bounds[endpoint_id] = min(seconds, self.bounds.get(endpoint_id, seconds))
 
     def discard(self, keys: AbstractSet[int]) -> None:
-        """Remove the due times of deliveries that were finished or parked."""
+        """Remove the due times of deliveries that were finished or descheduled."""
         for due_times in self.due_times.values():
             for key in keys & due_times.keys():
                 del due_times[key]
@@ -245,11 +245,11 @@ def _add_ordered_groups(
             blocked[lane] = blocker
             if blocker.is_leased:
                 candidates.waiting.add(endpoint_id)
-    parked, more = park_blocked(tx, blocked, now)
-    candidates.discard(parked)
+    descheduled, more = deschedule_blocked(tx, blocked, now)
+    candidates.discard(descheduled)
     for endpoint_id in more:
         candidates.add_bound(endpoint_id, now.timestamp())
-    candidates.poll_again |= {endpoint_id for endpoint_id, _ in blocked} if parked else set()
+    candidates.poll_again |= {endpoint_id for endpoint_id, _ in blocked} if descheduled else set()
 
 
 def _read_group_heads(
@@ -416,9 +416,9 @@ def _finish_unsendable(
             values,
         )
     for (state, error), ids in ids_by_state.items():
-        promote_limit = MAX_FINISHED_PER_LEASE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
+        schedule_limit = MAX_FINISHED_PER_LEASE // max(1, len(lanes)) if state == DEAD_LETTERED else 1
         ended, notified_ids = finish_without_request(
-            tx, ids, now, state=state, error=error, promote_limit=promote_limit
+            tx, ids, now, state=state, error=error, schedule_limit=schedule_limit
         )
         candidates.ended += ended
         candidates.poll_again |= notified_ids

@@ -16,7 +16,7 @@ from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
 from ..operational_events import write_failure_events
-from ..ordering import promote_heads
+from ..ordering import schedule_group_heads
 from ..scheduling import mark_endpoints_due
 from ..statistics import count_delivered, count_finished_without_request
 from ..work import FailedDelivery, Lease
@@ -133,5 +133,5 @@ def _finish_delivery(
     Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)
     append_receipt(tx, attempt, receipt, now)
     if delivery.lane is not None:
-        mark_endpoints_due(tx, promote_heads(tx, {(delivery.endpoint_id, delivery.lane)}, now), now)
+        mark_endpoints_due(tx, schedule_group_heads(tx, {(delivery.endpoint_id, delivery.lane)}, now), now)
     publisher.wake_on_commit(tx.alias)

@@ -21,7 +21,7 @@ from ..admission import EndpointSnapshot
 from ..lease.probes import resume_failed_probes
 from ..limits import refund_tokens
 from ..operational_events import write_changes, write_failure_events
-from ..ordering import promote_heads
+from ..ordering import schedule_group_heads
 from ..scheduler_state import SchedulerState
 from ..scheduling import get_next_poll_time, release_claim
 from ..states import EPOCH, States, lock_states
@@ -93,7 +93,8 @@ def _record(
         done.delivery.endpoint_id for done in released
     }
     states = lock_states(tx, endpoint_ids)
-    # With `tx.skip`, a missing row is locked by another transaction. Otherwise its endpoint has been pruned.
+    # With `tx.skip_locked`, a missing row is locked by another transaction. Otherwise its endpoint has been
+    # pruned.
     missing = endpoint_ids - states.rows.keys()
     unrecorded = [
         done
@@ -108,7 +109,7 @@ def _record(
     owned = [
         each for each in evaluated if each.delivery.id in written or _is_current_ping(each, lease, states)
     ]
-    recorded = Recorded(attempts=owned, unrecorded=unrecorded if tx.skip else [])
+    recorded = Recorded(attempts=owned, unrecorded=unrecorded if tx.skip_locked else [])
     recorded.released = _release(states, lease, released)
     update_endpoints(states, lease, recorded, released)
     fail_unconfirmed_attempts(tx, lease, owned)
@@ -252,7 +253,7 @@ def update_endpoints(
     recorded.events = bool(recorded.changes or recorded.ended)
     resumed = {change.endpoint_id for change in recorded.changes if change.kind in _RESUMING_CHANGES}
     resume_failed_probes(tx, {key: lease.endpoints[key].policy for key in sorted(resumed)}, now)
-    resumed |= promote_heads(
+    resumed |= schedule_group_heads(
         tx,
         {(delivery.endpoint_id, delivery.lane) for delivery in deliveries if delivery.lane is not None},
         now,

@@ -40,7 +40,10 @@ class Refused(Exception):
         message: An explanation for the endpoint's owner.
         code: The attempt's error code, "ssrf_blocked" or "invalid_url".
         setting: The setting that could allow the URL, or "" if there is none.
+        seed_host: The host whose address is blocked, if the URL lists several.
     """
+
+    seed_host = ""
 
     def __init__(self, rule: str, message: str, *, code: str | None = None, setting: str = "") -> None:
         super().__init__(rule, message)
@@ -70,6 +73,8 @@ class Rules:
     deny_hosts: tuple[str, ...] = ()
     nat64_prefixes: tuple[str, ...] = ()
     default_ports: tuple[tuple[str, int], ...] = (("https", 443), ("http", 80))
+    # The URL of a broker cluster can list several hosts, separated by commas.
+    max_hosts: int = 1
 
     def __post_init__(self) -> None:
         parse_networks(self)
@@ -132,6 +137,26 @@ class Target:
     host: str
     port: int
     path: str
+    # The hosts and ports after the first, in a URL such as `nats://a.example.com,b.example.com:4223/orders`.
+    other_hosts: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def seeds(self) -> "tuple[Target, ...]":
+        """One target for each host in the URL."""
+        if not self.other_hosts:
+            return (self,)
+        hosts = ((self.host, self.port), *self.other_hosts)
+        return tuple(Target(self.scheme, host, port, self.path) for host, port in hosts)
+
+    @property
+    def host_names(self) -> str:
+        """The names of all hosts, separated by commas."""
+        return ",".join(seed.host for seed in self.seeds)
+
+    @property
+    def origins(self) -> frozenset[tuple[str, str, int]]:
+        """The origins of all hosts."""
+        return frozenset(seed.origin for seed in self.seeds)
 
     @property
     def origin(self) -> tuple[str, str, int]:
@@ -142,13 +167,15 @@ class Target:
     def url(self) -> str:
         """The URL rebuilt from its parts, without a default port."""
         port = "" if self.port == _DEFAULT_PORTS.get(self.scheme) else f":{self.port}"
-        return f"{self.scheme}://{self.host}{port}{self.path}"
+        others = "".join(f",{host}:{number}" for host, number in self.other_hosts)
+        return f"{self.scheme}://{self.host}{port}{others}{self.path}"
 
 
 def check_url(url: str, rules: Rules) -> Target:
     """Validate the syntax and host name of a URL. Raise Refused if it is not allowed."""
     target = parse_url(url, rules)
-    check_name(target.host, rules)
+    for seed in target.seeds:
+        check_name(seed.host, rules)
     return target
 
 
@@ -164,8 +191,36 @@ def parse_url(url: str, rules: Rules) -> Target:
     authority = _END_OF_AUTHORITY.split(rest, maxsplit=1)[0]
     if "@" in authority:
         raise Refused("R3", _explain_credentials(scheme))
+    path = rest[len(authority) :]
+    if rules.max_hosts > 1 and "," in authority:
+        (host, port), *others = _split_hosts(authority.lower(), scheme, rules)
+        return Target(scheme, host, port, _validate_path(path), tuple(others))
     host, port = _split_authority(authority.lower(), scheme, rules)
-    return Target(scheme, host, port, _validate_path(rest[len(authority) :]))
+    return Target(scheme, host, port, _validate_path(path))
+
+
+def split_seed_urls(url: str) -> list[str]:
+    """Return one URL for each host of a stored URL, because `urlsplit()` cannot parse a list of hosts."""
+    origin = _ORIGIN.match(url)
+    if origin is None:
+        return [url]
+    scheme, _, hosts = origin[0].partition("://")
+    return [f"{scheme}://{host}{url[origin.end() :]}" for host in hosts.split(",")]
+
+
+def _split_hosts(authority: str, scheme: str, rules: Rules) -> list[tuple[str, int]]:
+    """Return the distinct hosts and ports of a comma-separated list."""
+    entries = authority.split(",")
+    if len(entries) > rules.max_hosts:
+        raise Refused("R7", say("the URL lists more than {limit} hosts", limit=rules.max_hosts))
+    if not all(entries) or " " in authority or authority.endswith(":"):
+        example = f"{scheme}://a.example.com,b.example.com"
+        message = say(
+            "write the scheme once, and separate the hosts with single commas and no spaces: {example}",
+            example=example,
+        )
+        raise Refused("R5", message)
+    return list(dict.fromkeys(_split_authority(entry, scheme, rules) for entry in entries))
 
 
 def _explain_credentials(scheme: str) -> str:

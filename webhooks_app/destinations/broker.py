@@ -25,6 +25,8 @@ from .config import Login
 
 # The maximum length of a broker's error code in an attempt.
 MAX_WORD: Final = 40
+# The `max_hosts` of the built-in brokers that support clusters.
+MAX_SEED_HOSTS: Final = 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +93,8 @@ class Broker:
     more_ports: ClassVar[Collection[int]] = ()
     # The URL schemes that do not use TLS.
     plain: ClassVar[Collection[str]] = ()
+    # How many comma-separated hosts a URL can list. They are available as `place.target.seeds`.
+    max_hosts: ClassVar[int] = 1
     # The allowed query parameters.
     options: ClassVar[Collection[str]] = ()
     # The limits for one call to `send()`.

@@ -90,4 +90,5 @@ def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:
     broker_ports = (*broker.ports.values(), *broker.more_ports)
     ports = rules.ports if isinstance(rules.ports, range) else (*broker_ports, *rules.ports[1:])
     defaults = tuple(broker.ports.items())
-    return replace(options, rules=replace(rules, schemes=schemes, ports=ports, default_ports=defaults))
+    rules = replace(rules, schemes=schemes, ports=ports, default_ports=defaults, max_hosts=broker.max_hosts)
+    return replace(options, rules=rules)

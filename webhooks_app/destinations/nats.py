@@ -17,7 +17,7 @@ from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget
 from ..net.streams import connect
-from .broker import Broker, Connections, Place, Record, refused, stored
+from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
 from .nats_client import Client, InboxMessage, NATSError, PublishDenied
 
 # A subject token cannot contain whitespace, control characters, wildcards or dots.
@@ -79,6 +79,7 @@ class NATS(Broker):
     kind = "nats"
     ports = {"nats+tls": 4222, "nats": 4222}
     plain = ("nats",)
+    max_hosts = MAX_SEED_HOSTS
 
     def __init__(self) -> None:
         self._connections = Connections[Client]()

@@ -68,18 +68,23 @@ def check_endpoint_url(url: object, *, by_customer: bool = False) -> Target:
     except InvalidValue as fault:
         raise InvalidRequest([(fault.path, fault.message)]) from None
     except Refused as error:
+        seed_host = error.seed_host
         reason = f"{error.message}{_format_setting_hint(error.setting)}"
         customer_message = (
             _NOT_PUBLIC if error.rule in _CONFIDENTIAL_RULES else _format_customer_message(error)
         )
     except ResolutionError as error:
+        seed_host = error.seed_host
         reason = _DNS_ERROR_MESSAGES.get(error.detail, "the host name does not resolve")
         customer_message = reason if error.detail in _DNS_ERROR_MESSAGES else _NOT_PUBLIC
     if by_customer:
         if customer_message != reason:
             # Log only the validated host name, because the path can contain secrets.
-            logger.info("Rejected a customer's URL with the host %s: %s", urlsplit(url).hostname, reason)
+            host = seed_host or urlsplit(url).hostname
+            logger.info("Rejected a customer's URL with the host %s: %s", host, reason)
         reason = customer_message
+    if seed_host:
+        reason = say("{reason} ({host})", reason=reason, host=seed_host)
     raise InvalidRequest([("url", reason)])
 
 

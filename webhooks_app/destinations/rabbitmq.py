@@ -19,7 +19,7 @@ from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, is_quiet
-from .broker import Broker, Connections, Place, Record, refused, stored
+from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
 
 PERSISTENT: Final = 2
 # AMQP defines the minimum.
@@ -190,6 +190,7 @@ class RabbitMQ(Broker):
     kind = "rabbitmq"
     ports = {"amqps": 5671, "amqp": 5672}
     plain = ("amqp",)
+    max_hosts = MAX_SEED_HOSTS
     options = ("exchange", "queue", "routing_key")
 
     def __init__(self) -> None:

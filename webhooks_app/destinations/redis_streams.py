@@ -29,7 +29,7 @@ from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, is_quiet
-from .broker import Broker, Connections, Place, Record, refused, stored
+from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
 
 # The limit per batch. Normal responses are short, and redis-py parses long, fragmented lines slowly.
 MAX_RESPONSE_BYTES: Final = 262_144
@@ -136,6 +136,7 @@ class RedisStreams(Broker):
     kind = "redis"
     ports = {"rediss": 6380, "redis": 6379}
     plain = ("redis",)
+    max_hosts = MAX_SEED_HOSTS
     options = ("db", "replicas")
 
     def __init__(self) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from concurrent.futures import Future
 from functools import lru_cache
 from ipaddress import ip_address
+from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..core.ssrf import (
@@ -35,18 +36,27 @@ def validate_url(url: str, options: NetOptions) -> Target:
     Names in `static_hosts` are exempt from the host name rules.
     """
     target = parse_url(url, options.rules)
-    if get_static_addresses(target.host, options.static_hosts) is None:
-        check_name(target.host, options.rules)
+    for seed in target.seeds:
+        if get_static_addresses(seed.host, options.static_hosts) is None:
+            check_name(seed.host, options.rules)
     return target
 
 
 def check_registration(url: str, options: NetOptions) -> Target:
     """Validate a URL and its current addresses when an endpoint is created or changed.
 
-    Raises Refused, or ResolutionError if the name does not resolve within `dns_timeout`.
+    Raises Refused, or ResolutionError if a name does not resolve. All hosts share one `dns_timeout`.
     """
     target = validate_url(url, options)
-    resolve_and_validate(target.host, options, timeout=options.dns_timeout)
+    remaining = options.dns_timeout
+    deadline = monotonic() + remaining
+    for seed in target.seeds:
+        try:
+            resolve_and_validate(seed.host, options, timeout=remaining)
+        except (Refused, ResolutionError) as error:
+            error.seed_host = seed.host if target.other_hosts else ""
+            raise
+        remaining = max(0.0, deadline - monotonic())
     return target
 
 
@@ -114,6 +124,9 @@ def _open_socket(family: int = socket.AF_INET) -> socket.socket:
 
 class ResolutionError(Exception):
     """A DNS lookup failed. `detail` is not_found, temporary, failed, no_address or dns_timeout."""
+
+    # The host that failed, if the URL lists several.
+    seed_host = ""
 
     def __init__(self, detail: str) -> None:
         super().__init__(detail)

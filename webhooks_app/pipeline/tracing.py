@@ -20,6 +20,7 @@ from django.db.models.functions import Coalesce
 from .. import __version__
 from ..conf import current
 from ..core.headers import TRACEPARENT
+from ..core.ssrf import split_seed_urls
 from ..core.states import CANCELLED
 from ..destinations import batches, https
 from ..destinations.base import Message, SentRequest, Steps
@@ -165,9 +166,9 @@ def _read_origins(event_keys: Collection[int]) -> dict[int, tuple[str, str | Non
 
 @lru_cache(maxsize=4096)
 def _get_server_attributes(url: str) -> Attributes:
-    """Return the host and port of a URL."""
+    """Return the first host and port of a URL."""
     try:
-        parts = urlsplit(url)
+        parts = urlsplit(split_seed_urls(url)[0])
         port = parts.port or (80 if parts.scheme == "http" else 443)
     except ValueError:  # No request is sent to an invalid URL.
         return {}

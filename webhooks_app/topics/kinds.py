@@ -55,9 +55,12 @@ def check_topic(url: str, start: str) -> None:
         check_registration(url, options)
     except Refused as error:
         hint = f"; see the {error.setting} setting" if error.setting else ""
-        raise InvalidValue("url", f"{error.message}{hint}") from None
-    except ResolutionError:
-        raise InvalidValue("url", "has a host name that cannot be resolved") from None
+        message, seed_host = f"{error.message}{hint}", error.seed_host
+    except ResolutionError as error:
+        message, seed_host = "has a host name that cannot be resolved", error.seed_host
+    else:
+        return
+    raise InvalidValue("url", f"{message} ({seed_host})" if seed_host else message)
 
 
 def build_place(subscription: TopicSubscription, source: Source) -> Place:

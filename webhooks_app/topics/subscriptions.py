@@ -17,6 +17,7 @@ from ..actions.endpoints.fields import ENVIRONMENTS, ErrorCollector
 from ..core import validation as rules
 from ..core.ids import parse_id
 from ..core.matching import EVENT_TYPE, RESERVED_TYPE_PREFIX
+from ..core.ssrf import split_seed_urls
 from ..core.validation import InvalidValue
 from ..db import transactions
 from ..exceptions import PermissionDenied
@@ -96,7 +97,8 @@ def create_subscription(
         now = transactions.db_now(alias)
         subscription.created_at = subscription.updated_at = subscription.next_at = now
         subscription.save(using=alias, force_insert=True)
-        details = {"host": urlsplit(url).hostname, "from": start, "environment": subscription.environment}
+        hosts = ",".join(urlsplit(seed).hostname or "" for seed in split_seed_urls(url))
+        details = {"host": hosts, "from": start, "environment": subscription.environment}
         audit.record(actor, "subscription.created", subscription, details=details, now=now)
     return subscription
 

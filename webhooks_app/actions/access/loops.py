@@ -3,11 +3,12 @@
 import glob
 import re
 from fnmatch import fnmatchcase
-from itertools import starmap
+from itertools import product, starmap
 from typing import Final
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from ... import conf
+from ...core.ssrf import split_seed_urls
 from ...core.texts import say
 from ...core.validation import InvalidValue
 from ...destinations.kinds import HTTPS, get_broker
@@ -40,6 +41,10 @@ def is_same_topic(webhook: str, topic: str) -> bool:
     URLs do not reveal bindings from an exchange to a queue. Events that loop back that way are detected by
     their IDs.
     """
+    return any(starmap(_is_same_topic_on_host, product(split_seed_urls(webhook), split_seed_urls(topic))))
+
+
+def _is_same_topic_on_host(webhook: str, topic: str) -> bool:
     broker, destination, source = get_broker(webhook), urlsplit(webhook), urlsplit(topic)
     if broker is None or source.scheme not in broker.ports or destination.hostname != source.hostname:
         return False

@@ -255,7 +255,7 @@ def _find_duplicate_urls(alias: str, endpoint: Endpoint, target: Target | None) 
 
 def _build_audit_details(endpoint: Endpoint, target: Target | None) -> dict[str, Any]:
     return {
-        "host": target.host if target else "",
+        "host": target.host_names if target else "",
         "events": endpoint.events,
         "environment": endpoint.environment,
         "policy": endpoint.policy,

@@ -64,7 +64,7 @@ def retarget(
     if conf.current().URL_CHANGE == DISABLE_ON_URL_CHANGE or conf.current().URL_PROOF != "none":
         columns |= _require_verification(actor, endpoint, state, now)
     start_generation(actor, endpoint, state, columns, cause="url_changed", now=now)
-    return {"old": _extract_host(endpoint.url), "new": target.host, "retargeted": waiting}
+    return {"old": _extract_host(endpoint.url), "new": target.host_names, "retargeted": waiting}
 
 
 def confirm_url(actor: Actor, endpoint: Endpoint, url: str, *, attempt: str) -> None:
@@ -167,7 +167,7 @@ def update_endpoint(
             event_types, has_earlier = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
         url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
-        if url_change is not None and _changes_origin(current, url_change.target):
+        if url_change is not None and _adds_origin(current, url_change.target):
             fields.check_headers_resubmitted(changes, current.headers, errors)
             errors.check(authentication.check_credentials_resubmitted, changes, current.authentication)
         columns = _clean_changes(current, changes, errors)
@@ -244,9 +244,10 @@ def _get_url_change(
     return UrlChange(changes["url"], target) if is_new and target else None
 
 
-def _changes_origin(endpoint: Endpoint, target: Target) -> bool:
+def _adds_origin(endpoint: Endpoint, target: Target) -> bool:
+    """Return whether the new URL has an origin that the stored credentials were not entered for."""
     before = parse_stored_url(endpoint.url)
-    return before is None or before.origin != target.origin
+    return before is None or not target.origins <= before.origins
 
 
 def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Collection[str]:

@@ -51,6 +51,13 @@ class Endpoint(TolerantJsonModel):
     )
     kind = models.CharField(max_length=16, default="https", editable=False)
     url = models.CharField(max_length=2048)
+    sealed_url = models.TextField(
+        null=True, editable=False, help_text="The encrypted URL, if it is secret. `url` is then masked."
+    )
+    external_id = models.CharField(
+        max_length=256, null=True, blank=True, help_text="The webhook's ID in another system."
+    )
+    metadata = models.JSONField(null=True, blank=True, help_text="Key-value pairs for the owner's own use.")
     method = models.CharField(max_length=5, choices=Method, default=Method.POST)
     description = models.CharField(max_length=500, blank=True, default="")
     events = models.JSONField(default=list)
@@ -124,6 +131,11 @@ class Endpoint(TolerantJsonModel):
                 fields=["expires_at"],
                 name="webhooks_endpoint_expiry",
                 condition=Q(expires_at__isnull=False),
+            ),
+            models.Index(
+                fields=["external_id", "tenant_id"],
+                name="webhooks_endpoint_external",
+                condition=Q(external_id__isnull=False),
             ),
         ]
 

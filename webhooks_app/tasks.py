@@ -50,10 +50,13 @@ def prune() -> None:
 
 @shared_task(name=ALERT, ignore_result=True, acks_late=False)
 def alert() -> None:
-    """Send pending alerts. The delivery worker's thread keeps running meanwhile."""
-    from .ops.alerts.sending import send_alerts
+    """Send pending alerts and owner emails. A Celery worker does this in a separate thread."""
+    from .notifications.thread import send_notifications, thread
 
-    send_alerts()
+    if alert.request.called_directly or alert.request.is_eager:
+        send_notifications()
+    else:
+        thread.get().wake()
 
 
 @shared_task(name=RUN_JOBS, ignore_result=True, acks_late=False)
@@ -126,9 +129,10 @@ def drain(**_: Any) -> None:
     """Finish the work that this process has started, during a warm shutdown."""
     if "webhooks_app.worker.background" not in sys.modules:
         return  # This process serves other queues.
+    from .notifications.thread import thread as notifications
     from .worker import inbound, jobs, loop, shutdown, topics
 
-    threads = jobs.thread.present, inbound.threads.present, topics.threads.present
+    threads = jobs.thread.present, inbound.threads.present, topics.threads.present, notifications.present
     shutdown.drain(loop.running.present, [thread for thread in threads if thread is not None])
 
 

@@ -38,6 +38,7 @@ PUBLIC = {
     "webhooks_app.destinations.memory": "forget records_in",
     "webhooks_app.endpoints": None,
     "webhooks_app.events": None,
+    "webhooks_app.notifications": None,
     "webhooks_app.exceptions": None,
     "webhooks_app.inbound": None,
     "webhooks_app.inbound.urls": "app_name urlpatterns",

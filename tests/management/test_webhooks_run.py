@@ -17,7 +17,7 @@ pytestmark = pytest.mark.django_db
 def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
     looks, seen_thrice = [], threading.Event()
 
-    def tell_people() -> None:
+    def send_alerts() -> None:
         looks.append(1)
         if len(looks) == 3:
             seen_thrice.set()
@@ -29,7 +29,7 @@ def test_alert_task_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
         return in_time
 
     monkeypatch.setattr(webhooks_run, "ALERT_INTERVAL_SECONDS", 0.01)
-    monkeypatch.setattr(webhooks_run, "send_alerts", tell_people)
+    monkeypatch.setattr("webhooks_app.notifications.thread.send_alerts", send_alerts)
     monkeypatch.setattr(webhooks_run, "prune", lambda **_: None)
     monkeypatch.setattr(standalone, "run", run)
     monkeypatch.setattr(signal, "signal", lambda *_: None)

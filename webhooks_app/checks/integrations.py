@@ -14,6 +14,7 @@ from .messages import build_message
 _REQUIRED_METHODS = {
     "TENANCY": ("partner_of", "is_suspended", "retention_days"),
     "ACTOR_RESOLVER": ("__call__",),
+    "OWNER_EMAILS": ("__call__",),
     "KEY_SERVICE": ("create_key", "sign"),
     "INBOUND_SECRETS": ("__call__",),
 }

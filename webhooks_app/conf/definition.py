@@ -132,6 +132,10 @@ class Settings:
             parse.optional(parse.url("https")), "Copy the address of the incoming webhook from your chat."
         ),
     )
+    OWNER_EMAILS: str | None = field(
+        default=None,
+        metadata=_read(parse.optional(parse.string), "Write the dotted path of a function."),
+    )
     SITE_URL: str | None = field(
         default=None,
         metadata=_read(parse.optional(parse.url("https", "http")), 'Write "https://www.example.com".'),

@@ -17,7 +17,9 @@ class Migration(migrations.Migration):
             model_name="endpoint",
             name="sealed_url",
             field=models.TextField(
-                null=True, editable=False, help_text="The encrypted URL, if it is secret. `url` is then masked."
+                null=True,
+                editable=False,
+                help_text="The encrypted URL, if it is secret. `url` is then masked.",
             ),
         ),
         AddField(
@@ -30,7 +32,9 @@ class Migration(migrations.Migration):
         AddField(
             model_name="endpoint",
             name="metadata",
-            field=models.JSONField(null=True, blank=True, help_text="Key-value pairs for the owner's own use."),
+            field=models.JSONField(
+                null=True, blank=True, help_text="Key-value pairs for the owner's own use."
+            ),
         ),
         AddIndex(
             model_name="endpoint",

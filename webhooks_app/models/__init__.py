@@ -5,6 +5,7 @@ from .delivery import Attempt, Delivery, Evidence, Receipt
 from .endpoint import Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
 from .inbound import InboundEvent
+from .incident import Incident
 from .operations import Alert, Job, PipelineLock, RateBucket
 from .statistic import Statistic, Total
 from .topic import RefusedRecord, TopicSubscription
@@ -22,6 +23,7 @@ __all__ = [
     "Evidence",
     "IdempotencyRecord",
     "InboundEvent",
+    "Incident",
     "Job",
     "OutboxEntry",
     "OwnerSequence",

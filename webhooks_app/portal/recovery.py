@@ -13,6 +13,7 @@ from ..actions.access.visible import get_endpoint, get_job
 from ..actions.deliveries.missed import list_missed_events
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable, count_recoverable_since, recover
+from ..core.incidents import ATTEMPT_DELAY
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..ops.recovered import count_recovery_outcomes
@@ -44,17 +45,32 @@ def recover_events(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
             total = count_recoverable(actor, endpoint, since=since)
         except ActionError as error:
             add_action_errors(form, error, summary=" ".join(describe_error(error)))
-    presets = [] if request.method == "POST" else _list_presets(actor, endpoint)
+    presets = (
+        []
+        if request.method == "POST"
+        else _list_presets(actor, endpoint, _get_failure_start(request, endpoint))
+    )
     name = texts.get_endpoint_names(endpoint).label
     return render(request, "recover", endpoint=endpoint, name=name, form=form, total=total, offers=presets)
 
 
-def _list_presets(actor: Actor, endpoint: Endpoint) -> list[tuple[str, datetime, int]]:
+def _get_failure_start(request: HttpRequest, endpoint: Endpoint) -> datetime | None:
+    """Return the earliest time of an affected event. The link in a recovery email passes it as `since`."""
+    if (query := SinceForm(request.GET)).is_valid():
+        since: datetime = query.cleaned_data["since"]
+        return since
+    incident = getattr(endpoint, "incident", None)
+    started_at = incident.started_at if incident else endpoint.state.first_failure_at
+    return started_at - ATTEMPT_DELAY if started_at else None
+
+
+def _list_presets(
+    actor: Actor, endpoint: Endpoint, failure_start: datetime | None
+) -> list[tuple[str, datetime, int]]:
     """Return the label, start time and event count of each available preset time range."""
-    now, failing_since = timezone.now(), endpoint.state.first_failure_at
+    now = timezone.now()
     spans = {
-        # An event precedes its first attempt, normally by less than a minute.
-        gettext("Since the first failure"): failing_since and failing_since - timedelta(minutes=1),
+        gettext("Since the first failure"): failure_start,
         gettext("Last hour"): now - timedelta(hours=1),
         gettext("Last 24 hours"): now - timedelta(days=1),
     }

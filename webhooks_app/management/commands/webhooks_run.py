@@ -12,7 +12,7 @@ from django.db import connections
 from ...actions.retention.prune import prune
 from ...conf import current
 from ...models import Endpoint
-from ...ops.alerts.sending import send_alerts
+from ...notifications.thread import send_notifications
 from ...worker import standalone
 from ..base import DatabaseCommand
 
@@ -59,7 +59,7 @@ class Command(DatabaseCommand):
             ),
             _start_periodic_task(
                 stop,
-                send_alerts,
+                lambda: send_notifications(stop.is_set),
                 initial_delay=min(FIRST_ALERT_DELAY_SECONDS, ALERT_INTERVAL_SECONDS),
                 interval=ALERT_INTERVAL_SECONDS,
             ),

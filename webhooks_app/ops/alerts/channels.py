@@ -55,13 +55,18 @@ def _format_overview_link() -> str:
 
 
 def _send_email(subject: str, text: str, links: Collection[str] = ()) -> None:
+    send_email_message(
+        mail.EmailMessage(subject, text + _format_overview_link(), to=list(current().ALERT_EMAILS))
+    )
+
+
+def send_email_message(message: mail.EmailMessage) -> None:
+    """Send a message through the project's email backend, with a timeout."""
     # Django 6.1 adds `mailers` and deprecates `get_connection()`.
     mailer: Any = mail.mailers.default if hasattr(mail, "mailers") else mail.get_connection()
     if getattr(mailer, "timeout", TIMEOUT_SECONDS) is None:
         mailer.timeout = TIMEOUT_SECONDS  # Without EMAIL_TIMEOUT, Django waits indefinitely.
-    mailer.send_messages(
-        [mail.EmailMessage(subject, text + _format_overview_link(), to=list(current().ALERT_EMAILS))]
-    )
+    mailer.send_messages([message])
 
 
 def _send_chat(subject: str, text: str, links: Collection[str] = ()) -> None:

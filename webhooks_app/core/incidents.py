@@ -1,0 +1,60 @@
+"""Rules for when an endpoint's owner is emailed about an incident."""
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+
+# A shorter outage causes no email. This also limits how often an unstable endpoint causes one.
+FAILING_DELAY: Final = timedelta(minutes=15)
+# The owner is warned halfway to automatic disabling.
+WARNING_PROGRESS: Final = 0.5
+# An event occurs before its first attempt, normally by less than this.
+ATTEMPT_DELAY: Final = timedelta(minutes=1)
+
+
+class Stage(StrEnum):
+    """The stages of an incident, in order. Each has an email template of the same name."""
+
+    FAILING = "failing"
+    WARNING = "warning"
+    DISABLED = "disabled"
+    RECOVERED = "recovered"
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointCondition:
+    """The parts of an endpoint's state that determine the stage of its incident."""
+
+    # When the current failures began. None if the endpoint is healthy, paused or disabled.
+    failing_since: datetime | None
+    disable_progress: float
+    auto_disabled_at: datetime | None
+    # The time of the latest success. None if the endpoint is failing or disabled.
+    working_at: datetime | None
+
+
+def get_due_stage(
+    condition: EndpointCondition,
+    *,
+    started_at: datetime,
+    notified_stage: str,
+    notified_at: datetime | None,
+    now: datetime,
+) -> Stage | None:
+    """Return the stage to notify the owner of, or None. Stages that have already passed are skipped."""
+    if condition.working_at and condition.working_at > started_at:
+        return Stage.RECOVERED if notified_stage else None
+    if since := condition.auto_disabled_at:
+        stage = Stage.DISABLED
+    elif (since := condition.failing_since) and condition.disable_progress >= WARNING_PROGRESS:
+        stage = Stage.WARNING
+    elif since and now - since >= FAILING_DELAY:
+        stage = Stage.FAILING
+    else:
+        return None
+    # The stages start again if the owner enables the endpoint without fixing it.
+    if notified_at is None or (notified_stage == Stage.DISABLED and since > notified_at):
+        return stage
+    order = list(Stage)
+    return stage if order.index(stage) > order.index(Stage(notified_stage)) else None

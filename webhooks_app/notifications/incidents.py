@@ -1,0 +1,130 @@
+"""Track incidents and send the emails that are due.
+
+This module only reads the endpoints' state, so the delivery pipeline never waits for it. A worker claims an
+incident, sends the email and records the stage. If sending fails or the worker dies, the claim expires and
+the email is retried.
+"""
+
+import logging
+from collections.abc import Callable
+from datetime import datetime
+from typing import Final
+
+from django.db.models import F, Q, QuerySet
+
+from ..conf import current
+from ..core.incidents import EndpointCondition, Stage, get_due_stage
+from ..db import transactions
+from ..models import Endpoint, Incident
+from ..models.endpoint import FAILING
+from ..ops.alerts.channels import send_email_message
+from ..ops.alerts.detection import MAX_FAILURE_AGE
+from ..ops.alerts.sending import CLAIM_DURATION
+from ..ops.health import Health
+from ..ops.overview import AUTO_DISABLED, is_auto_disabled
+from ..ops.sample import get_latest_failure
+from .messages import build_message, load_contact
+
+logger = logging.getLogger("webhooks_app.alerts")
+
+# These are stored for the recovery email, because by then the failure may be far back in the attempt log.
+_FAILURE_FIELDS: Final = ("error", "http_status", "detail", "duration_ms")
+
+
+def send_owner_emails(should_stop: Callable[[], bool] = lambda: False) -> None:
+    """Send each email that is due, until `should_stop()` is true. Workers can call this concurrently."""
+    if not current().OWNER_EMAILS:
+        return
+    alias = current().DATABASE
+    now = transactions.db_now(alias)
+    Incident.objects.using(alias).filter(endpoint__deleted_at__isnull=False).delete()
+    for endpoint in _select_candidates(alias, now):
+        if should_stop():
+            return
+        try:
+            _process_endpoint(alias, endpoint, now)
+        except Exception as error:  # Log only the type. An email backend's error can contain a password.
+            logger.warning(
+                "Could not email the owner of webhook %s (%s). The email will be retried.",
+                endpoint.public_id,
+                type(error).__name__,
+            )
+
+
+def _select_candidates(alias: str, now: datetime) -> QuerySet[Endpoint]:
+    """Return the endpoints with an incident or recent failures. Emails that have failed before come last."""
+    oldest = now - MAX_FAILURE_AGE
+    rows = Endpoint.objects.using(alias).filter(
+        Q(incident__isnull=False)
+        | (FAILING & Q(state__enabled=True, state__last_failure_at__gt=oldest))
+        | (AUTO_DISABLED & Q(state__disabled_at__gt=oldest)),
+        deleted_at=None,
+        environment=Endpoint.Environment.LIVE,
+    )
+    retry_time = F("incident__claimed_until").asc(nulls_first=True)
+    return rows.select_related("state", "incident").order_by(retry_time, "pk")
+
+
+def _process_endpoint(alias: str, endpoint: Endpoint, now: datetime) -> None:
+    state = endpoint.state
+    stored: Incident | None = getattr(endpoint, "incident", None)
+    started_at = state.first_failure_at or state.disabled_at or now
+    incident = stored or Incident(endpoint=endpoint, started_at=started_at)
+    # A stored incident without an email is claimed even if nothing is due, so that it is deleted.
+    is_unreported = stored is not None and not stored.notified_stage
+    if not is_unreported and _get_stage(alias, incident, now) is None:
+        return
+    if stored is None:
+        Incident.objects.using(alias).bulk_create([incident], ignore_conflicts=True)
+    _claim_and_send(alias, endpoint.pk)
+
+
+def _claim_and_send(alias: str, endpoint_id: int) -> None:
+    now = transactions.db_now(alias)
+    rows, until = Incident.objects.using(alias).filter(pk=endpoint_id), now + CLAIM_DURATION
+    if not rows.filter(Q(claimed_until=None) | Q(claimed_until__lte=now)).update(claimed_until=until):
+        return
+    claimed = rows.filter(claimed_until=until)
+    # Read the rows again, because another worker may have sent this stage before the claim.
+    incident = claimed.select_related("endpoint__state").get()
+    if stage := _get_stage(alias, incident, now):
+        failure = None
+        if stage is not Stage.RECOVERED and incident.endpoint.state.consecutive_failures:
+            failure = get_latest_failure(alias, incident.endpoint)
+            incident.failure = {name: getattr(failure, name) for name in _FAILURE_FIELDS}
+        contact = load_contact(incident.endpoint)
+        if contact.emails:
+            send_email_message(build_message(incident, stage, contact, failure))
+        incident.notified_stage, incident.notified_at = stage, now
+    if incident.notified_stage in ("", Stage.RECOVERED):
+        claimed.delete()
+    else:
+        claimed.update(
+            notified_stage=incident.notified_stage,
+            notified_at=incident.notified_at,
+            failure=incident.failure,
+            claimed_until=None,
+        )
+
+
+def _get_stage(alias: str, incident: Incident, now: datetime) -> Stage | None:
+    endpoint, state = incident.endpoint, incident.endpoint.state
+    is_failing = state.enabled and state.is_failing and not state.paused
+    is_working = state.enabled and not state.is_failing
+    condition = EndpointCondition(
+        failing_since=_get_latest(state.first_failure_at, state.tested_at) if is_failing else None,
+        disable_progress=Health(alias, endpoint, now).disable_progress or 0.0,
+        auto_disabled_at=state.disabled_at if is_auto_disabled(endpoint) else None,
+        working_at=_get_latest(state.last_success_at, state.tested_at) if is_working else None,
+    )
+    return get_due_stage(
+        condition,
+        started_at=incident.started_at,
+        notified_stage=incident.notified_stage,
+        notified_at=incident.notified_at,
+        now=now,
+    )
+
+
+def _get_latest(*timestamps: datetime | None) -> datetime | None:
+    return max(filter(None, timestamps), default=None)

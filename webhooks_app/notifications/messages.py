@@ -1,0 +1,135 @@
+"""Find the recipients of an incident email and render it."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from datetime import datetime
+from functools import cache
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urljoin
+
+from django.conf import settings
+from django.core.mail import EmailMultiAlternatives
+from django.template import Context, Engine, TemplateDoesNotExist
+from django.template.loader import render_to_string
+from django.urls import NoReverseMatch
+from django.utils import translation
+from django.utils.module_loading import import_string
+
+from ..actions.deliveries.missed import list_missed_events
+from ..actions.python_caller import PYTHON
+from ..conf import current
+from ..core.causes import explain_failure
+from ..core.incidents import ATTEMPT_DELAY, Stage
+from ..core.states import AttemptResult
+from ..core.trimming import trim
+from ..models import Endpoint, Incident
+from ..ops.overview import MAX_COUNTED_DELIVERIES, count_undelivered
+from ..pages.texts import get_endpoint_names, translated
+from ..pages.webhook import DISABLED_REASONS
+from ..routing import reverse_url
+from . import OwnerContact
+
+logger = logging.getLogger("webhooks_app.alerts")
+
+
+@contextmanager
+def _log_traceback(message: str) -> Iterator[None]:
+    """Log and re-raise an exception in the project's own code or templates."""
+    try:
+        yield
+    except Exception:
+        logger.exception(message)
+        raise
+
+
+@_log_traceback('The function in WEBHOOKS["OWNER_EMAILS"] failed or did not return email addresses.')
+def load_contact(endpoint: Endpoint) -> OwnerContact:
+    """Call the OWNER_EMAILS function, and remove blank and duplicate addresses from its result."""
+    result = import_string(current().OWNER_EMAILS or "")(endpoint)
+    contact = result if isinstance(result, OwnerContact) else OwnerContact(result)
+    emails = [contact.emails] if isinstance(contact.emails, str) else contact.emails or ()
+    return replace(contact, emails=list(dict.fromkeys(trim(each) for each in emails if each and trim(each))))
+
+
+@_log_traceback("Could not render the email to a webhook's owner.")
+def build_message(
+    incident: Incident, stage: Stage, contact: OwnerContact, failure: AttemptResult | None
+) -> EmailMultiAlternatives:
+    """Render the email for a stage. Without `failure`, it describes the incident's stored failure."""
+    endpoint = incident.endpoint
+    if failure is None and incident.failure:
+        failure = AttemptResult(**incident.failure)
+    cause = explain_failure(failure, whose="Your") if failure else None
+    since = max(incident.started_at - ATTEMPT_DELAY, endpoint.created_at)
+    counts = _count_events(endpoint, since)
+    recover_since = since if stage is Stage.RECOVERED and counts["missed_count"] else None
+    with translation.override(contact.language or settings.LANGUAGE_CODE):
+        context = {
+            "endpoint": endpoint,
+            "name": get_endpoint_names(endpoint).label,
+            "stage": stage.value,
+            "started_at": incident.started_at,
+            "cause": translated(cause.message) if cause else "",
+            "fix": translated(cause.fix) if cause else "",
+            "disabled_reason": DISABLED_REASONS.get(endpoint.state.disabled_reason or "", ""),
+            "portal_url": contact.portal_url or _build_portal_url(endpoint, recover_since),
+            **counts,
+        }
+        message = EmailMultiAlternatives(
+            subject=" ".join(_render_text("subject", context).split()),
+            body=_render_text(stage, context).strip() + "\n",
+            to=list(contact.emails),
+            headers={"Auto-Submitted": "auto-generated"},
+        )
+        with suppress(TemplateDoesNotExist):
+            html = render_to_string(f"webhooks_app/email/{stage}.html", context)
+            message.attach_alternative(html, "text/html")
+    return message
+
+
+def _count_events(endpoint: Endpoint, since: datetime) -> dict[str, int]:
+    # The missed list includes events that were never queued because the endpoint was disabled. The count of
+    # failed deliveries includes events that were already waiting when the incident began.
+    missed = list_missed_events(PYTHON, endpoint, since=since, limit=MAX_COUNTED_DELIVERIES)
+    deliveries = count_undelivered(current().DATABASE, [endpoint.pk], since, include_ignored=True)[
+        endpoint.pk
+    ]
+    missed_count = max(len(missed.rows), deliveries.missing)
+    return {
+        "missed_count": missed_count,
+        "has_more_missed": missed.cursor is not None or missed_count >= MAX_COUNTED_DELIVERIES,
+        "pending_count": deliveries.waiting,
+        "has_more_pending": deliveries.waiting >= MAX_COUNTED_DELIVERIES,
+    }
+
+
+def _build_portal_url(endpoint: Endpoint, recover_since: datetime | None) -> str:
+    """Return the URL of the endpoint's page or recovery form, or "" if the portal has no such URL."""
+    site = current().SITE_URL
+    if not site or endpoint.scope == "platform":
+        return ""
+    try:
+        path = reverse_url(
+            f"webhooks_portal:{'recover' if recover_since else 'webhook'}", [endpoint.public_id]
+        )
+    except NoReverseMatch:
+        return ""
+    query = "?" + urlencode({"since": recover_since.isoformat(timespec="seconds")}) if recover_since else ""
+    return urljoin(site, path) + query
+
+
+def _render_text(name: str, context: dict[str, Any]) -> str:
+    template = f"webhooks_app/email/{name}.txt"
+    try:
+        return render_to_string(template, context)
+    except TemplateDoesNotExist:  # The project has no template engine that loads apps' templates.
+        return _get_fallback_engine().get_template(template).render(Context(context))
+
+
+@cache
+def _get_fallback_engine() -> Engine:
+    directory = Path(__file__).parents[1] / "templates"
+    return Engine(dirs=[str(directory)], libraries={"i18n": "django.templatetags.i18n"})

@@ -1,0 +1,42 @@
+"""The thread that sends alerts and owner emails in a Celery worker.
+
+A task that waited for a mail server would keep its process from receiving wake-up messages.
+"""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from django.db import connections
+
+from ..ops.alerts.sending import send_alerts
+from ..worker.background import BackgroundThread, PerProcess
+from .incidents import send_owner_emails
+
+# Beat wakes one worker every minute, so the others rarely need to poll.
+POLL_INTERVAL_SECONDS: Final = 3600.0
+# Remaining emails wait for the next run, so that a slow mail server does not hold up chat alerts.
+MAX_EMAIL_SECONDS: Final = 45.0
+
+
+def send_notifications(should_stop: Callable[[], bool] = lambda: False) -> None:
+    """Send the alerts and owner emails that are due."""
+    try:
+        send_alerts()
+    finally:
+        deadline = time.monotonic() + MAX_EMAIL_SECONDS
+        send_owner_emails(lambda: should_stop() or time.monotonic() > deadline)
+
+
+class NotificationThread(BackgroundThread):
+    """Sends the alerts and owner emails that are due each time it is woken."""
+
+    name = "notifications"
+
+    def _poll(self) -> None:
+        if not self._stopping.is_set():
+            send_notifications(self._stopping.is_set)
+            connections.close_all()
+
+
+thread = PerProcess(lambda: NotificationThread(interval=POLL_INTERVAL_SECONDS))

@@ -1,6 +1,7 @@
 """The app's models, with their constraints and indexes. Business logic is in `actions` and `pipeline`."""
 
 from .access import ApiKey, AuditEntry, IdempotencyRecord, Partner, Tenant
+from .aws import AwsExternalId
 from .delivery import Attempt, Delivery, Evidence, Receipt
 from .endpoint import Endpoint, EndpointSecret, EndpointState
 from .event import Event, OutboxEntry, OwnerSequence, ReceivedEvent
@@ -15,6 +16,7 @@ __all__ = [
     "ApiKey",
     "Attempt",
     "AuditEntry",
+    "AwsExternalId",
     "Delivery",
     "Endpoint",
     "EndpointSecret",

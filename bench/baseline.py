@@ -35,9 +35,11 @@ def _request(url: str, *, new: bool) -> Callable[[], None]:
     import pycurl
 
     from bench import sample
-    from webhooks_app.core.signing import SigningKey, UnsignedRequest, sign_request
+    from bench.compat import load_internal
+    from webhooks_app.core.signing import SigningKey, sign_request
     from webhooks_app.core.signing.keys import Secret
 
+    unsigned_request = load_internal("core.signing:UnsignedRequest", "core.signing:Unsigned")
     keys, body, parts = [SigningKey(("v1",), Secret(os.urandom(32)))], sample.body(EVENT_ID), urlsplit(url)
     curl, fixed = pycurl.Curl(), ["Content-Type: application/json", f"webhook-id: {EVENT_ID}", "Expect:"]
     curl.setopt(pycurl.URL, url)
@@ -49,7 +51,7 @@ def _request(url: str, *, new: bool) -> Callable[[], None]:
 
     def one() -> None:
         moment = int(time.time())
-        signed = sign_request(UnsignedRequest(EVENT_ID, moment, body), keys)
+        signed = sign_request(unsigned_request(EVENT_ID, moment, body), keys)
         rows = [f"webhook-timestamp: {moment}", *(f"{name}: {value}" for name, value in signed)]
         curl.setopt(pycurl.HTTPHEADER, fixed + rows)
         curl.setopt(pycurl.POSTFIELDS, body)

@@ -8,15 +8,16 @@ from django.db import connection, transaction
 from django.utils import timezone
 
 from bench import sample
+from bench.compat import load_internal
 from webhooks_app.core.signing.keys import Secret
-from webhooks_app.destinations.encryption import encrypt_secret
 from webhooks_app.events import emit_many
 from webhooks_app.ids import new_id
 from webhooks_app.models import Endpoint, EndpointSecret, EndpointState
 from webhooks_app.pipeline import publisher
 from webhooks_app.pipeline.publisher import PollQueue
 
-CHUNK = 1_000
+BATCH_SIZE = 1_000
+encrypt_secret = load_internal("destinations.encryption:encrypt_secret", "destinations.sealing:seal_secret")
 
 
 def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]:
@@ -26,9 +27,11 @@ def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]
     endpoints = [
         Endpoint(public_id=new_id("whk"), tenant_id=tenant, url=url, **fields) for tenant, url in owners
     ]
-    Endpoint.objects.bulk_create(endpoints, batch_size=CHUNK)
-    EndpointState.objects.bulk_create([EndpointState(endpoint=each) for each in endpoints], batch_size=CHUNK)
-    EndpointSecret.objects.bulk_create([_secret(each) for each in endpoints], batch_size=CHUNK)
+    Endpoint.objects.bulk_create(endpoints, batch_size=BATCH_SIZE)
+    EndpointState.objects.bulk_create(
+        [EndpointState(endpoint=each) for each in endpoints], batch_size=BATCH_SIZE
+    )
+    EndpointSecret.objects.bulk_create([_secret(each) for each in endpoints], batch_size=BATCH_SIZE)
     return [endpoint.pk for endpoint in endpoints]
 
 

@@ -1,4 +1,4 @@
-"""The receiver and worker processes of a benchmark."""
+"""The receiver, relay and worker processes of a benchmark."""
 
 import http.client
 import json
@@ -16,7 +16,7 @@ from scripts.processes import Server, ask, descendants, free_port
 ROOT = Path(__file__).resolve().parent.parent
 
 
-class OwnProcess(Server):
+class PythonProcess(Server):
     """A process that runs code from this checkout with the current user and environment."""
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class OwnProcess(Server):
         return {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
-class Receiver(OwnProcess):
+class Receiver(PythonProcess):
     """The receiver process, with methods to query its statistics."""
 
     name = "receiver"
@@ -77,7 +77,35 @@ class Receiver(OwnProcess):
             connection.close()
 
 
-class Worker(OwnProcess):
+class Relay(PythonProcess):
+    """A process that forwards connections to a loopback port, and delays and counts the clients' writes."""
+
+    name = "relay"
+
+    def __init__(self, upstream_port: int) -> None:
+        super().__init__()
+        self._control_port, self._upstream_port = free_port(), upstream_port
+
+    def command(self) -> Sequence[str]:
+        ports = (self.port, self._control_port, self._upstream_port)
+        return [sys.executable, "-m", "bench.relay", *map(str, ports)]
+
+    def ready(self) -> bool:
+        return bool(ask(self._control_port, b"count\n"))
+
+    def set_delay(self, milliseconds: float) -> None:
+        """Set the delay of future writes, including those on open connections."""
+        self._control(f"delay {milliseconds}")
+
+    def count_writes(self) -> int:
+        """Return how many writes the clients have made."""
+        return self._control("count")
+
+    def _control(self, command: str) -> int:
+        return int(ask(self._control_port, f"{command}\n".encode(), seconds=30))
+
+
+class Worker(PythonProcess):
     """A Celery worker with two prefork processes and one queue, as in the Compose file."""
 
     name = "worker"

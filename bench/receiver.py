@@ -36,9 +36,9 @@ class Group:
     def stats(self) -> dict[str, Any]:
         """Return the statistics, with latencies in milliseconds."""
         ordered = sorted(self.latencies)
-        figures = {f"p{share}_ms": round(percentile(ordered, share) * 1000, 1) for share in (50, 95, 99, 100)}
+        metrics = {f"p{share}_ms": round(percentile(ordered, share) * 1000, 1) for share in (50, 95, 99, 100)}
         counts = {"count": self.count, "timed": len(ordered), "open": self.open, "peak": self.peak}
-        return {**counts, "last_at": self.last_at, **(figures if ordered else {})}
+        return {**counts, "last_at": self.last_at, **(metrics if ordered else {})}
 
 
 def percentile(ordered: list[float], share: float) -> float:

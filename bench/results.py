@@ -1,6 +1,5 @@
 """Benchmark results, their targets and their JSON output."""
 
-import json
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,29 +8,29 @@ from typing import Any
 class Target:
     """A lower or upper bound for one metric."""
 
-    figure: str
+    metric: str
     bound: float
     at_least: bool
 
     def __str__(self) -> str:
-        return f"{self.figure} {'>=' if self.at_least else '<='} {self.bound:g}"
+        return f"{self.metric} {'>=' if self.at_least else '<='} {self.bound:g}"
 
-    def is_reached(self, figures: dict[str, Any]) -> bool:
+    def is_reached(self, metrics: dict[str, Any]) -> bool:
         """Return whether the metric is present and within the bound."""
-        value = figures.get(self.figure)
+        value = metrics.get(self.metric)
         if value is None:
             return False
         return bool(value >= self.bound if self.at_least else value <= self.bound)
 
 
-def at_least(figure: str, bound: float) -> Target:
+def at_least(metric: str, bound: float) -> Target:
     """Return a target with an inclusive lower bound."""
-    return Target(figure, bound, True)
+    return Target(metric, bound, True)
 
 
-def at_most(figure: str, bound: float) -> Target:
+def at_most(metric: str, bound: float) -> Target:
     """Return a target with an inclusive upper bound."""
-    return Target(figure, bound, False)
+    return Target(metric, bound, False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,17 +38,17 @@ class Result:
     """The metrics and targets of one benchmark."""
 
     name: str
-    figures: dict[str, Any]
+    metrics: dict[str, Any]
     targets: tuple[Target, ...] = ()
 
     @property
     def missed(self) -> list[str]:
         """The targets that were not reached."""
-        return [str(target) for target in self.targets if not target.is_reached(self.figures)]
+        return [str(target) for target in self.targets if not target.is_reached(self.metrics)]
 
-    def line(self) -> str:
-        """Return the result as one line of JSON."""
+    def as_dict(self) -> dict[str, Any]:
+        """Return the result in the form that is printed as JSON."""
         verdict: dict[str, Any] = {"target": "; ".join(map(str, self.targets))}
         if self.targets:
             verdict |= {"reached": not self.missed, "missed": self.missed}
-        return json.dumps({"name": self.name, **self.figures, **verdict})
+        return {"name": self.name, **self.metrics, **verdict}

@@ -38,7 +38,7 @@ class Servers:
 
 
 @contextlib.contextmanager
-def started() -> Iterator[Servers]:
+def start_servers() -> Iterator[Servers]:
     """Start the servers, set up Django and create the empty template database."""
     postgres = Postgres(settings={"shared_buffers": "512MB", "max_wal_size": "4GB"})
     with postgres, Redis() as redis, Receiver() as receiver:

@@ -10,15 +10,15 @@ from typing import Any, Self
 from django.db import connection
 
 from bench import filling, profile
-from bench.processes import Worker
+from bench.processes import Relay, Worker
 from bench.servers import TEMPLATE, Servers
 from bench.usage import Meter
 from webhooks_app.models import Delivery, OutboxEntry
 from webhooks_app.pipeline import publisher
 
-PATIENCE = 5.0
-GIVE_UP = 40.0
-POLL = 0.02
+TICK_AFTER_SECONDS = 5.0
+STALL_TIMEOUT_SECONDS = 40.0
+POLL_SECONDS = 0.02
 _numbers = itertools.count(1)
 
 
@@ -39,6 +39,8 @@ class Stage:
         self._template = template
         self._name = f"bench_{next(_numbers)}"
         self._worker: Worker | None = None
+        self._relay: Relay | None = None
+        self._processes = contextlib.ExitStack()
         self.ticks = 0
 
     def __enter__(self) -> Self:
@@ -50,8 +52,7 @@ class Stage:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        if self._worker is not None:
-            self._worker.close()
+        self._processes.close()
         connection.close()
         self.servers.drop_database(self._name)
 
@@ -67,27 +68,45 @@ class Stage:
             raise BenchError("Call start_worker() first.")
         return self._worker
 
+    @property
+    def relay(self) -> Relay:
+        """The relay between the workers and PostgreSQL."""
+        if self._relay is None:
+            raise BenchError("Call start_relay() first.")
+        return self._relay
+
+    def start_relay(self) -> None:
+        """Start a relay without a delay. Workers that start later connect to PostgreSQL through it."""
+        self._relay = self._processes.enter_context(Relay(self.servers.postgres.port))
+
+    def add_worker(self, worker: Worker) -> None:
+        """Start a worker without warming it up, and make it the worker under measurement."""
+        self._worker = self._processes.enter_context(worker)
+
     def start_worker(self, *, processes: int = 2) -> None:
         """Start a worker and have each of its processes deliver something."""
-        self._worker = Worker(self.url, processes=processes).start()
+        url = self.url
+        if self._relay is not None:
+            url = url.replace(f":{self.servers.postgres.port}/", f":{self._relay.port}/")
+        self.add_worker(Worker(url, processes=processes))
         warm = self.receiver.endpoint("warm-up")
         filling.add_endpoints([("warm-up", warm)] * 20)
         for _ in range(10):
             filling.commit_events(["warm-up"] * 20)
-            self.ring()
-            self.wait(self._is_idle)
-            if self._worker.are_warm():
+            self.wake()
+            self.wait(self.is_idle)
+            if self.worker.are_warm():
                 break
         filling.analyze()
         self.servers.checkpoint()
         self.receiver.reset()
 
-    def keep_as(self, name: str) -> None:
+    def save_as_template(self, name: str) -> None:
         """Save the populated database as a template for other stages."""
         connection.close()
         self.servers.copy_database(self._name, name)
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Publish a wake-up message, as committing an event does."""
         publisher.wake()
 
@@ -106,6 +125,8 @@ class Stage:
             "redis": self.servers.redis.pid,
             "receiver": self.receiver.pid,
         }
+        if self._relay is not None:
+            pids["relay"] = self._relay.pid
         return Meter(pids)
 
     def sampled(self) -> contextlib.AbstractContextManager[None]:
@@ -121,12 +142,12 @@ class Stage:
         before = count()
         with self.sampled():
             meter, started = self.meter(), time.monotonic()
-            self.ring()
+            self.wake()
             self.wait(lambda: count() - before >= deliveries, progress=count)
-            self.wait(self._is_idle)
-            figures = per_delivery(meter, deliveries, time.monotonic() - started)
+            self.wait(self.is_idle)
+            metrics = per_delivery(meter, deliveries, time.monotonic() - started)
         posts = count() - before
-        return {**figures, "posts": posts, "ticks_needed": self.ticks}
+        return {**metrics, "posts": posts, "ticks_needed": self.ticks}
 
     def wait(self, done: Callable[[], bool], *, progress: Callable[[], int] | None = None) -> None:
         """Wait until `done()` is true.
@@ -143,14 +164,15 @@ class Stage:
             current = progress() if progress else last
             if current != last:
                 last, moved_at, ticked_at = current, now, now
-            if now - ticked_at > PATIENCE:
+            if now - ticked_at > TICK_AFTER_SECONDS:
                 self.ticks, ticked_at = self.ticks + 1, now
                 send_tick()
-            if now - moved_at > GIVE_UP or not self.worker.running:
+            if now - moved_at > STALL_TIMEOUT_SECONDS or not self.worker.running:
                 raise BenchError(f"Progress stalled at {last}. Worker log:\n{self.worker.tail(40)}")
-            time.sleep(POLL)
+            time.sleep(POLL_SECONDS)
 
-    def _is_idle(self) -> bool:
+    def is_idle(self) -> bool:
+        """Return whether every event has been fanned out and every delivery has finished."""
         # Check the outbox first, because fan-out can turn an entry into a delivery between the queries.
         if OutboxEntry.objects.filter(dispatched_at=None, set_aside_at=None).exists():
             return False

@@ -65,3 +65,15 @@ class Meter:
 def largest_mb(pids: Iterable[int]) -> float:
     """Return the resident memory of the largest of these processes in MB."""
     return max(resident_mb(pid) for pid in pids)
+
+
+def cpu_per_event(used: dict[str, float], emitter_seconds: float, events: int) -> dict[str, float]:
+    """Convert the result of `Meter.used()` to CPU milliseconds per event."""
+    seconds = {
+        "emitter": emitter_seconds,
+        "worker": used["product"],
+        "pg": used["postgres"],
+        "worker_and_pg": used["product"] + used["postgres"],
+        "total": emitter_seconds + used["product"] + used["postgres"],
+    }
+    return {f"{name}_cpu_ms": round(value / events * 1000, 2) for name, value in seconds.items()}

@@ -12,6 +12,8 @@ from bench.servers import TEMPLATE, Servers
 if TYPE_CHECKING:
     from bench.stage import Stage
 
+SOAK_SECONDS = 20 * 60
+
 
 @dataclass(frozen=True, slots=True)
 class Run:
@@ -20,6 +22,7 @@ class Run:
     servers: Servers
     quick: bool = False
     profile: bool = False
+    soak_seconds: int = SOAK_SECONDS
 
     def size(self, full: int, quick: int) -> int:
         """Return the workload size for a full or a quick run."""
@@ -42,6 +45,8 @@ class Row:
     function: str
     in_quick: bool = True
     packages: tuple[str, ...] = ()
+    # If false, the benchmark runs only when `--only` names it.
+    by_default: bool = True
 
 
 BROKERS = ("nats-server", "rabbitmq-server")
@@ -58,6 +63,13 @@ ROWS = {
     "emit": Row("emitting", "emit_beside_insert"),
     "receiving": Row("receiving", "beside_an_insert"),
     "latency": Row("latency", "emit_to_received"),
+    "round_trips": Row("remote_database", "round_trips", in_quick=False),
+    "remote_latency": Row("remote_database", "latency", in_quick=False),
+    "remote_throughput": Row("remote_database", "throughput", in_quick=False),
+    "cpu_20_per_s": Row("cost", "cpu_at_20_per_second", in_quick=False),
+    "cpu_200_per_s": Row("cost", "cpu_at_200_per_second", in_quick=False),
+    "disk_growth": Row("cost", "disk_growth", in_quick=False),
+    "large_backlog": Row("cost", "large_backlog", in_quick=False),
     "four_hanging": Row("neighbours", "four_hanging"),
     "neighbours": Row("neighbours", "beside_hanging"),
     "crowd": Row("neighbours", "beside_thousands", in_quick=False),

@@ -14,15 +14,21 @@ from django.conf import settings
 from django.test import override_settings
 
 from bench import filling
+from bench.compat import load_internal
 from bench.results import Result, at_least
 from bench.rows import Run
 from bench.rows.throughput import TENANT
 from scripts.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
 from webhooks_app.actions.access.actor import operator
-from webhooks_app.destinations.encryption import encrypt_credential
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
-from webhooks_app.topics.subscriptions import create_subscription
+
+encrypt_credential = load_internal(
+    "destinations.encryption:encrypt_credential", "destinations.sealing:seal_credential"
+)
+create_subscription = load_internal(
+    "topics.subscriptions:create_subscription", "sources.topics.subscriptions:create_subscription"
+)
 
 STREAM = "orders"
 GUEST = "guest"
@@ -39,10 +45,10 @@ def beside_https(run: Run) -> Iterator[Result]:
         yield Result(f"brokers_https_{client}", https[client])
     for name, place in PLACES.items():
         with ExitStack() as stack:
-            figures = _rate(run, place(stack), count)
+            metrics = _rate(run, place(stack), count)
         for client, other in https.items():
-            figures[f"times_{client}"] = round(figures["deliveries_per_s"] / other["deliveries_per_s"], 2)
-        yield Result(f"brokers_{name}", figures, tuple(at_least(f"times_{client}", 2.3) for client in https))
+            metrics[f"times_{client}"] = round(metrics["deliveries_per_s"] / other["deliveries_per_s"], 2)
+        yield Result(f"brokers_{name}", metrics, tuple(at_least(f"times_{client}", 2.3) for client in https))
 
 
 def topics(run: Run) -> Iterator[Result]:
@@ -53,8 +59,8 @@ def topics(run: Run) -> Iterator[Result]:
             url = place(stack)
             _rate(run, url, count)
             with patch.dict(os.environ, BENCH_TOPICS=name):
-                figures = _reading_rate(run, name, url, count)
-        yield Result(f"topics_{name}", figures, (at_least("events_per_s", 2_000),))
+                metrics = _reading_rate(run, name, url, count)
+        yield Result(f"topics_{name}", metrics, (at_least("events_per_s", 2_000),))
 
 
 def _redis(stack: ExitStack) -> str:

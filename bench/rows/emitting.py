@@ -21,13 +21,13 @@ OWNERS = 1_000
 def emit_beside_insert(run: Run) -> Iterator[Result]:
     """Alternate between an INSERT, an INSERT with `emit()`, and `emit()` only, each in a transaction."""
     with run.stage():
-        figures = _alternate(run.size(1_500, 400)) | _many(run.size(80, 25))
+        metrics = _alternate(run.size(1_500, 400)) | _many(run.size(80, 25))
     targets = (
         at_most("insert_and_emit_ratio", 2.0),
         at_most("emit_ratio", 2.0),
         at_most("emit_many_cpu_us", 60),
     )
-    yield Result("emit", figures, targets)
+    yield Result("emit", metrics, targets)
 
 
 def _alternate(rounds: int) -> dict[str, Any]:

@@ -19,12 +19,12 @@ def beside_a_backlog(run: Run) -> Iterator[Result]:
     """Emit one event every 100 ms, first on an idle system and then during another tenant's backlog."""
     backlog, span = run.size(200_000, 20_000), run.size(20, 3)
     without, beside = _arm(run, 0, span), _arm(run, backlog, span)
-    figures: dict[str, Any] = {"backlog": backlog}
+    metrics: dict[str, Any] = {"backlog": backlog}
     for name, arm in (("without", without), ("beside", beside)):
-        figures |= {f"{name}_{key}": arm[key] for key in ("count", "p50_ms", "p95_ms", "max_ms")}
+        metrics |= {f"{name}_{key}": arm[key] for key in ("count", "p50_ms", "p95_ms", "max_ms")}
     # How much of the backlog was fanned out and delivered when the small tenant's last event arrived.
-    figures |= {key: beside[key] for key in ("backlog_fanned_out", "backlog_delivered_per_s", "ticks_needed")}
-    yield Result("fairness", figures, (at_most("beside_p95_ms", 500),))
+    metrics |= {key: beside[key] for key in ("backlog_fanned_out", "backlog_delivered_per_s", "ticks_needed")}
+    yield Result("fairness", metrics, (at_most("beside_p95_ms", 500),))
 
 
 def _arm(run: Run, backlog: int, span: float) -> dict[str, Any]:
@@ -35,7 +35,7 @@ def _arm(run: Run, backlog: int, span: float) -> dict[str, Any]:
         filling.commit_events([MANY] * backlog)
         stage.receiver.reset()
         started = time.monotonic()
-        stage.ring()
+        stage.wake()
         stats = _stream(stage, int(span / EVERY))
         waiting = OutboxEntry.objects.filter(tenant_id=MANY, dispatched_at=None, set_aside_at=None).count()
         delivered = stage.receiver.stats(MANY)["count"]

@@ -25,27 +25,27 @@ KEYS = ("deliveries_per_s", "cpu_us_per_delivery", "pg_cpu_us_per_delivery")
 
 def gates_beside_none(run: Run) -> Iterator[Result]:
     """Alternate between runs with and without limits in one worker, for one and for ten endpoints."""
-    figures: dict[str, Any] = {}
+    metrics: dict[str, Any] = {}
     for endpoints in (1, 10):
         arms = _arms(run, endpoints)
         for name, rounds in arms.items():
-            figures |= {
+            metrics |= {
                 f"{name}_{endpoints}_{key}": round(median(one[key] for one in rounds)) for key in KEYS
             }
         pairs = list(zip(arms[GATED], arms[PLAIN], strict=True))
         # Compare adjacent rounds to cancel out changes in background load.
         ratio = median(gated["deliveries_per_s"] / plain["deliveries_per_s"] for gated, plain in pairs)
         spent = median(_cpu(gated) / _cpu(plain) for gated, plain in pairs)
-        figures[f"cost_{endpoints}"] = round(1 - ratio, 3)
-        figures[f"cpu_cost_{endpoints}"] = round(spent - 1, 3)
-        figures[f"runs_{endpoints}_per_s"] = {
+        metrics[f"cost_{endpoints}"] = round(1 - ratio, 3)
+        metrics[f"cpu_cost_{endpoints}"] = round(spent - 1, 3)
+        metrics[f"runs_{endpoints}_per_s"] = {
             name: [one["deliveries_per_s"] for one in rounds] for name, rounds in arms.items()
         }
-    yield Result("gates", figures, (at_most("cost_1", 0.1), at_most("cost_10", 0.1)))
+    yield Result("gates", metrics, (at_most("cost_1", 0.1), at_most("cost_10", 0.1)))
 
 
-def _cpu(figures: dict[str, Any]) -> float:
-    return float(figures["cpu_us_per_delivery"] + figures["pg_cpu_us_per_delivery"])
+def _cpu(metrics: dict[str, Any]) -> float:
+    return float(metrics["cpu_us_per_delivery"] + metrics["pg_cpu_us_per_delivery"])
 
 
 def _arms(run: Run, endpoints: int) -> dict[str, list[dict[str, Any]]]:

@@ -11,14 +11,17 @@ from django.db import connection
 from django.utils import timezone
 
 from bench import filling
+from bench.compat import get_renamed, load_internal
 from bench.results import Result, at_most
 from bench.rows import Run
 from webhooks_app.db.transactions import db_now
 from webhooks_app.models import EndpointState
-from webhooks_app.pipeline.admission import Capacity
 from webhooks_app.pipeline.lease.claim import claim_deliveries
-from webhooks_app.pipeline.record.write import release_lease
-from webhooks_app.worker import polling, tick
+from webhooks_app.worker import tick
+
+Capacity = load_internal("pipeline.admission:Capacity", "pipeline.gates:Room")
+release_lease = load_internal("pipeline.record.write:release_lease", "pipeline.record.write:give_back")
+poll_database = load_internal("worker.polling:poll_database", "worker.loop:look")
 
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30
@@ -45,16 +48,16 @@ def a_million_held(run: Run) -> Iterator[Result]:
         EndpointState.objects.update(window=100)
         with connection.cursor() as cursor:
             cursor.execute("VACUUM ANALYZE")
-        figures: dict[str, Any] = {"held": 3 * ENDPOINTS * each}
-        figures |= _times("look", _look) | _times("tick", _tick)
+        metrics: dict[str, Any] = {"held": 3 * ENDPOINTS * each}
+        metrics |= _times("look", _look) | _times("tick", _tick)
         for name, ids in held.items():
-            figures |= _times(f"lease_{name}", partial(_lease, ids[:20]))
+            metrics |= _times(f"lease_{name}", partial(_lease, ids[:20]))
         mixed = [*held["paused"][:10], *held["broken"][:10], *held["blocked"][:10], *live]
-        figures |= _times("lease_live", partial(_lease, mixed))
+        metrics |= _times("lease_live", partial(_lease, mixed))
     targets = [
         at_most(f"{name}_ms", 50) for name in ("look", "tick", "lease_live", *(f"lease_{n}" for n in held))
     ]
-    yield Result("held", figures, tuple(targets))
+    yield Result("held", metrics, tuple(targets))
 
 
 def _held(name: str, url: str, each: int) -> list[int]:
@@ -83,7 +86,7 @@ def _times(name: str, work: Callable[[], float]) -> dict[str, float]:
 
 def _look() -> float:
     started = time.perf_counter()
-    polling.poll_database("default")
+    poll_database("default")
     return time.perf_counter() - started
 
 
@@ -97,6 +100,6 @@ def _lease(ids: list[int]) -> float:
     now, started = db_now("default"), time.perf_counter()
     held = claim_deliveries("default", Capacity(1_000, 1_000), now, ids)
     spent = time.perf_counter() - started
-    if held.groups:
+    if get_renamed(held, "groups", "units"):
         release_lease("default", held)
     return spent

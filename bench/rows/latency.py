@@ -16,6 +16,7 @@ from bench.models import Order
 from bench.results import Result, at_most
 from bench.rows import Run
 from bench.stage import Stage, per_delivery
+from bench.traffic import paced
 from webhooks_app.events import emit
 
 TENANT = "tenant"
@@ -43,11 +44,11 @@ def _idle(stage: Stage, count: int) -> dict[str, Any]:
             # This interval is not a multiple of any of the worker's polling intervals.
             time.sleep(random.uniform(0.04, 0.08))
     stage.wait(lambda: stage.receiver.count() >= 2 * count)
-    figures, other = stage.receiver.stats("fast"), stage.receiver.stats("simple")
+    metrics, other = stage.receiver.stats("fast"), stage.receiver.stats("simple")
     return {
-        **figures,
+        **metrics,
         "simple_p50_ms": other["p50_ms"],
-        "simple_ratio": round(figures["p50_ms"] / other["p50_ms"], 2),
+        "simple_ratio": round(metrics["p50_ms"] / other["p50_ms"], 2),
     }
 
 
@@ -68,9 +69,9 @@ def _steady(stage: Stage, count: int) -> dict[str, Any]:
         spent.append(emit_now())
     waiting = stage.messages()
     stage.wait(lambda: stage.receiver.count() >= count)
-    figures = per_delivery(meter, count, time.monotonic() - started)
+    metrics = per_delivery(meter, count, time.monotonic() - started)
     return {
-        **figures,
+        **metrics,
         **stage.receiver.stats("fast"),
         "emit_ms": round(median(spent) * 1000, 2),
         "messages_left": waiting,
@@ -83,3 +84,12 @@ def emit_now(tenant: str = TENANT) -> float:
     with transaction.atomic():
         emit(sample.TYPE, sample.data(t=started), tenant=tenant)
     return time.monotonic() - started
+
+
+def emit_steadily(stage: Stage, count: int, per_second: float) -> dict[str, Any]:
+    """Emit events at a steady rate, wait until they arrive, and return the receiver's statistics."""
+    stage.receiver.reset()
+    for _ in paced(count, per_second):
+        emit_now()
+    stage.wait(lambda: stage.receiver.count() >= count, progress=stage.receiver.count)
+    return stage.receiver.stats("fast")

@@ -41,13 +41,13 @@ def deliveries_of_one(run: Run) -> Iterator[Result]:
                 cursor.execute(statement)
         pages = Pages(Endpoint.objects.get(pk=ids[ENDPOINTS // 2]).public_id)
         pages.p95(10, {})
-        figures: dict[str, Any] = {"deliveries": deliveries, "requests_each": times}
-        figures |= {f"page_{depth}_p95_ms": pages.p95(times, at) for depth, at in pages.walk(max(DEPTHS))}
-        figures |= {f"{name}_p95_ms": pages.p95(times, given) for name, given in _filters().items()}
-    p95s = {name: value for name, value in figures.items() if name.endswith("_p95_ms")}
-    figures["slowest"] = max(p95s, key=lambda name: p95s[name])
-    figures["slowest_p95_ms"] = p95s[figures["slowest"]]
-    yield Result("listing", figures, (at_most("slowest_p95_ms", 50),))
+        metrics: dict[str, Any] = {"deliveries": deliveries, "requests_each": times}
+        metrics |= {f"page_{depth}_p95_ms": pages.p95(times, at) for depth, at in pages.walk(max(DEPTHS))}
+        metrics |= {f"{name}_p95_ms": pages.p95(times, given) for name, given in _filters().items()}
+    p95s = {name: value for name, value in metrics.items() if name.endswith("_p95_ms")}
+    metrics["slowest"] = max(p95s, key=lambda name: p95s[name])
+    metrics["slowest_p95_ms"] = p95s[metrics["slowest"]]
+    yield Result("listing", metrics, (at_most("slowest_p95_ms", 50),))
 
 
 def _filters() -> dict[str, dict[str, str]]:

@@ -26,20 +26,20 @@ def four_hanging(run: Run) -> Iterator[Result]:
         stage.start_worker()
         for number in range(4):
             filling.commit_events([f"bad-{number}"] * 200)
-            stage.ring()
+            stage.wake()
             time.sleep(0.1)
         filling.commit_events(["good"] * events)
         started = time.monotonic()
-        stage.ring()
+        stage.wake()
         stage.wait(lambda: stage.receiver.stats("healthy")["count"] >= events)
         seconds = stage.receiver.stats("healthy")["last_at"] - started
         open_requests = stage.receiver.stats("hanging")["open"]
-    figures = {
+    metrics = {
         "healthy_done_s": round(seconds, 3),
         "hanging_open": open_requests,
         "ticks_needed": stage.ticks,
     }
-    yield Result("four_hanging", figures, (at_most("healthy_done_s", 1.0),))
+    yield Result("four_hanging", metrics, (at_most("healthy_done_s", 1.0),))
 
 
 def beside_hanging(run: Run) -> Iterator[Result]:
@@ -50,13 +50,13 @@ def beside_hanging(run: Run) -> Iterator[Result]:
     hang, span = run.size(15, 2), run.size(10, 2)
     without = _arm(run, hanging=0, hang=0, span=span)
     beside = _arm(run, hanging=HANGING, hang=hang, span=span)
-    figures: dict[str, Any] = {}
+    metrics: dict[str, Any] = {}
     for name, arm in (("without", without), ("beside", beside)):
         for phase, stats in arm.items():
-            figures |= {f"{name}_{phase}_{key}": stats[key] for key in ("count", "p50_ms", "p99_ms")}
-    figures["p99_ratio"] = round(beside["warm"]["p99_ms"] / without["warm"]["p99_ms"], 2)
+            metrics |= {f"{name}_{phase}_{key}": stats[key] for key in ("count", "p50_ms", "p99_ms")}
+    metrics["p99_ratio"] = round(beside["warm"]["p99_ms"] / without["warm"]["p99_ms"], 2)
     targets = (at_most("p99_ratio", 2.0), at_most("beside_cold_p99_ms", 1000))
-    yield Result("neighbours", figures, targets)
+    yield Result("neighbours", metrics, targets)
 
 
 def beside_thousands(run: Run) -> Iterator[Result]:
@@ -76,14 +76,14 @@ def beside_thousands(run: Run) -> Iterator[Result]:
         before, memory = _stream(stage, 5), _memory(stage)
         filling.commit_events([f"bad-{number}" for number in range(owners)] * each)
         started = time.monotonic()
-        stage.ring()
+        stage.wake()
         stage.wait(lambda: stage.receiver.stats("hanging")["count"] >= owners * each)
         hanging_open, more = stage.receiver.stats("hanging")["open"], _memory(stage) - memory
         _stream(stage, 1)
         beside = _stream(stage, 5)
         if time.monotonic() - started > hang_ms / 1000:
             raise BenchError("The hanging requests finished before the measurement did.")
-    figures = {
+    metrics = {
         "hanging_open": hanging_open,
         "more_memory_mb": round(more, 1),
         "p50_ms": before["p50_ms"],
@@ -92,7 +92,7 @@ def beside_thousands(run: Run) -> Iterator[Result]:
         "beside_p95_ms": beside["p95_ms"],
         "p95_ratio": round(beside["p95_ms"] / before["p95_ms"], 2),
     }
-    yield Result("crowd", figures, (at_most("more_memory_mb", 160), at_most("p95_ratio", 1.5)))
+    yield Result("crowd", metrics, (at_most("more_memory_mb", 160), at_most("p95_ratio", 1.5)))
 
 
 def _memory(stage: Stage) -> float:

@@ -26,16 +26,16 @@ def orders_beside_none(run: Run) -> Iterator[Result]:
         for _ in range(rounds):
             for kind in KINDS:
                 found[kind].append(_measure(stage, kind, events))
-    figures: dict[str, Any] = {"events": events, "owners": OWNERS, "ticks_needed": stage.ticks}
+    metrics: dict[str, Any] = {"events": events, "owners": OWNERS, "ticks_needed": stage.ticks}
     for key in ("deliveries_per_s", "cpu_us_per_delivery", "pg_cpu_us_per_delivery"):
-        figures |= {f"{kind}_{key}": round(median(each[key] for each in found[kind])) for kind in KINDS}
+        metrics |= {f"{kind}_{key}": round(median(each[key] for each in found[kind])) for kind in KINDS}
     for kind in ("fifo", "subject"):
-        figures[f"{kind}_ratio"] = round(
-            figures[f"{kind}_deliveries_per_s"] / figures["none_deliveries_per_s"], 2
+        metrics[f"{kind}_ratio"] = round(
+            metrics[f"{kind}_deliveries_per_s"] / metrics["none_deliveries_per_s"], 2
         )
-    figures["runs_per_s"] = {kind: [each["deliveries_per_s"] for each in found[kind]] for kind in KINDS}
+    metrics["runs_per_s"] = {kind: [each["deliveries_per_s"] for each in found[kind]] for kind in KINDS}
     yield Result(
-        "ordering", figures, (at_least("fifo_deliveries_per_s", 1000), at_least("subject_ratio", 0.8))
+        "ordering", metrics, (at_least("fifo_deliveries_per_s", 1000), at_least("subject_ratio", 0.8))
     )
 
 

@@ -47,11 +47,11 @@ def of_the_admin(run: Run) -> Iterator[Result]:
             for statement in _STATEMENTS:
                 cursor.execute(statement)
         prune()
-        figures: dict[str, Any] = {"attempts": attempts, "webhooks": endpoints}
+        metrics: dict[str, Any] = {"attempts": attempts, "webhooks": endpoints}
         for name, page in _pages(next(each for each in ids if each % 100 == 0)).items():
-            figures |= {f"{name}_{key}": value for key, value in _measure(page, times).items()}
-    names = [name for name in figures if name.endswith(("_p95_ms", "_queries"))]
-    yield Result("pages", figures, tuple(at_most(name, 150 if "ms" in name else 17) for name in names))
+            metrics |= {f"{name}_{key}": value for key, value in _measure(page, times).items()}
+    names = [name for name in metrics if name.endswith(("_p95_ms", "_queries"))]
+    yield Result("pages", metrics, tuple(at_most(name, 150 if "ms" in name else 17) for name in names))
 
 
 def _pages(failing: int) -> dict[str, str]:

@@ -46,11 +46,11 @@ def beside_emits(run: Run) -> Iterator[Result]:
         emitted = without["emits"] + beside["emits"]
         # Each emitted event adds four rows: an outbox entry, an event, a delivery and an attempt.
         pruned = before + emitted * len(_TABLES) - _count()
-    figures: dict[str, Any] = {"pruned_rows": pruned, "prune_s": round(seconds, 1)}
+    metrics: dict[str, Any] = {"pruned_rows": pruned, "prune_s": round(seconds, 1)}
     for name, arm in (("without", without), ("beside", beside)):
-        figures |= {f"{name}_{key}": value for key, value in arm.items()}
+        metrics |= {f"{name}_{key}": value for key, value in arm.items()}
     targets = (at_most("beside_slowest_emit_ms", 100), at_most("beside_longest_lock_wait_ms", 100))
-    yield Result("prune", figures, targets)
+    yield Result("prune", metrics, targets)
 
 
 def _emit_while(stage: Stage, seconds: float, goes_on: Callable[[], bool]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from django.urls import include, path
 from django.utils import timezone
 from django.views.decorators.csrf import csrf_exempt
 
+from bench.compat import load_internal
 from bench.models import Order
 from bench.results import Result, at_most
 from bench.rows import Run
@@ -29,7 +30,8 @@ def insert(request: HttpRequest) -> HttpResponse:
     return HttpResponse()
 
 
-urlpatterns = [path("insert/", insert), path("in/", include("webhooks_app.inbound.urls"))]
+inbound_patterns = load_internal("inbound.urls:urlpatterns", "sources.urls:urlpatterns")
+urlpatterns = [path("insert/", insert), path("in/", include(inbound_patterns))]
 
 
 def beside_an_insert(run: Run) -> Iterator[Result]:
@@ -44,13 +46,13 @@ def beside_an_insert(run: Run) -> Iterator[Result]:
                 if number >= WARM_UP:
                     times.append(took)
     bare, taken = (median(times) for times in spent.values())
-    figures: dict[str, Any] = {
+    metrics: dict[str, Any] = {
         "rounds": rounds,
         "insert_us": round(bare * 1e6),
         "receive_us": round(taken * 1e6),
         "receive_ratio": round(taken / bare, 2),
     }
-    yield Result("receiving", figures, (at_most("receive_ratio", 1.5),))
+    yield Result("receiving", metrics, (at_most("receive_ratio", 1.5),))
 
 
 def _timed(work: Callable[[], None]) -> float:

@@ -39,17 +39,17 @@ def beside_live_traffic(run: Run) -> Iterator[Result]:
         without = _stream(stage, span, lambda: True)
         arms = {"queueing": _arm(stage, paused, 1), "sending": _arm(stage, down, 2 * span)}
         ticks = stage.ticks
-    figures: dict[str, Any] = {"dead": dead, **_named("without", without)}
+    metrics: dict[str, Any] = {"dead": dead, **_named("without", without)}
     for name, arm in arms.items():
-        figures |= _named(name, arm)
-        figures[f"{name}_p95_ratio"] = round(arm["p95_ms"] / without["p95_ms"], 2)
-    figures["ticks_needed"] = ticks
+        metrics |= _named(name, arm)
+        metrics[f"{name}_p95_ratio"] = round(arm["p95_ms"] / without["p95_ms"], 2)
+    metrics["ticks_needed"] = ticks
     targets = [
         target
         for name in arms
         for target in (at_most(f"{name}_queued_s", 30), at_most(f"{name}_p95_ratio", 1.5))
     ]
-    yield Result("recovery", figures, tuple(targets))
+    yield Result("recovery", metrics, tuple(targets))
 
 
 def _arm(stage: Stage, endpoint_id: int, seconds: float) -> dict[str, Any]:

@@ -7,8 +7,10 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import count
 from json import loads
+from typing import Any
 
 from bench import sample
+from bench.compat import get_renamed, load_internal
 from bench.results import Result, at_most
 from bench.rows import Run
 
@@ -17,20 +19,26 @@ EVENT_ID = "evt_01JZ8QK3T7V9X2B4D6F8H0J2M4"
 
 def beside_cryptography(run: Run) -> Iterator[Result]:
     """Time signing and rendering, alternating with a minimal implementation. This needs no server."""
-    from webhooks_app.core.formats import Event, FormatOptions, render
-    from webhooks_app.core.signing import KEYS, SigningKey, UnsignedRequest, sign_request
+    from webhooks_app.core.formats import Event, render
+    from webhooks_app.core.signing import SigningKey, sign_request
     from webhooks_app.event_types import EventType
-    from webhooks_app.event_types.schemas import compile_schema
 
+    unsigned_request = load_internal("core.signing:UnsignedRequest", "core.signing:Unsigned")
+    key_classes = load_internal("core.signing:KEY_CLASSES", "core.signing:KEYS")
+    format_options = load_internal("core.formats:FormatOptions", "core.formats:Shape")
+    compile_schema = load_internal("event_types.schemas:compile_schema", "event_types.schemas:compiled")
     body, seconds = sample.body(EVENT_ID), count(1_700_000_000)
-    secret, pair = (KEYS[kind].from_random_bytes(os.urandom(48)) for kind in ("secret", "ed25519"))
+    secret, pair = (
+        get_renamed(key_classes[kind], "from_random_bytes", "made_from")(os.urandom(48))
+        for kind in ("secret", "ed25519")
+    )
 
-    def product(scheme: str, key: object, shape: FormatOptions) -> Callable[[], None]:
+    def product(scheme: str, key: object, options: Any) -> Callable[[], None]:
         keys = [SigningKey((scheme,), key)]  # type: ignore[arg-type]
 
         def one() -> None:
-            content = render(Event(body, "orders/7", "live"), shape)
-            sign_request(UnsignedRequest(EVENT_ID, next(seconds), content.body), keys)
+            content = render(Event(body, "orders/7", "live"), options)
+            sign_request(unsigned_request(EVENT_ID, next(seconds), content.body), keys)
 
         return one
 
@@ -39,20 +47,21 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
 
     schema = {"type": "object", "required": ["order"], "properties": {"order": {"type": "object"}}}
     checked = EventType("order.shipped", validator=compile_schema("order.shipped", schema))
+    find_schema_error = get_renamed(checked, "find_schema_error", "fault_in")
     data = sample.data()
     work = {
-        "bare_hmac": bare(lambda content: hmac.digest(secret.raw, content, "sha256")),  # type: ignore[union-attr]
-        "v1_envelope": product("v1", secret, FormatOptions()),
+        "bare_hmac": bare(lambda content: hmac.digest(secret.raw, content, "sha256")),
+        "v1_envelope": product("v1", secret, format_options()),
         "bare_ed25519": bare(pair.sign),
-        "v1a_cloudevents": product("v1a", pair, FormatOptions("cloudevents", "/orders")),
-        "schema": lambda: checked.find_schema_error(data),
-        "schema_with_parsing": lambda: checked.find_schema_error(loads(body)["data"]),
+        "v1a_cloudevents": product("v1a", pair, format_options("cloudevents", "/orders")),
+        "schema": lambda: find_schema_error(data),
+        "schema_with_parsing": lambda: find_schema_error(loads(body)["data"]),
     }
     times = _alternate(work, run.size(100, 30))
-    figures = {f"{name}_us": round(spent, 2) for name, spent in times.items()}
-    figures["v1_ratio"] = round(times["v1_envelope"] / times["bare_hmac"], 2)
-    figures["v1a_ratio"] = round(times["v1a_cloudevents"] / times["bare_ed25519"], 2)
-    yield Result("signing", figures, (at_most("v1_ratio", 5), at_most("v1a_ratio", 1.5)))
+    metrics = {f"{name}_us": round(spent, 2) for name, spent in times.items()}
+    metrics["v1_ratio"] = round(times["v1_envelope"] / times["bare_hmac"], 2)
+    metrics["v1a_ratio"] = round(times["v1a_cloudevents"] / times["bare_ed25519"], 2)
+    yield Result("signing", metrics, (at_most("v1_ratio", 5), at_most("v1a_ratio", 1.5)))
 
 
 def _alternate(work: dict[str, Callable[[], object]], rounds: int, each: int = 200) -> dict[str, float]:

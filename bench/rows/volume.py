@@ -29,21 +29,21 @@ def old_rows_beside_none(run: Run) -> Iterator[Result]:
             arms["old"].append(_ten(run, OLD_DATABASE))
     finally:
         run.servers.drop_database(OLD_DATABASE)
-    figures: dict[str, Any] = {"old_deliveries": old}
+    metrics: dict[str, Any] = {"old_deliveries": old}
     for key in ("deliveries_per_s", "cpu_us_per_delivery", "pg_cpu_us_per_delivery"):
-        figures[key] = round(mean(each[key] for each in arms["old"]))
-        figures[f"empty_{key}"] = round(mean(each[key] for each in arms["empty"]))
-    figures["runs_per_s"] = {
+        metrics[key] = round(mean(each[key] for each in arms["old"]))
+        metrics[f"empty_{key}"] = round(mean(each[key] for each in arms["empty"]))
+    metrics["runs_per_s"] = {
         name: [each["deliveries_per_s"] for each in each_arm] for name, each_arm in arms.items()
     }
-    figures["speed_ratio"] = round(figures["deliveries_per_s"] / figures["empty_deliveries_per_s"], 2)
-    yield Result("old_rows", figures, (at_least("speed_ratio", 0.8),))
+    metrics["speed_ratio"] = round(metrics["deliveries_per_s"] / metrics["empty_deliveries_per_s"], 2)
+    yield Result("old_rows", metrics, (at_least("speed_ratio", 0.8),))
 
 
 def _make_old(run: Run, deliveries: int) -> None:
     with run.stage() as stage:
         old_rows.fill(TENANT, _add_ten(stage), deliveries)
-        stage.keep_as(OLD_DATABASE)
+        stage.save_as_template(OLD_DATABASE)
 
 
 def _ten(run: Run, template: str | None) -> dict[str, Any]:
@@ -67,9 +67,9 @@ def old_snapshot_beside_none(run: Run) -> Iterator[Result]:
     The open transaction prevents vacuuming, so queue queries have to scan past dead rows.
     """
     alone, beside = _five(run, forgotten=False), _five(run, forgotten=True)
-    figures = {**alone, **{f"old_{key}": beside[key] for key in alone if "_per_" in key}}
-    figures["speed_ratio"] = round(beside["deliveries_per_s"] / alone["deliveries_per_s"], 2)
-    yield Result("old_snapshot", figures, (at_least("speed_ratio", 0.8),))
+    metrics = {**alone, **{f"old_{key}": beside[key] for key in alone if "_per_" in key}}
+    metrics["speed_ratio"] = round(beside["deliveries_per_s"] / alone["deliveries_per_s"], 2)
+    yield Result("old_snapshot", metrics, (at_least("speed_ratio", 0.8),))
 
 
 def _five(run: Run, *, forgotten: bool) -> dict[str, Any]:
@@ -102,12 +102,12 @@ def endurance(run: Run) -> Iterator[Result]:
         samples = []
         for _ in range(parts):
             filling.commit_events(tenants * events)
-            figures = stage.measure(events * HOSTS)
+            metrics = stage.measure(events * HOSTS)
             samples.append(_sample(stage))
     first, last = samples[0], samples[-1]
-    figures = {
+    metrics = {
         "deliveries": events * HOSTS * parts,
-        "deliveries_per_s": figures["deliveries_per_s"],
+        "deliveries_per_s": metrics["deliveries_per_s"],
         "rss_mb": [each["rss_mb"] for each in samples],
         "rss_growth": round(last["rss_mb"] / first["rss_mb"] - 1, 3),
         "sessions": [each["sessions"] for each in samples],
@@ -115,7 +115,7 @@ def endurance(run: Run) -> Iterator[Result]:
         "connected": [each["connected"] for each in samples],
         "ticks_needed": stage.ticks,
     }
-    yield Result("endurance", figures, (at_most("rss_growth", 0.1), at_most("new_sessions", 0)))
+    yield Result("endurance", metrics, (at_most("rss_growth", 0.1), at_most("new_sessions", 0)))
 
 
 def _sample(stage: Stage) -> dict[str, Any]:

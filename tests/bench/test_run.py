@@ -26,10 +26,10 @@ def test_a_quick_run_delivers_everything_once():
     )
     assert done.returncode == 0, done.stderr
     (line,) = done.stdout.splitlines()
-    figures = json.loads(line)
-    assert figures["posts"] == figures["deliveries"] == 4000
-    assert figures["cpu_us_per_delivery"] > 0
-    assert figures["baseline_cpu_us"] > 0
+    metrics = json.loads(line)
+    assert metrics["posts"] == metrics["deliveries"] == 4000
+    assert metrics["cpu_us_per_delivery"] > 0
+    assert metrics["baseline_cpu_us"] > 0
 
 
 def test_unknown_benchmark_name_is_rejected():

@@ -1,0 +1,50 @@
+"""Runs benchmarks in this process.
+
+`python -m bench.runner [--quick] [--duration SECONDS]` is one side of a comparison. It prints a line when its
+servers are ready. Then it reads benchmark names from stdin, and prints a JSON list of results for each name.
+The list is empty if the benchmark failed.
+"""
+
+import argparse
+import json
+import os
+import sys
+import time
+import traceback
+from collections.abc import Iterator
+from typing import Any
+from unittest.mock import patch
+
+from bench.rows import SOAK_SECONDS, Run, load
+from bench.servers import start_servers
+
+
+def run_benchmark(name: str, run: Run) -> Iterator[dict[str, Any]]:
+    """Run one benchmark and yield its results. Its changes to the environment variables are undone."""
+    started = time.monotonic()
+    with patch.dict(os.environ):
+        for result in load(name)(run):
+            result.metrics["took_s"] = round(time.monotonic() - started, 1)
+            yield result.as_dict()
+
+
+def main() -> None:
+    """Run the benchmarks that are named on stdin."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--quick", action="store_true")
+    parser.add_argument("--duration", type=int, default=SOAK_SECONDS)
+    options = parser.parse_args()
+    with start_servers() as servers:
+        run = Run(servers, quick=options.quick, soak_seconds=options.duration)
+        print("ready", flush=True)
+        for line in sys.stdin:
+            try:
+                results = list(run_benchmark(line.strip(), run))
+            except Exception:  # Continue with the other benchmarks.
+                traceback.print_exc()
+                results = []
+            print(json.dumps(results), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -69,6 +69,7 @@ _ROUTES_BY_NAME = {
     "catalogue": "v1/docs/events/",
     "docs-redirect": "v1/docs",
     "docs": "v1/docs/",
+    "docs-script": "v1/docs/redoc.js",
     **ROUTES_BY_ALIAS,
 }
 

@@ -5,12 +5,13 @@ import copy
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
+from urllib.parse import urljoin
 
 import pytest
 from django.contrib.staticfiles import finders
@@ -25,7 +26,10 @@ from openapi_spec_validator import validate
 from tests.api import rows
 from tests.api.client import ROOT
 from tests.api.every import operations as described
+from tests.pipeline.factories import EndpointFactory
 from webhooks_app import event_type, event_types
+from webhooks_app.actions.access.api_keys import create_api_key
+from webhooks_app.actions.python_caller import PYTHON
 from webhooks_app.api import schema
 from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
@@ -223,7 +227,7 @@ def test_server_url_is_the_mount_path(document: Any) -> None:
     assert at_root["paths"] == document["paths"]
 
 
-PAGES = ("openapi.json", "docs/")
+PAGES = ("openapi.json", "docs/", "docs/redoc.js")
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -235,9 +239,9 @@ def test_documentation_is_public_and_cacheable(page: str) -> None:
     assert first["Request-Id"] != again["Request-Id"]
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_requests_cannot_force_rerendering(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requests_cannot_force_rerendering(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rendering takes 50 ms, and some servers let a request header set the mount path."""
+    page = "openapi.json"
     first = Client().get(f"{ROOT}/{page}").content
     monkeypatch.setattr(docs, "_document", None)
     assert Client().get(f"{ROOT}/{page}", {"x": "1"}, HTTP_ACCEPT="x/y").content == first
@@ -250,42 +254,8 @@ def test_each_mount_path_has_its_own_links() -> None:
     for place in ("one", "two%20b", "one"):
         assert Client().get(f"/{place}/v1/openapi.json").json()["servers"] == [{"url": f"/{place}"}]
         page = Client().get(f"/{place}/v1/docs/").content.decode()
-        assert f'href="/{place}/v1/openapi.json"' in page
-        assert f"/{place}/v1/webhooks/{{id}}" in page
-
-
-class Page(HTMLParser):
-    """Collects a page's resources, links and anchors."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__()
-        self.targets: list[str] = []
-        self.ids: list[str] = []
-        self.tags: set[str] = set()
-        self.feed(text)
-
-    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        self.tags.add(tag)
-        for name, value in attrs:
-            if name in ("href", "src", "action", "srcset", "data", "poster"):
-                self.targets.append(value or "")
-            if name == "id":
-                self.ids.append(value or "")
-
-
-@pytest.fixture
-def page() -> str:
-    return Client().get(f"{ROOT}/docs/").content.decode()
-
-
-def test_page_loads_no_external_resources(page: str) -> None:
-    seen = Page(page)
-    assert all(
-        re.match(r"(#|/webhooks/v1/|/static/webhooks_app/|data:,$)", target) for target in seen.targets
-    )
-    assert seen.tags.isdisjoint({"script", "iframe", "img", "style"})
-    assert "style=" not in page
-    assert "//" not in re.sub(r"<pre>.*?</pre>", "", page, flags=re.DOTALL).replace("<!doctype html>", "")
+        links = re.findall('(?:href|src)="(?!data:)(.*?)"', page)
+        assert [Client().get(urljoin(f"/{place}/v1/docs/", each)).status_code for each in links] == [200] * 3
 
 
 def test_stylesheet_loads_no_external_resources() -> None:
@@ -296,20 +266,24 @@ def test_stylesheet_loads_no_external_resources() -> None:
     assert "@import" not in text
 
 
-def test_page_lists_every_operation_and_error(page: str, document: Any) -> None:
-    seen = Page(page)
-    named = {operation["operationId"] for operation in operations(document)}
-    assert named | set(ERROR_CATALOG) <= set(seen.ids)
-    assert len(set(seen.ids)) == len(seen.ids)
-    assert {f"#{each}" for each in named} <= set(seen.targets)
-    assert {target[1:] for target in seen.targets if target.startswith("#")} <= set(seen.ids)
-    for text in (
-        "/webhooks/v1/webhooks/{id}/rotate-secret",
-        "headers[].name",
-        "data[].reply.headers[].value",
-    ):
-        assert text in page
-    assert "array of string | null" in page
+def test_document_describes_every_error_code(document: Any) -> None:
+    [errors] = [tag for tag in document["tags"] if tag["name"] == "Errors"]
+    assert re.findall('id="(.*?)"', errors["description"]) == list(ERROR_CATALOG)
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="not run: the curl examples (package curl)")
+def test_curl_examples_run(document: Any, live_server: Any) -> None:
+    commands = {each["operationId"]: each["x-codeSamples"][0]["source"] for each in operations(document)}
+    key = create_api_key(PYTHON, scope="platform", permissions=["webhooks:manage", "events:write"]).key
+    variables = {"PATH": os.environ["PATH"], "API_URL": f"{live_server.url}/webhooks", "API_KEY": key}
+
+    def run(name: str, **more: str) -> Any:
+        return json.loads(subprocess.check_output(["sh", "-c", commands[name]], env=variables | more))
+
+    assert run("createEvent")["id"].startswith("evt_")
+    endpoint_id = EndpointFactory().public_id
+    assert run("pauseWebhook", ID=endpoint_id)["id"] == endpoint_id
+    assert [each["id"] for each in run("listWebhooks")["data"]] == [endpoint_id]
 
 
 def test_post_is_rejected_before_reading_uploads() -> None:

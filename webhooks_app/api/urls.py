@@ -13,7 +13,7 @@ from .views.audit import AuditViewSet
 from .views.base import RouteNotFound
 from .views.catalog import AsyncApi, EventCatalog, EventDataSchema
 from .views.deliveries import AttemptViewSet, DeliveryViewSet, JobViewSet, WebhookDeliveryViewSet
-from .views.docs import Docs, OpenApi
+from .views.docs import Docs, DocsScript, OpenApi
 from .views.events import EventTypeViewSet, EventViewSet
 from .views.keys import Jwks, PublicKeys
 from .views.metrics import Metrics
@@ -61,6 +61,7 @@ urlpatterns = [
     path("v1/docs/events/", EventCatalog.as_view(), name="catalogue"),
     path("v1/docs", redirect_to_docs, name="docs-redirect"),
     path("v1/docs/", Docs.as_view(), name="docs"),
+    path("v1/docs/redoc.js", DocsScript.as_view(), name="docs-script"),
     # Only reverse() uses the aliases. Requests for these paths match the patterns above.
     *(path(route, route_not_found, name=name) for name, route in ROUTES_BY_ALIAS.items()),
     re_path(r"^v1(?:/.*)?$", route_not_found, name="route-not-found"),

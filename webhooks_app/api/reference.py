@@ -1,0 +1,68 @@
+"""Add an introduction, the error codes and curl examples to the OpenAPI document."""
+
+import json
+import shlex
+from collections.abc import Mapping
+from html import escape
+from typing import Any, Final
+
+from .errors import ERROR_CATALOG
+from .parsers import MEDIA_TYPE as JSON
+
+_INTRODUCTION: Final = """
+
+Send your API key as a bearer token, and request bodies as `application/json`. Lists accept `limit` and
+`cursor`, and return `data` and `next_cursor`.
+
+To run the curl examples, set `API_KEY` to your key, `API_URL` to the part of this page's URL before `/v1/`,
+and `ID` to the object's ID.
+"""
+_ERRORS: Final = """Errors are `application/problem+json` (RFC 9457). Handle them by their `code`, and include
+the `request_id` when you contact the operator.
+
+"""
+
+
+def add_reference_content(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of the document with the content that the reference page shows."""
+    paths = {
+        path: {
+            method: {
+                **operation,
+                "x-codeSamples": [
+                    {"lang": "Shell", "label": "curl", "source": _build_curl_command(method, path, operation)}
+                ],
+            }
+            for method, operation in operations.items()
+        }
+        for path, operations in document["paths"].items()
+    }
+    return {
+        **document,
+        "info": {**document["info"], "description": document["info"]["description"] + _INTRODUCTION},
+        "tags": [
+            *document["tags"],
+            {"name": "Errors", "description": _describe_errors(), "x-traitTag": True},
+        ],
+        "paths": paths,
+    }
+
+
+def _build_curl_command(method: str, path: str, operation: Mapping[str, Any]) -> str:
+    verb = "" if method == "get" else f"-X {method.upper()} "
+    lines = [f'curl {verb}"$API_URL{path.replace("{id}", "$ID")}"']
+    if operation.get("security"):
+        lines.append('-H "Authorization: Bearer $API_KEY"')
+    if body := operation.get("requestBody", {}).get("content", {}).get(JSON):
+        example = json.dumps(body.get("example", {}), indent=2, ensure_ascii=False)
+        lines += [f'-H "Content-Type: {JSON}"', f"-d {shlex.quote(example)}"]
+    return " \\\n  ".join(lines)
+
+
+def _describe_errors() -> str:
+    # The `type` of an error response links to the element with the code as its ID.
+    return _ERRORS + "\n\n".join(
+        f'<code id="{code}">{code}</code> ({error.status}{", retryable" if error.retryable else ""})<br>'
+        f"**{escape(error.title.rstrip('.'))}.** {escape(error.fix)}"
+        for code, error in ERROR_CATALOG.items()
+    )

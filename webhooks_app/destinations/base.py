@@ -75,8 +75,10 @@ class SentRequest:
     Attributes:
         signature: The value of `webhook-signature`, and a `name: value` line for each other signature header.
         body_sha256: The raw SHA-256 digest of the request body.
+        summary: The `core.request_summary` of an HTTP request.
     """
 
     result: AttemptResult
     signature: str = ""
     body_sha256: bytes | None = None
+    summary: str | None = None

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from ..conf import current
 from ..core import headers as names
+from ..core.request_summary import format_summary
 from ..core.signing import SigningError, UnsignedRequest, sign_request
 from ..core.states import AttemptResult
 from ..core.validation import InvalidValue
@@ -59,7 +60,9 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
     result = yield from _send_request(config, config.method, headers, message.content.body)
     if message.timestamp >= config.certificate_expires_at and result.error in _CERTIFICATE_REJECTION_ERRORS:
         result = replace(result, detail="client_certificate_expired")
-    return SentRequest(result, serialize_signatures(signed), digest)
+    custom_names = [name for name, _ in config.headers]
+    summary = format_summary(message.timestamp, config.method, custom_names, message.traceparent)
+    return SentRequest(result, serialize_signatures(signed), digest, summary)
 
 
 def uses_key_service(config: EndpointConfig) -> bool:

@@ -175,6 +175,9 @@ class Attempt(TolerantJsonModel):
     target_ip = models.CharField(max_length=45, null=True)
     body_sha256 = models.BinaryField(null=True)
     signature = models.TextField(default="")
+    request_summary = models.TextField(
+        null=True, help_text="The signed timestamp, the method and the names of the custom headers."
+    )
     reply_headers = models.JSONField(default=list)
     reply_body = models.BinaryField(default=b"")
     next_attempt_at = models.DateTimeField(null=True)

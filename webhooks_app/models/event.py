@@ -6,6 +6,8 @@ from django.db import models
 from django.db.models import Func, Q, Value
 from django.db.models.functions import Coalesce, Now
 
+from .search_key import SearchKey
+
 # The `outbox_alias` of a replay copy, whose body is built from the original event's body. Version 0.1.0
 # workers treat it as an unreachable outbox and leave the delivery to newer workers.
 REPLAY_COPY_ALIAS: Final = ""
@@ -53,9 +55,18 @@ class Event(models.Model):
                 name="webhooks_event_by_partner",
                 condition=Q(partner_id__isnull=False),
             ),
-            # Supports searches by subject, such as an order number.
+            # These two serve searches, such as for an order number.
             models.Index(
-                fields=["subject", "id"], name="webhooks_event_by_subject", condition=Q(subject__isnull=False)
+                SearchKey("subject"),
+                "tenant_id",
+                name="webhooks_event_subject_key",
+                condition=Q(subject__isnull=False),
+            ),
+            models.Index(
+                SearchKey("owner_id"),
+                "tenant_id",
+                name="webhooks_event_owner_key",
+                condition=Q(owner_id__isnull=False),
             ),
             models.Index(
                 fields=["replay_of"], name="webhooks_event_copies", condition=Q(replay_of__isnull=False)

@@ -54,7 +54,9 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     alias = conf.current().DATABASE
     row = get_delivery(actor, delivery.public_id)
     require_event_type_permissions(actor, [row.event.type])
-    _check_resendable(alias, actor, row)
+    check_not_suspended(alias, row.endpoint)
+    check_enabled(row.endpoint.state)
+    check_event_sendable(actor, row)
     check_quota(actor)
     try:
         with limit_waiting(actor, manual.LONGEST_WAIT):
@@ -72,10 +74,20 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     return attempt
 
 
-def _check_resendable(alias: str, actor: Actor, row: Delivery) -> None:
-    endpoint = get_endpoint(actor, row.endpoint.public_id)
-    check_not_suspended(alias, endpoint)
-    check_enabled(endpoint.state)
+def is_gap_notice(row: Delivery) -> bool:
+    """Return whether the delivery notifies an MCP client that it has missed events."""
+    return row.event.about_endpoint_id == row.endpoint_id
+
+
+def check_event_sendable(actor: Actor, row: Delivery) -> None:
+    """Raise Conflict unless the delivery's event can be sent to its endpoint again."""
+    if is_gap_notice(row):
+        raise Conflict(
+            "a gap notice cannot be sent again",
+            code="not_subscribed",
+            fix="Resend the event that failed instead.",
+        )
+    alias, endpoint = conf.current().DATABASE, row.endpoint
     now, partner_id = transactions.db_now(alias), get_partner_id(actor)
     event, eligible = row.event, EligibleEvents(alias, endpoint, now, partner_id=partner_id)
     if not eligible.matches(event):
@@ -209,4 +221,5 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.http_status, attempt.duration_ms = result.http_status, result.duration_ms
     attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
+    attempt.request_summary = sent.summary
     attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:TRUNCATED_BODY_BYTES]

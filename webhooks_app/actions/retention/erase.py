@@ -10,6 +10,7 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 from ... import conf
 from ...db.transactions import Tx
 from ...models import Delivery, Event, Job, RefusedRecord
+from ...models.search_key import match_exactly
 from ..access.actor import Actor, require_operator
 from ..deliveries.eligible import has_payload
 from ..endpoints.fields import ErrorCollector, clean_text
@@ -84,7 +85,7 @@ def count_erasable(actor: Actor, **labels: str | None) -> int:
         errors.add("tenant_id", "give at least one of tenant_id, identity_id and subject")
     errors.raise_if_any()
     alias = conf.current().DATABASE
-    fanned_out = Event.objects.using(alias).filter(has_payload(), **criteria).count()
+    fanned_out = Event.objects.using(alias).filter(has_payload(), match_exactly(**criteria)).count()
     return fanned_out + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
 
 
@@ -182,7 +183,7 @@ def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
     events = Event.objects.using(alias)
     later = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
     copies = Q(replay_of__isnull=False) & ~Exists(later)
-    return events.filter(Q(recorded_at__lte=progress.before) | copies, **progress.labels)
+    return events.filter(Q(recorded_at__lte=progress.before) | copies, match_exactly(**progress.labels))
 
 
 def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]:

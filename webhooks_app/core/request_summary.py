@@ -1,0 +1,35 @@
+"""A compact record of the parts of an HTTP request that cannot be reconstructed later.
+
+An example is `1766665406 PUT X-Team Authorization`. It never contains the value of a custom header.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+# Header names cannot contain this character.
+_TRACE_PREFIX: Final = "="
+
+
+class RequestSummary(NamedTuple):
+    """The signed timestamp, the method, the names of the custom headers and the trace context."""
+
+    timestamp: int
+    method: str
+    header_names: tuple[str, ...] = ()
+    traceparent: str | None = None
+
+
+def format_summary(timestamp: int, method: str, header_names: Iterable[str], traceparent: str | None) -> str:
+    """Return the text to store with an attempt."""
+    text = " ".join((str(timestamp), method, *header_names))
+    return f"{text} {_TRACE_PREFIX}{traceparent}" if traceparent else text
+
+
+def parse_summary(text: str | None) -> RequestSummary | None:
+    """Return the summary in a stored text, or None if there is no valid one."""
+    fields, _, traceparent = (text or "").partition(_TRACE_PREFIX)
+    try:
+        timestamp, method, *header_names = fields.split()
+        return RequestSummary(int(timestamp), method, tuple(header_names), traceparent or None)
+    except ValueError:
+        return None

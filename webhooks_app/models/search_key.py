@@ -1,0 +1,37 @@
+"""The expression by which subjects and owner IDs are indexed."""
+
+from string import digits
+from typing import Any
+
+from django.db import models
+from django.db.models import Func, Q, Value
+from django.db.models.lookups import Exact
+
+
+class SearchKey(Func):
+    """A string in lowercase, from its first digit on. A string without digits is kept whole.
+
+    "Order 4711", "#4711" and "4711" have the same key, so one B-tree index finds a subject with or without
+    its label. Keys are compared bytewise. Changing the SQL requires a migration that rebuilds the indexes.
+    """
+
+    arity = 1
+    output_field = models.TextField()
+
+    def as_sql(self, compiler: Any, connection: Any, *args: Any, **extra: Any) -> Any:
+        """Return the SQL and its parameters."""
+        text, params = compiler.compile(self.get_source_expressions()[0])
+        if connection.vendor == "postgresql":
+            non_digits, collation = f"translate({text}, '{digits}', '')", ' COLLATE "C"'
+        else:
+            non_digits, collation = text, ""
+            for digit in digits:
+                non_digits = f"replace({non_digits}, '{digit}', '')"
+        sql = f"lower(COALESCE(NULLIF(ltrim({text}, {non_digits}), ''), {text})){collation}"
+        return sql, list(params) * 3
+
+
+def match_exactly(**values: str) -> Q:
+    """Return an equality condition on events that uses the indexes on `subject` and `owner_id`."""
+    indexed = [name for name in ("subject", "owner_id") if name in values]
+    return Q(*(Exact(SearchKey(name), SearchKey(Value(values[name]))) for name in indexed), **values)

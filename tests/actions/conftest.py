@@ -9,7 +9,6 @@ from tests.actions.receiving import endpoint, receiver
 from webhooks_app.actions.jobs import rows
 from webhooks_app.destinations import https
 from webhooks_app.pipeline import publisher
-from webhooks_app.worker import throttle
 
 __all__ = ["endpoint", "network", "receiver", "wakes"]
 
@@ -39,13 +38,6 @@ def wakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     published: list[str] = []
     monkeypatch.setattr(publisher, "wake", lambda task=publisher.FAN_OUT: published.append(task))
     return published
-
-
-@pytest.fixture(autouse=True)
-def no_live_work() -> Iterator[None]:
-    """Reset the record of recent live traffic between tests."""
-    yield
-    throttle.bulk_throttle._live_until = 0.0
 
 
 @pytest.fixture(autouse=True)

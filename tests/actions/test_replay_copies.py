@@ -25,7 +25,7 @@ from webhooks_app.destinations import https
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint, Event, OutboxEntry
 from webhooks_app.pipeline.fan_out.write import read_operational_events
-from webhooks_app.pipeline.send import read_payloads
+from webhooks_app.pipeline.payloads import read_payloads
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db

@@ -1,6 +1,7 @@
 """Running jobs: crash recovery, exclusive claims, fairness between owners and cancellation."""
 
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 from django.db import OperationalError
@@ -19,8 +20,9 @@ from webhooks_app.exceptions import Conflict, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, Delivery, Endpoint, Job
 from webhooks_app.pipeline.publisher import RUN_JOBS
 from webhooks_app.worker import jobs as run_jobs_module
+from webhooks_app.worker import loop
 from webhooks_app.worker.jobs import run_batch, run_jobs
-from webhooks_app.worker.throttle import MAX_DELAY_SECONDS, bulk_throttle
+from webhooks_app.worker.throttle import MAX_DELAY_SECONDS, BulkThrottle
 
 pytestmark = pytest.mark.django_db
 
@@ -156,7 +158,9 @@ def test_batches_are_throttled_only_during_live_traffic(monkeypatch):
     run_jobs(sleep=delays.append)
     assert set(delays) == {0.0}
     delays.clear()
-    bulk_throttle.record_live_traffic()
+    worker = SimpleNamespace(bulk_throttle=BulkThrottle())
+    monkeypatch.setattr(loop.running, "present", worker)
+    worker.bulk_throttle.record_live_traffic()
     recovery(endpoint_with_dead(10))
     run_jobs(sleep=delays.append)
     assert delays

@@ -16,7 +16,8 @@ from webhooks_app.destinations import https
 from webhooks_app.models import Statistic, Tenant
 from webhooks_app.ops import statistics as module
 from webhooks_app.ops.statistics import TooManyGroups, aggregate_statistics
-from webhooks_app.pipeline import statistics as counting
+from webhooks_app.pipeline import statistic_groups
+from webhooks_app.pipeline.scheduler_state import inline_state
 from webhooks_app.worker import inline
 
 pytestmark = pytest.mark.django_db
@@ -73,8 +74,8 @@ def test_event_types_above_the_limit_share_a_group(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An overview reads every row of the day."""
-    monkeypatch.setattr(counting, "MAX_GROUPS_PER_ENDPOINT", 2)
-    monkeypatch.setattr(counting, "limiter", counting.GroupLimiter())
+    monkeypatch.setattr(statistic_groups, "MAX_GROUPS_PER_ENDPOINT", 2)
+    monkeypatch.setattr(inline_state, "group_limiter", statistic_groups.GroupLimiter())
     endpoint = EndpointFactory()
     for number in range(5):
         emit_for(endpoint, type=f"order.n{number}")
@@ -86,8 +87,8 @@ def test_event_types_above_the_limit_share_a_group(
 def test_group_limit_applies_across_an_owners_endpoints(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(counting, "MAX_GROUPS_PER_OWNER", 2)
-    monkeypatch.setattr(counting, "limiter", counting.GroupLimiter())
+    monkeypatch.setattr(statistic_groups, "MAX_GROUPS_PER_OWNER", 2)
+    monkeypatch.setattr(inline_state, "group_limiter", statistic_groups.GroupLimiter())
     for number in range(4):
         emit_for(EndpointFactory(tenant_id="acme", events=[f"order.n{number}"]), type=f"order.n{number}")
         inline.run()

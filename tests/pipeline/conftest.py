@@ -11,9 +11,9 @@ import pytest
 from tests.patience import PATIENCE
 from webhooks_app.db import transactions as path_clock
 from webhooks_app.destinations import https
-from webhooks_app.pipeline import backoff, publisher
-from webhooks_app.pipeline.scheduler_state import inline_state
-from webhooks_app.worker import loop, throttle
+from webhooks_app.pipeline import publisher
+from webhooks_app.pipeline.scheduler_state import clear_backoffs, inline_state
+from webhooks_app.worker import loop
 
 from .receiver import Receiver
 
@@ -72,7 +72,7 @@ def from_the_start() -> Iterator[None]:
     """Reset the tenant round-robin position between tests."""
     yield
     inline_state.outbox_cursors.clear()
-    backoff.clear_all()
+    clear_backoffs()
 
 
 @pytest.fixture
@@ -83,7 +83,6 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], loop.Worker
     yield loop.worker
     ended = loop.shut_down(PATIENCE)
     loop.running.present = None
-    throttle.bulk_throttle._live_until = 0.0
     assert ended, "the worker did not end"
 
 

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from webhooks_app.db.transactions import open_cursor
 from webhooks_app.models import Delivery, Event, OutboxEntry
-from webhooks_app.pipeline import send
+from webhooks_app.pipeline import payloads
 from webhooks_app.pipeline.fan_out import batch, entries
 from webhooks_app.pipeline.fan_out.batch import fan_out_batch
 from webhooks_app.pipeline.fan_out.entries import has_pending_entries
@@ -371,7 +371,7 @@ def test_temporarily_unreadable_body_does_not_block_others(
         return open_cursor(alias)
 
     with monkeypatch.context() as patch:
-        patch.setattr(send, "open_cursor", reading_half)
+        patch.setattr(payloads, "open_cursor", reading_half)
         for _ in range(4):
             inline.deliver([endpoint.pk])
         assert receiver.ids() == [here.id]

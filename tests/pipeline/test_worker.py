@@ -19,7 +19,7 @@ from webhooks_app.pipeline.admission import MAX_REQUESTS_PER_ENDPOINT
 from webhooks_app.worker import loop, polling, process, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.polling import has_overdue_work, poll_database
-from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, bulk_throttle
+from webhooks_app.worker.throttle import THROTTLED_BULK_LIMIT, BulkThrottle
 
 from .conftest import Wakes
 from .driving import ALIAS, check_books, claim, committed, waiting
@@ -286,7 +286,17 @@ def test_new_delivery_is_sent_while_earlier_lease_is_in_flight(
     until(lambda: delivered(endpoint) == MAX_REQUESTS_PER_ENDPOINT + 3)
 
 
-def test_live_work_is_sent_while_bulk_work_is_throttled(worker: GetWorker, receiver: Receiver, until: Until):
+@pytest.fixture
+def bulk_throttle(monkeypatch: pytest.MonkeyPatch) -> BulkThrottle:
+    """Provide the throttle of the worker that the test starts later."""
+    throttle = BulkThrottle()
+    monkeypatch.setattr(loop, "BulkThrottle", lambda: throttle)
+    return throttle
+
+
+def test_live_work_is_sent_while_bulk_work_is_throttled(
+    bulk_throttle: BulkThrottle, worker: GetWorker, receiver: Receiver, until: Until
+):
     endpoint = EndpointFactory(state__window=100)
     bulk_throttle.record_live_traffic()
     bulk = bulk_work(endpoint, 2 * THROTTLED_BULK_LIMIT + 1)
@@ -300,7 +310,13 @@ def test_live_work_is_sent_while_bulk_work_is_throttled(worker: GetWorker, recei
 
 @pytest.mark.parametrize(("live", "most"), [(False, 60), (True, THROTTLED_BULK_LIMIT)])
 def test_live_traffic_limits_bulk_requests_in_flight(
-    live: bool, most: int, worker: GetWorker, receiver: Receiver, until: Until, door: Door
+    live: bool,
+    most: int,
+    bulk_throttle: BulkThrottle,
+    worker: GetWorker,
+    receiver: Receiver,
+    until: Until,
+    door: Door,
 ):
     endpoint = EndpointFactory(state__window=100)
     receiver.always(endpoint, door)
@@ -323,7 +339,7 @@ def test_worker_detects_live_traffic_from_its_deliveries(
     waiting(endpoint) if live else bulk_work(endpoint, 1)
     worker().wake()
     until(lambda: delivered(endpoint) == 1)
-    assert bulk_throttle.has_live_traffic is live
+    assert worker().bulk_throttle.has_live_traffic is live
 
 
 @pytest.mark.pg

@@ -13,8 +13,8 @@ from tests.patience import PATIENCE
 from webhooks_app.destinations import https
 from webhooks_app.exceptions import OutOfResources
 from webhooks_app.models import Attempt, Delivery, EndpointState, OutboxEntry
-from webhooks_app.pipeline import in_flight
-from webhooks_app.pipeline.fan_out import batch, errors
+from webhooks_app.pipeline import in_flight, scheduler_state
+from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import loop, polling, senders
 from webhooks_app.worker.loop import Worker
 from webhooks_app.worker.senders import SenderPool
@@ -323,7 +323,7 @@ def test_failing_entry_is_retried_with_delay(
     looks: list[float] = []
     look = loop.Worker._poll
     monkeypatch.setattr(batch.Item, "from_entry", of)
-    monkeypatch.setattr(errors.failing_tenants, "min_delay", 10 * PATIENCE)  # Long enough for a slow machine.
+    monkeypatch.setattr(scheduler_state, "FAILED_FAN_OUT_DELAY_SECONDS", 10 * PATIENCE)
     monkeypatch.setattr(loop.Worker, "_poll", lambda self, now: (looks.append(now), look(self, now)))
     worker()
     with transaction.atomic():

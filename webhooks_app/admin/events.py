@@ -15,7 +15,7 @@ from ..db import transactions
 from ..db.keyset import fetch_newest_per_owner
 from ..models import Event, OutboxEntry
 from ..pages import texts
-from ..pipeline.send import read_payloads
+from ..pipeline.payloads import read_payloads
 from ..tenancy import find_tenants, load_tenant_names
 from . import display
 from .base import MAX_SCANNED_ROWS, ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor

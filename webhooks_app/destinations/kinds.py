@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from django.utils.module_loading import import_string
@@ -65,20 +65,32 @@ def get_destination_type(url: str) -> str:
     return HTTPS if broker is None else broker.kind
 
 
-@lru_cache(maxsize=4_096)
-def get_batch_limits(url: str) -> tuple[int, int | None]:
-    """Return the maximum batch size for a URL, and how many seconds to buffer its events.
+class BatchLimits(NamedTuple):
+    """How a destination accepts events. The scheduler knows nothing else about a destination's type.
 
-    The buffer time is None for destinations that store each event separately, such as queues.
+    Attributes:
+        max_size: the maximum number of events per request.
+        buffer_seconds: how long to collect events for a batch, or None to send them immediately.
+        is_atomic: the destination stores a batch as a whole, so a retry must have the same members.
     """
+
+    max_size: int = 1
+    buffer_seconds: int | None = None
+    is_atomic: bool = False
+
+
+@lru_cache(maxsize=4_096)
+def get_batch_limits(url: str) -> BatchLimits:
+    """Return the batching rules of the destination at a URL."""
     broker = None if url.startswith("http") else get_broker(url)
     if broker is None:
-        return 1, None
+        return BatchLimits()
     if not broker.every:
         # A batch that exceeds the broker's limit is sent in consecutive calls.
-        return max(broker.most_events, Broker.most_events), None
+        return BatchLimits(max(broker.most_events, Broker.most_events))
     seconds = dict(parse_qsl(url.partition("?")[2])).get("every", "")
-    return broker.most_events, int(seconds) if seconds.isascii() and seconds.isdigit() else broker.every
+    buffer_seconds = int(seconds) if seconds.isascii() and seconds.isdigit() else broker.every
+    return BatchLimits(broker.most_events, buffer_seconds, is_atomic=True)
 
 
 def get_broker_options(broker: Broker, options: NetOptions) -> NetOptions:

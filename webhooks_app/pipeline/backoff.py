@@ -7,9 +7,8 @@ import logging
 import time
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import nullcontext
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
-from django.core.signals import setting_changed
 from django.db import connections, transaction
 
 from ..conf import current
@@ -41,7 +40,6 @@ class Backoff(Generic[K]):
         self.min_delay = min_delay
         self._step = step
         self._failures: dict[K, _Failure] = {}
-        _instances.append(self)
 
     def postponed(self) -> set[K]:
         """Return the keys that must not be retried yet."""
@@ -61,10 +59,6 @@ class Backoff(Generic[K]):
         delay = max(delay, DELAY_PER_BLOCKED_SECOND * blocked_for)
         self._failures[key] = _Failure(since, now + delay)
         return delay
-
-    def clear(self) -> None:
-        """Allow every key to be retried immediately."""
-        self._failures.clear()
 
     def look_up(self, alias: str, keys: Iterable[K], lookup: Callable[[K], V]) -> dict[K, V]:
         """Return `lookup(key)` by key, omitting postponed keys and those for which the TENANCY class fails.
@@ -95,9 +89,6 @@ class Backoff(Generic[K]):
         close_broken_connections()
 
 
-_instances: list[Backoff[Any]] = []
-
-
 def look_up_partners(tx: Tx, tenant_ids: Collection[str], delays: Backoff[str]) -> dict[str, str | None]:
     """Return the partner, or None, of each tenant. A tenant is omitted if its lookup fails."""
     if current().TENANCY is None:
@@ -107,14 +98,5 @@ def look_up_partners(tx: Tx, tenant_ids: Collection[str], delays: Backoff[str]) 
     )
 
 
-def clear_all(**_: object) -> None:
-    """Allow all postponed work to be retried immediately."""
-    for instance in _instances:
-        instance.clear()
-
-
 def _now() -> float:
     return transactions.parse_db_time(None).timestamp()
-
-
-setting_changed.connect(clear_all, dispatch_uid="webhooks_app.pipeline.backoff")

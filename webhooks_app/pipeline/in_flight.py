@@ -18,8 +18,9 @@ from . import announce
 from .admission import EndpointSnapshot
 from .lease.probes import build_ping_payloads
 from .limits import charge_bytes, count_size_tokens
+from .payloads import read_payloads
 from .record.write import Recorded, record_results, release_lease
-from .send import ConfigCache, build_lost_result, read_payloads, send_batch, send_delivery
+from .send import ConfigCache, build_lost_result, send_batch, send_delivery
 from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
 
 logger = logging.getLogger("webhooks_app.pipeline")

@@ -22,7 +22,7 @@ from ..core.rate import Rate, count_tokens, parse_rate, seconds_until_token
 from ..db.transactions import Tx
 from ..models import EndpointState
 from .admission import EndpointSnapshot
-from .scheduler_state import SchedulerState
+from .scheduler_state import get_scheduler_state
 from .work import ClaimedDelivery, Lease
 
 # An empty bucket refills for this long before the next poll, so that 100 requests per second do not need 100
@@ -154,12 +154,7 @@ def get_shared_limits(
 
 
 def read_buckets(
-    tx: Tx,
-    endpoints: Sequence[EndpointSnapshot],
-    due: Mapping[int, int],
-    now: datetime,
-    *,
-    scheduler: SchedulerState,
+    tx: Tx, endpoints: Sequence[EndpointSnapshot], due: Mapping[int, int], now: datetime
 ) -> Buckets:
     """Read and refill the buckets of these endpoints, and lock the shared ones.
 
@@ -180,7 +175,9 @@ def read_buckets(
     to_lock = {
         key: rate
         for key, rate in limits.items()
-        if not _take_local_tokens(key, rate, wanted[key], now, local_tokens=scheduler.local_tokens)
+        if not _take_local_tokens(
+            key, rate, wanted[key], now, local_tokens=get_scheduler_state().local_tokens
+        )
     }
     if to_lock:
         buckets.keys = {

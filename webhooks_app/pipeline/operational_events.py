@@ -22,8 +22,9 @@ from ..destinations.policy import resolve_policy
 from ..ids import new_id
 from ..models import AuditEntry, Endpoint, Event
 from . import requeue
-from .backoff import Backoff, look_up_partners
+from .backoff import look_up_partners
 from .dead_letters import write_dead_letters
+from .scheduler_state import get_scheduler_state
 from .work import FailedDelivery, HealthChange
 
 
@@ -55,7 +56,6 @@ _EVENT_TYPES = {
 MAX_INDIVIDUAL_REPORTS = 10
 # The `fan_out_cursor` of an event whose partner could not be looked up. See `resolve_partners`.
 PARTNER_UNKNOWN = -1
-_partner_lookups = Backoff[str]("the fan-out of operational events")
 
 _SUBJECTS = """SELECT id, public_id, tenant_id, partner_id, environment, formats, policy, policy_overrides
 FROM webhooks_app_endpoint WHERE {}"""
@@ -197,7 +197,7 @@ def _read_subjects(tx: Tx, keys: Collection[int]) -> dict[int, _Subject]:
         for key, public_id, tenant, partner, environment, formats, *policy in tx.fetchall()
     }
     tenants = {each.tenant_id for each in subjects.values() if each.tenant_id is not None}
-    partners = look_up_partners(tx, tenants, _partner_lookups)
+    partners = look_up_partners(tx, tenants, get_scheduler_state().backoffs.operational_events)
     return {
         key: replace(
             each, partner_id=partners.get(each.tenant_id), is_partner_known=each.tenant_id in partners
@@ -217,7 +217,9 @@ def resolve_partners(alias: str) -> None:
     endpoints = Endpoint.objects.using(alias).filter(pk__in=events.values("about_endpoint_id"))
     tenants = {key: str(tenant_id) for key, tenant_id in endpoints.values_list("pk", "tenant_id")}
     with open_cursor(alias) as tx:
-        partners = look_up_partners(tx, set(tenants.values()), _partner_lookups)
+        partners = look_up_partners(
+            tx, set(tenants.values()), get_scheduler_state().backoffs.operational_events
+        )
     for key, tenant_id in tenants.items():
         if tenant_id in partners:
             events.filter(about_endpoint_id=key).update(partner_id=partners[tenant_id], fan_out_cursor=0)

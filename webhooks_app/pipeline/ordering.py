@@ -5,8 +5,8 @@ while its first row is in flight or waits for a retry. Due rows behind it are th
 `due_at` to NULL. Otherwise they would hide the due rows of other groups, and the periodic sweep would find
 them repeatedly.
 
-A FIFO endpoint has the single group "". Its rows are not descheduled behind a request in flight, because they will
-be sent shortly, unless other groups remain from an earlier ordering mode.
+A FIFO endpoint has the single group "". Its rows are not descheduled behind a request in flight, because
+they will be sent shortly, unless other groups remain from an earlier ordering mode.
 
 Invariant: the pending row with the lowest position in each group has a `due_at`.
 """
@@ -71,9 +71,9 @@ def read_heads(
 def deschedule_blocked(
     tx: Tx, blocked: Mapping[Lane, OrderedRow], now: datetime
 ) -> tuple[set[int], set[int]]:
-    """Deschedule the due rows of blocked ordering groups. `blocked` maps each group to the row that blocks it.
+    """Deschedule the due rows of blocked groups. `blocked` maps each group to the row that blocks it.
 
-    Return the IDs of the descheduled deliveries, and the IDs of the endpoints that have more due rows.
+    Return the IDs of the descheduled deliveries and of the endpoints that have more due rows.
     """
     busy = {(key, lane) for (key, lane), row in blocked.items() if lane == FIFO_LANE and row.is_leased}
     mixed = {

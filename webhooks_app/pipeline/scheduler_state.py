@@ -1,12 +1,36 @@
-"""The state that the scheduler keeps in memory between transactions."""
+"""The state that the scheduler keeps in memory between transactions.
 
+Each worker owns a `SchedulerState` and activates it in its thread. The pipeline steps find it with
+`get_scheduler_state()`, in the same way as Django finds the thread's database connection.
+"""
+
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
+
+from django.core.signals import setting_changed
+
+from .admission import EndpointOwner
+from .backoff import Backoff
+from .statistic_groups import GroupLimiter
+
+FAILED_FAN_OUT_DELAY_SECONDS = 5.0
+
+
+class Backoffs:
+    """The tenants or endpoint owners that each step postpones after an error."""
+
+    def __init__(self) -> None:
+        self.fan_out = Backoff[str | None]("fan-out", min_delay=FAILED_FAN_OUT_DELAY_SECONDS)
+        self.partner_lookups = Backoff[str]("fan-out")
+        self.operational_events = Backoff[str]("the fan-out of operational events")
+        self.claims = Backoff[EndpointOwner]("the claiming of deliveries")
+        self.payloads = Backoff[str | None]("the loading of payloads")
 
 
 @dataclass(slots=True, eq=False)
 class SchedulerState:
-    """Round-robin cursors and caches. Each worker owns an instance and passes it to the pipeline steps.
+    """A worker's round-robin cursors, backoffs and caches.
 
     The values only improve fairness or save queries, so it is safe to lose them in a restart.
 
@@ -21,7 +45,27 @@ class SchedulerState:
     tenant_cursors: dict[tuple[int, int], int] = field(default_factory=dict)
     local_tokens: dict[str, tuple[float, datetime]] = field(default_factory=dict)
     secret_used_at: dict[tuple[str, int], datetime] = field(default_factory=dict)
+    backoffs: Backoffs = field(default_factory=Backoffs)
+    group_limiter: GroupLimiter = field(default_factory=GroupLimiter)
+
+    def activate(self) -> None:
+        """Use this state for all pipeline steps that the calling thread runs."""
+        _active.set(self)
 
 
-# The state for callers that have no worker: inline delivery and manual attempts.
+# The state for callers that have no worker, such as inline delivery, API requests and jobs.
 inline_state = SchedulerState()
+_active = ContextVar("scheduler_state", default=inline_state)
+
+
+def get_scheduler_state() -> SchedulerState:
+    """Return the state of the worker that runs in this thread, or else `inline_state`."""
+    return _active.get()
+
+
+def clear_backoffs(**_: object) -> None:
+    """Allow the calling thread to retry all postponed work immediately."""
+    get_scheduler_state().backoffs = Backoffs()
+
+
+setting_changed.connect(clear_backoffs, dispatch_uid="webhooks_app.pipeline.backoff")

@@ -1,30 +1,22 @@
-"""Pipeline step 3: load payloads and send the claimed deliveries, outside any transaction."""
+"""Pipeline step 3: send the claimed deliveries, outside any transaction."""
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from json import loads
-from typing import Any, NamedTuple
-
-from django.db import DatabaseError, InterfaceError, connections
-from django.utils.connection import ConnectionDoesNotExist
 
 from ..conf import current
-from ..core.envelope import build_replay_envelope
 from ..core.formats import add_attributes
 from ..core.formats.traits import get_traits
 from ..core.ids import format_id
 from ..core.states import AttemptResult
-from ..db.transactions import close_if_broken, open_cursor
 from ..destinations import batches, https
 from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
-from ..models.event import REPLAY_COPY_ALIAS
 from ..net.request import Request
-from ..tenancy import resolve_retention_days
 from . import tracing
-from .backoff import Backoff
+from .payloads import read_payloads as read_payloads
 from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
 # A request starts only if the lease outlasts its timeout by this margin.
@@ -232,126 +224,3 @@ class ConfigCache:
     def get(self, endpoint_id: int) -> EndpointConfig | None:
         """Return the configuration of an endpoint."""
         return self._known.get(endpoint_id)
-
-
-_retention_lookups = Backoff[str | None]("the loading of payloads")
-# An event's body, or None if it has been removed, and the `traceparent` of its `emit()` call.
-StoredBody = tuple[bytes | None, str | None]
-Bodies = dict[int, StoredBody]
-
-_PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
-e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
-e.replay_of, e.replay, e.partner_id, o.traceparent,
-COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment
-FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id AND e.outbox_alias = %s
-AND o.event_id = e.public_id WHERE {}"""
-
-
-class _PayloadRow(NamedTuple):
-    id: int
-    public_id: str
-    type: str
-    body: bytes | memoryview | None
-    outbox_alias: str | None
-    outbox_id: Any  # NULL unless the body is in an outbox.
-    tenant_id: str | None
-    retention_days: int | None
-    replay_of: Any  # This and `replay` are NULL unless the event is a replay copy.
-    replay: Any
-    partner_id: str | None
-    traceparent: str | None
-    subject: str | None
-    environment: str
-
-
-def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
-    """Return the payloads by event key, with one query plus one for each other outbox database.
-
-    `body` is None if the event or its body has been removed. That includes an outbox restored from a backup
-    in which the entry's key belongs to another event.
-
-    An event and its replay copies are omitted, and therefore retried later, if their outbox database is
-    unavailable or no longer configured, or if their tenant's retention period cannot be looked up.
-    """
-    with open_cursor(alias) as tx:
-        condition, values = tx.dialect.in_condition("e.id", sorted(event_ids))
-        tx.execute(_PAYLOADS_SQL.format(condition), [alias, *values])
-        rows = list(map(_PayloadRow._make, tx.fetchall()))
-    payloads = {event_id: Payload("", "", None) for event_id in event_ids}
-    stored_days = {row.tenant_id: row.retention_days for row in rows}
-    days = _retention_lookups.look_up(
-        alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
-    )
-    by_outbox: dict[str, list[_PayloadRow]] = {}
-    for row in rows:
-        if row.tenant_id not in days:
-            del payloads[row.id]
-            continue
-        payloads[row.id] = _build_payload(
-            row, (None if row.body is None else bytes(row.body), row.traceparent), days
-        )
-        if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
-            by_outbox.setdefault(row.outbox_alias, []).append(row)
-    for outbox_alias, outbox_rows in by_outbox.items():
-        bodies = (
-            _build_replay_bodies(alias, outbox_rows)
-            if outbox_alias == REPLAY_COPY_ALIAS
-            else _read_outbox_bodies(outbox_alias, outbox_rows)
-        )
-        for row in outbox_rows:
-            if row.id in bodies:
-                payloads[row.id] = _build_payload(row, bodies[row.id], days)
-            else:
-                del payloads[row.id]
-    return payloads
-
-
-def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
-    """Build the bodies of replay copies. A copy is omitted if its original is temporarily unavailable."""
-    originals = read_payloads(alias, {row.replay_of for row in copies})
-    return {
-        row.id: (
-            original.body
-            and build_replay_envelope(
-                original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
-            ),
-            original.traceparent,
-        )
-        for row in copies
-        if (original := originals.get(row.replay_of))
-    }
-
-
-_OUTBOX_BODIES_SQL = "SELECT id, event_id, body, traceparent FROM webhooks_app_outboxentry WHERE {}"
-
-
-def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
-    """Read bodies from another outbox database. Return an empty result if it is unavailable."""
-    try:
-        with open_cursor(outbox_alias) as tx:
-            condition, values = tx.dialect.in_condition("id", sorted(row.outbox_id for row in rows))
-            tx.execute(_OUTBOX_BODIES_SQL.format(condition), values)
-            stored = {
-                (key, event_id): (bytes(body), traceparent)
-                for key, event_id, body, traceparent in tx.fetchall()
-            }
-    except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
-        if outbox_alias in connections:
-            close_if_broken(outbox_alias, error)  # The next query reconnects.
-        return {}
-    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None)) for row in rows}
-
-
-def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
-    body, traceparent = stored
-    return Payload(
-        row.public_id,
-        row.type,
-        body,
-        retention_days=days[row.tenant_id],
-        partner_id=row.partner_id,
-        traceparent=traceparent,
-        subject=row.subject,
-        environment=row.environment,
-        replay=row.replay,
-    )

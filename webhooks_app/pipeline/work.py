@@ -18,7 +18,6 @@ from ..destinations.base import SentRequest
 from ..destinations.payload import is_sent_as_stored, render_content
 from ..models import Delivery
 from .admission import EndpointSnapshot
-from .scheduler_state import SchedulerState, inline_state
 
 LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)
 
@@ -140,7 +139,6 @@ class Lease:
         changes: the health changes that the claim itself made.
         reported: the delivery IDs of the probes that have been recorded.
         limits: the keys of the shared buckets that tokens were taken from.
-        scheduler: the in-memory state of the worker that holds the lease.
     """
 
     token: UUID
@@ -155,7 +153,6 @@ class Lease:
     changes: tuple[HealthChange, ...] = ()
     reported: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()
-    scheduler: SchedulerState = field(default=inline_state, repr=False)
 
     @property
     def deliveries(self) -> tuple[ClaimedDelivery, ...]:

@@ -7,12 +7,13 @@ from ..conf import current
 from ..db.transactions import db_now
 from ..destinations.base import run_steps
 from ..inbound.processing import process_due
-from ..pipeline import announce, backoff, listeners, publisher
+from ..pipeline import announce, listeners, publisher
 from ..pipeline.admission import Capacity
 from ..pipeline.fan_out.batch import fan_out_batch, fan_out_operational
 from ..pipeline.in_flight import prepare_sending
 from ..pipeline.lease.claim import claim_deliveries
 from ..pipeline.operational_events import resolve_partners
+from ..pipeline.scheduler_state import clear_backoffs
 from ..pipeline.send import ConfigCache, post
 from ..pipeline.work import Lease
 from . import jobs
@@ -58,7 +59,7 @@ def run() -> int:
 def fan_out() -> int:
     """Fan out all pending events and return their number."""
     alias, events = current().DATABASE, 0
-    backoff.clear_all()  # No loop comes back later for postponed work.
+    clear_backoffs()  # No loop comes back later for postponed work.
     if current().TENANCY is not None:
         resolve_partners(alias)
     for source in (*current().OUTBOX_DATABASES, None):

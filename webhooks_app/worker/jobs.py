@@ -31,7 +31,7 @@ from ..models import Job, PipelineLock
 from ..pipeline import announce, publisher
 from ..tenancy import is_tenancy_backend_error
 from .background import BackgroundThread, PerProcess
-from .throttle import bulk_throttle
+from .loop import get_job_delay
 
 logger = logging.getLogger("webhooks_app.jobs")
 
@@ -68,7 +68,7 @@ def run_jobs(
                 return worked
             began = time.monotonic()
             worked = run_batch(alias, job_id) or worked
-            sleep(bulk_throttle.get_delay(time.monotonic() - began))
+            sleep(get_job_delay(time.monotonic() - began))
     return worked
 
 

@@ -38,7 +38,7 @@ from .background import PerProcess
 from .polling import IDLE_POLL_SECONDS, Poller
 from .process import dedicate_connections, discard_plans, raise_file_limit
 from .senders import CurlSenders, SenderPool, Senders
-from .throttle import bulk_throttle
+from .throttle import BulkThrottle
 from .tick import tick
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -66,6 +66,7 @@ class Worker:
         # Its notifications are None for a wake-up, or an InFlight that has results to record.
         self.senders = make_senders()
         self.configs = ConfigCache()
+        self.bulk_throttle = BulkThrottle()
         self._scheduler = SchedulerState()
         self._poller = Poller(self.alias, idle=idle, pool_index=pool_index)
         self._in_flight: list[InFlight] = []
@@ -115,6 +116,7 @@ class Worker:
 
     def _run(self) -> None:
         try:
+            self._scheduler.activate()
             raise_file_limit()
             dedicate_connections((self.alias, *current().OUTBOX_DATABASES))
             while not (self._stopping.is_set() and not self._in_flight):
@@ -212,13 +214,11 @@ class Worker:
         if source is None:
             result = fan_out_operational(self.alias)
         else:
-            result = fan_out_batch(
-                self.alias, source, self._claim if self._has_capacity() else None, self._scheduler
-            )
+            result = fan_out_batch(self.alias, source, self._claim if self._has_capacity() else None)
         del self._fan_out_retry_at[source]
         self._unscheduled |= result.unscheduled
         if result.endpoint_ids:
-            bulk_throttle.record_live_traffic()
+            self.bulk_throttle.record_live_traffic()
         if result.lease is not None:
             self._send(result.lease)
         else:
@@ -229,11 +229,11 @@ class Worker:
             self._poller.skip_events()
 
     def _claim(self, states: States) -> Lease:
-        return claim_due(states, self.get_capacity(), scheduler=self._scheduler)
+        return claim_due(states, self.get_capacity())
 
     def get_capacity(self) -> Capacity:
         """Return the process's free capacity, with the current limit for bulk deliveries."""
-        return replace(self._capacity, bulk=max(0, bulk_throttle.bulk_limit - self._bulk_in_flight))
+        return replace(self._capacity, bulk=max(0, self.bulk_throttle.bulk_limit - self._bulk_in_flight))
 
     def _claim_and_send(self) -> None:
         """Claim due deliveries, from about as many endpoints as were needed to fill the last lease."""
@@ -244,7 +244,6 @@ class Worker:
             poller.get_database_time(),
             since=poller.since,
             max_endpoints=self._max_endpoints,
-            scheduler=self._scheduler,
         )
         if len(lease.deliveries) >= MAX_LEASE_SIZE // 2:
             self._max_endpoints = max(
@@ -264,7 +263,7 @@ class Worker:
         if lease.groups or lease.lost:
             self._poller.record_activity()
             if lease.is_live:
-                bulk_throttle.record_live_traffic()
+                self.bulk_throttle.record_live_traffic()
             in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.put)
             self._in_flight.append(in_flight)
             for group in lease.groups:
@@ -339,6 +338,11 @@ def worker(pool_index: int | None = None) -> Worker:
     `pool_index` is its index in the Celery pool.
     """
     return running.get(pool_index=pool_index)
+
+
+def get_job_delay(batch_seconds: float) -> float:
+    """Return the seconds that a job must sleep after a batch, to leave capacity to the process's worker."""
+    return 0.0 if running.present is None else running.present.bulk_throttle.get_delay(batch_seconds)
 
 
 def shut_down(seconds: float) -> bool:

@@ -13,7 +13,7 @@ DELAY_FACTOR, MAX_DELAY_SECONDS = 2.5, 0.2
 
 
 class BulkThrottle:
-    """Tracks live traffic in one process, and derives the limits for bulk work from it."""
+    """Tracks live traffic in one worker, and derives the limits for bulk work from it."""
 
     def __init__(self) -> None:
         self._live_until = 0.0
@@ -35,6 +35,3 @@ class BulkThrottle:
     def get_delay(self, batch_seconds: float) -> float:
         """Return the seconds to sleep after a job batch that ran for `batch_seconds`."""
         return min(MAX_DELAY_SECONDS, DELAY_FACTOR * batch_seconds) if self.has_live_traffic else 0.0
-
-
-bulk_throttle = BulkThrottle()

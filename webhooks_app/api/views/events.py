@@ -19,7 +19,7 @@ from ...db.keyset import limit_scan
 from ...event_types import event_types
 from ...exceptions import NotFound
 from ...models import Event, OutboxEntry
-from ...pipeline.send import read_payloads
+from ...pipeline.payloads import read_payloads
 from ...tenancy import load_partner_id
 from .. import cloudevents
 from ..ingest import IngestResult, ingest, ingest_many

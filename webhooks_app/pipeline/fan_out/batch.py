@@ -21,7 +21,7 @@ from .. import listeners, tracing
 from ..backoff import look_up_partners
 from ..deduplication import rename_collisions
 from ..quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
-from ..scheduler_state import SchedulerState, inline_state
+from ..scheduler_state import get_scheduler_state
 from ..scheduling import mark_endpoints_due
 from ..states import States, lock_states
 from ..work import Lease
@@ -35,7 +35,7 @@ from .entries import (
     read_entry,
     select_entries,
 )
-from .errors import collect_errors, partner_lookups, postponed_tenants, record_errors, run_control
+from .errors import collect_errors, postponed_tenants, record_errors, run_control
 from .match import (
     MAX_DELIVERIES,
     Item,
@@ -105,20 +105,20 @@ class FanOutResult:
         self.now = other.now or self.now
 
 
-def fan_out_batch(
-    alias: str, outbox_alias: str, claim: Claim | None = None, scheduler: SchedulerState = inline_state
-) -> FanOutResult:
+def fan_out_batch(alias: str, outbox_alias: str, claim: Claim | None = None) -> FanOutResult:
     """Fan out the next batch of one outbox database into the delivery database `alias`.
 
     If the batch fails, its entries are retried individually. An entry is quarantined after three failures. If
     `claim` is passed, the deliveries of a small batch are claimed in the same transaction.
     """
     try:
-        batch = _run_batch(alias, outbox_alias, after=scheduler.outbox_cursors.get(outbox_alias), claim=claim)
+        batch = _run_batch(
+            alias, outbox_alias, after=get_scheduler_state().outbox_cursors.get(outbox_alias), claim=claim
+        )
     except Exception as error:  # An error in one entry must not block the others.
-        batch = _fan_out_individually(alias, outbox_alias, error, scheduler)
+        batch = _fan_out_individually(alias, outbox_alias, error)
     if batch.locked:
-        scheduler.outbox_cursors[outbox_alias] = batch.after
+        get_scheduler_state().outbox_cursors[outbox_alias] = batch.after
     return batch
 
 
@@ -154,18 +154,19 @@ def _fan_out_operational(tx: Tx, counts: Counter[int]) -> FanOutResult:
     return batch
 
 
-def _fan_out_individually(
-    alias: str, outbox_alias: str, error: Exception, scheduler: SchedulerState
-) -> FanOutResult:
+def _fan_out_individually(alias: str, outbox_alias: str, error: Exception) -> FanOutResult:
     close_if_broken(outbox_alias, error)  # The error may have come from the outbox connection.
     with open_cursor(outbox_alias) as outbox:
         selection = select_entries(
-            outbox, MAX_EVENTS, scheduler.outbox_cursors.get(outbox_alias), skip=postponed_tenants()
+            outbox,
+            MAX_EVENTS,
+            get_scheduler_state().outbox_cursors.get(outbox_alias),
+            skip=postponed_tenants(),
         )
     if not selection.entries:
         raise error
     # The next batch starts with other tenants, even if this one fails.
-    scheduler.outbox_cursors[outbox_alias] = selection.after
+    get_scheduler_state().outbox_cursors[outbox_alias] = selection.after
     result = FanOutResult(has_more=selection.has_more, after=selection.after)
     errors = collect_errors(
         selection.entries, lambda entry: _fan_out_entry(alias, outbox_alias, entry, result)
@@ -308,7 +309,8 @@ def _look_up_partners(tx: Tx, outbox_alias: str, entries: Sequence[Entry]) -> di
     if tx.alias == outbox_alias and current().TENANCY is None:
         return {entry.tenant_id: entry.partner_id for entry in entries}
     tenants = {entry.tenant_id for entry in entries if entry.tenant_id is not None}
-    return dict([(None, None), *look_up_partners(tx, tenants, partner_lookups).items()])
+    backoff = get_scheduler_state().backoffs.partner_lookups
+    return dict([(None, None), *look_up_partners(tx, tenants, backoff).items()])
 
 
 def _match_and_write(

@@ -9,20 +9,18 @@ from ...core.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.transactions import Tx, logger, run_transaction
 from ...ids import new_id
-from ..backoff import Backoff
+from ..scheduler_state import get_scheduler_state
 from .entries import Entry, record_failure
 
 # These mean that the database is unavailable or not migrated, so they do not count against an entry.
 _DATABASE_ERRORS = (OperationalError, InterfaceError, ProgrammingError, InternalError)
 _CONTROL = "control"
 
-partner_lookups = Backoff[str]("fan-out")
-failing_tenants = Backoff[str | None]("fan-out", min_delay=5.0)
-
 
 def postponed_tenants() -> set[str | None]:
     """Return the tenants whose entries stay in the outbox for now."""
-    return failing_tenants.postponed() | partner_lookups.postponed()
+    backoffs = get_scheduler_state().backoffs
+    return backoffs.fan_out.postponed() | backoffs.partner_lookups.postponed()
 
 
 class _PassedError(Exception):
@@ -58,7 +56,7 @@ def record_errors(
     for entry, error in errors.items():
         if entry.tenant_id not in control_passed:
             control_passed[entry.tenant_id] = control(entry)
-            failing_tenants.postpone(entry.tenant_id)
+            get_scheduler_state().backoffs.fan_out.postpone(entry.tenant_id)
         if control_passed[entry.tenant_id]:
             record_failure(outbox_alias, entry, error, transactions.db_now(outbox_alias))
 

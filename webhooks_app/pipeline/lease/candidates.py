@@ -21,7 +21,7 @@ from ...db.transactions import Tx
 from ..admission import EndpointSnapshot
 from ..ending import finish_without_request
 from ..ordering import FIFO_LANE, MAX_GROUP_SIZE, Lane, OrderedRow, deschedule_blocked, read_heads
-from ..scheduler_state import SchedulerState
+from ..scheduler_state import get_scheduler_state
 from ..states import EPOCH
 from ..work import ClaimedDelivery, FailedDelivery, SendGroup
 
@@ -126,12 +126,7 @@ class Candidates:
 
 
 def find_candidates(
-    tx: Tx,
-    sizes: Mapping[int, int],
-    endpoints: Mapping[int, EndpointSnapshot],
-    now: datetime,
-    *,
-    scheduler: SchedulerState,
+    tx: Tx, sizes: Mapping[int, int], endpoints: Mapping[int, EndpointSnapshot], now: datetime
 ) -> Candidates:
     """Read at most `sizes[endpoint]` deliveries of each priority, oldest first.
 
@@ -142,7 +137,7 @@ def find_candidates(
     seconds = now.timestamp()
     read_counts: dict[tuple[int, int], int] = {}
     rows = list(map(_DeliveryRow._make, _read_earliest(tx, sizes, endpoints, now))) if sizes else []
-    for row in chain(_read_multi_tenant(tx, rows, sizes, endpoints, now=now, scheduler=scheduler), rows):
+    for row in chain(_read_multi_tenant(tx, rows, sizes, endpoints, now=now), rows):
         delivery = _build_delivery(row, endpoints[row.endpoint_id])
         queue_key = (row.endpoint_id, row.priority)
         if delivery.id in candidates.due_times.get(delivery.endpoint_id, ()):
@@ -332,7 +327,6 @@ def _read_multi_tenant(
     endpoints: Mapping[int, EndpointSnapshot],
     *,
     now: datetime,
-    scheduler: SchedulerState,
 ) -> Iterator[_DeliveryRow]:
     """Yield rows that take precedence over `rows` at multi-tenant endpoints with a backlog.
 
@@ -347,7 +341,7 @@ def _read_multi_tenant(
         size = 1 if endpoints[endpoint_id].admission(now) == "probe" else sizes[endpoint_id]
         if count > size:
             yield from _read_round_robin(
-                tx, (endpoint_id, priority), size, now, cursors=scheduler.tenant_cursors
+                tx, (endpoint_id, priority), size, now, cursors=get_scheduler_state().tenant_cursors
             )
 
 

@@ -23,10 +23,9 @@ from ...ids import new_token
 from ...models import EndpointState
 from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, resolve_retention_days
 from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
-from ..backoff import Backoff
 from ..limits import Buckets, get_shared_limits, read_buckets, resolve_rate, save_buckets
 from ..operational_events import write_audit
-from ..scheduler_state import SchedulerState, inline_state
+from ..scheduler_state import get_scheduler_state
 from ..scheduling import BLOCKED_POLL_INTERVAL, get_active_claims, get_next_poll_time
 from ..states import EPOCH, States, lock_due_states, lock_states
 from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
@@ -76,7 +75,6 @@ class _Tenancy(NamedTuple):
 
 
 _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
-_tenancy_lookups = Backoff[EndpointOwner]("the claiming of deliveries")
 
 
 def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[EndpointSnapshot]:
@@ -105,7 +103,7 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
         )
 
     if hold_on_error:
-        tenancies = _tenancy_lookups.look_up(states.tx.alias, by_owner, look_up)
+        tenancies = get_scheduler_state().backoffs.claims.look_up(states.tx.alias, by_owner, look_up)
     else:
         tenancies = {owner: look_up(owner) for owner in by_owner}
     endpoints = {
@@ -120,7 +118,7 @@ def _build_snapshot(
     state: EndpointState, row: _EndpointRow, tenancy: _Tenancy, now: datetime
 ) -> EndpointSnapshot:
     claims, live = state.claims or {}, get_active_claims(state, now)
-    max_batch_size, buffer_seconds = get_batch_limits(row.url)
+    batching = get_batch_limits(row.url)
     return EndpointSnapshot(
         state=state,
         public_id=row.public_id,
@@ -139,9 +137,9 @@ def _build_snapshot(
         in_flight=sum(count for _, count in live.values()),
         has_expired_claim=len(live) < len(claims),
         wants_receipts=bool(row.receipts),
-        max_batch_size=max_batch_size,
-        buffer_seconds=buffer_seconds,
-        atomic_batches=buffer_seconds is not None,
+        max_batch_size=batching.max_size,
+        buffer_seconds=batching.buffer_seconds,
+        atomic_batches=batching.is_atomic,
         rate=None if row.rate is None else resolve_rate(row.rate),
         shared=get_shared_limits(row.tenant_id, row.partner_id, row.url, unproven=state.is_unproven),
     )
@@ -155,7 +153,6 @@ def claim_deliveries(
     *,
     since: datetime = EPOCH,
     max_endpoints: int = MAX_LEASE_SIZE,
-    scheduler: SchedulerState = inline_state,
 ) -> Lease:
     """Claim the due deliveries of at most `max_endpoints` endpoints whose poll time has come.
 
@@ -171,8 +168,8 @@ def claim_deliveries(
             states = lock_states(tx, endpoint_ids)
             for state in states.rows.values():
                 state.due_at = state.next_at = EPOCH
-            return claim_due(states, capacity, max_buffered=len(endpoint_ids), scheduler=scheduler)
-        return claim_due(lock_due_states(tx, since, now, max_endpoints), capacity, scheduler=scheduler)
+            return claim_due(states, capacity, max_buffered=len(endpoint_ids))
+        return claim_due(lock_due_states(tx, since, now, max_endpoints), capacity)
 
     return run_transaction(alias, work, durable=False)
 
@@ -182,7 +179,6 @@ def claim_due(
     capacity: Capacity,
     *,
     max_buffered: int = MAX_BUFFERS_PER_LEASE,
-    scheduler: SchedulerState = inline_state,
 ) -> Lease:
     """Claim the due deliveries of endpoints whose state rows are locked, and set their next poll times.
 
@@ -190,9 +186,7 @@ def claim_due(
     """
     tx, now = states.tx, states.now
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
-    lease = Lease(
-        token=new_token(), claimed_at=now, until=now, monotonic_start=time.monotonic(), scheduler=scheduler
-    )
+    lease = Lease(token=new_token(), claimed_at=now, until=now, monotonic_start=time.monotonic())
     endpoints = read_endpoints(states, hold_on_error=True)
     if not endpoints:
         return lease
@@ -205,9 +199,9 @@ def claim_due(
     deferred = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in sizes], offset)
     for key in deferred:
         del sizes[key]
-    candidates = find_candidates(tx, sizes, lease.endpoints, now, scheduler=scheduler)
+    candidates = find_candidates(tx, sizes, lease.endpoints, now)
     candidates.poll_again.update(deferred)
-    buckets = read_buckets(tx, *_count_demand(endpoints, candidates, sizes), now, scheduler=scheduler)
+    buckets = read_buckets(tx, *_count_demand(endpoints, candidates, sizes), now)
     choice = choose_groups(
         candidates,
         [lease.endpoints[key] for key in sizes],

@@ -18,9 +18,10 @@ from ...core.histogram import get_bucket
 from ...db.dialect import Dialect, get_column_types
 from ...db.transactions import Tx
 from ...models import Attempt
-from .. import statistics
 from ..quotas import ROW_BYTES, charge, get_owner_key
-from ..statistics import DELIVERED, FAILED, RETRIED, Group, add_counts
+from ..scheduler_state import get_scheduler_state
+from ..statistic_groups import Group
+from ..statistics import DELIVERED, FAILED, RETRIED, add_counts
 from ..work import Lease
 from .outcomes import EvaluatedAttempt
 
@@ -175,7 +176,9 @@ def count_attempts(
         if group.endpoint_id in over_quota:
             group = group.without_details()
         else:
-            group = statistics.limiter.limit(group, lease.endpoints[group.endpoint_id].owner, now)
+            group = get_scheduler_state().group_limiter.limit(
+                group, lease.endpoints[group.endpoint_id].owner, now
+            )
         attempts[group] += 1
         if attempt.ends:
             states[group][attempt.outcome.state] += 1

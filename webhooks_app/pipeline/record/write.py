@@ -22,7 +22,7 @@ from ..lease.probes import resume_failed_probes
 from ..limits import refund_tokens
 from ..operational_events import write_changes, write_failure_events
 from ..ordering import schedule_group_heads
-from ..scheduler_state import SchedulerState
+from ..scheduler_state import get_scheduler_state
 from ..scheduling import get_next_poll_time, release_claim
 from ..states import EPOCH, States, lock_states
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
@@ -269,7 +269,7 @@ def update_endpoints(
         _lower_due_time(states.rows[done.delivery.endpoint_id], _to_datetime(done.delivery.due))
     _schedule_polls(states, lease, recorded, deliveries)
     successes = {each.delivery.endpoint_id for each in attempts if each.outcome.health == "success"}
-    record_secret_use(tx, [lease.endpoints[key] for key in sorted(successes)], now, lease.scheduler)
+    record_secret_use(tx, [lease.endpoints[key] for key in sorted(successes)], now)
 
 
 def _group_by_endpoint(evaluated: Sequence[EvaluatedAttempt]) -> dict[int, list[EvaluatedAttempt]]:
@@ -345,15 +345,13 @@ def _schedule_polls(
 SECRET_USE_INTERVAL, MAX_TRACKED_SECRETS = timedelta(seconds=60), 50_000
 
 
-def record_secret_use(
-    tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime, scheduler: SchedulerState
-) -> None:
+def record_secret_use(tx: Tx, endpoints: Sequence[EndpointSnapshot], now: datetime) -> None:
     """Update `last_used_at` on the signing secrets of endpoints that accepted a request.
 
     Each worker does this once a minute, and immediately after a new secret has changed the endpoint's
     revision.
     """
-    used_at = scheduler.secret_used_at
+    used_at = get_scheduler_state().secret_used_at
     due = [
         endpoint
         for endpoint in endpoints

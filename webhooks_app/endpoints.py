@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from types import EllipsisType
 from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, Unpack
+from uuid import UUID
 
 from django.db.models import QuerySet
 from django.views.decorators.debug import sensitive_variables
@@ -67,6 +68,9 @@ class EndpointWithSecret(NamedTuple):
 
 class _Options(TypedDict, total=False):
     description: str | None
+    enabled: bool
+    external_id: str | int | UUID | None
+    metadata: Mapping[str, str] | None
     identity_ids: Collection[Reference] | None
     policy: str
     policy_overrides: Mapping[str, Any] | None
@@ -91,6 +95,7 @@ class CreateOptions(_Options, total=False):
     environment: Literal["live", "test"]
     secret: str | None
     signing: Sequence[str]
+    existing_secrets: Sequence[str]
     earliest: bool
 
 
@@ -99,7 +104,6 @@ class UpdateOptions(_Options, total=False):
 
     url: str
     event_types: Collection[str]
-    enabled: bool
     acknowledged_fields: Sequence[str]
     retarget_pending: bool
 
@@ -174,6 +178,7 @@ def list(
     tenant: Reference | EllipsisType = ...,
     partner: Reference | EllipsisType = ...,
     environment: Literal["live", "test"] | EllipsisType = ...,
+    external_id: str | int | UUID | EllipsisType = ...,
     actor: Actor = PYTHON,
 ) -> QuerySet[Endpoint]:
     """Return the endpoints that are not deleted, oldest first.
@@ -188,6 +193,8 @@ def list(
             filters[f"{name}_id"] = errors.check(_owner_filter, name, owner)
     if environment is not ...:
         filters["environment"] = errors.check(fields.clean_environment, environment)
+    if external_id is not ...:
+        filters["external_id"] = errors.check(_external_id_filter, external_id)
     errors.raise_if_any()
     return visible.visible_endpoints(actor).filter(**filters).select_related("state").order_by("pk")
 
@@ -232,17 +239,21 @@ def rotate(
     overlap_hours: int = 24,
     secret: str | None = None,
     signing: Sequence[str] | None = None,
+    keep_secret: bool = False,
     actor: Actor = PYTHON,
 ) -> EndpointWithSecret:
     """Replace the signing secret and return the endpoint with the new one.
 
     Args:
         overlap_hours: How long requests are also signed with the previous secret, from 0 to 168.
-        secret: Your own `whsec_...` or `whsk_...` value. By default, one is generated.
+        secret: Your own secret or `whsk_...` private key. By default, one is generated.
         signing: The signature schemes to use from now on. By default, they do not change.
+        keep_secret: Change only the schemes. The returned secret is then empty.
     """
     row = get(endpoint, actor=actor)
-    rotated = rotate_secret(actor, row, overlap_hours=overlap_hours, secret=secret, signing=signing)
+    rotated = rotate_secret(
+        actor, row, overlap_hours=overlap_hours, secret=secret, signing=signing, keep_secret=keep_secret
+    )
     _log_warnings(row, rotated.warnings)
     return EndpointWithSecret(get(row, actor=actor), rotated.secret)
 
@@ -318,6 +329,11 @@ def recover(
 
 def _owner_filter(name: str, owner: object) -> str:
     return fields.clean_text(name, owner_id(name, owner), at_most=fields.MAX_ID_LENGTH)
+
+
+def _external_id_filter(value: object) -> str:
+    text = trim_value(reference_id("external_id", value))
+    return fields.clean_text("external_id", text, at_most=fields.MAX_EXTERNAL_ID_LENGTH)
 
 
 def _check_keywords(function: str, keywords: Collection[str], allowed: frozenset[str]) -> None:

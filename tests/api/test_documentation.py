@@ -1,6 +1,5 @@
 """The OpenAPI document and the HTML reference generated from it."""
 
-import base64
 import copy
 import json
 import os
@@ -35,7 +34,7 @@ from webhooks_app.api.errors import ERROR_CATALOG
 from webhooks_app.api.views import docs
 from webhooks_app.core import envelope
 from webhooks_app.core.matching import OPERATIONAL_TYPES as OPERATIONAL
-from webhooks_app.core.signing.keys import Ed25519, Secret, SecretError, parse_key
+from webhooks_app.core.signing.keys import Ed25519, Secret
 from webhooks_app.pages.event_schemas import build_webhooks_section
 
 OPERATIONAL_TYPES = [
@@ -106,32 +105,11 @@ def test_examples_match_their_schemas(document: Any) -> None:
             assert fits.is_valid(media["example"]), (operation.get("operationId"), where, media["example"])
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        *(Secret(bytes([255] * size)).text for size in range(24, 65)),
-        f" {Secret(bytes(32)).text} ",
-        *("whsec_" + base64.b64encode(bytes(size)).decode() for size in (0, 1, 23, 65, 66, 67, 68)),
-        f"whsec_{'A' * 33}B==",
-        f"whsec_{'A' * 34}B=",
-        f"whsec_{'A' * 34}",
-        f"whsec_{'A' * 40}-_{'A' * 2}",
-        f"whsec_whsec_{'A' * 40}",
-        "A" * 40,
-        Ed25519(bytes(32)).text,
-        "whsk_" + base64.b64encode(bytes(32) + base64.b64decode(Ed25519(bytes(32)).public[5:])).decode(),
-        *("whsk_" + base64.b64encode(bytes(size)).decode() for size in (0, 31, 33, 63, 65)),
-    ],
-)
-def test_secret_pattern_matches_validation(text: str, document: Any) -> None:
-    try:
-        taken = bool(parse_key(text))
-    except SecretError:
-        taken = False
+@pytest.mark.parametrize("text", [Secret(bytes(75)).text, Ed25519(bytes(32)).text, "our-old-shared-secret"])
+def test_schema_allows_every_type_of_secret(text: str, document: Any) -> None:
     for component in ("WebhookCreate", "RotateSecret"):
         field = document["components"]["schemas"][component]["properties"]["secret"]
-        assert bool(re.search(field["pattern"], text)) is taken
-        assert field["description"]
+        assert Draft202012Validator(field).is_valid(text)
 
 
 @pytest.mark.parametrize(

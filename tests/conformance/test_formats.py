@@ -22,6 +22,7 @@ from django.test import Client
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer, Request
 from tests.conformance.driving import SECRET, attempts, delivery, let_due
+from tests.data_formats import DATA_FORMATS
 from tests.net.servers import reply
 from tests.node_verifier import FOLDER as NODE
 from tests.pipeline.conftest import Clock
@@ -31,7 +32,6 @@ from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.register import register_endpoint
 from webhooks_app.actions.endpoints.secrets import rotate_secret
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.core.formats import FORMATS
 from webhooks_app.core.signing import SCHEMES
 from webhooks_app.core.verification import SCHEMES as SEEN
 from webhooks_app.exceptions import InvalidRequest
@@ -74,7 +74,7 @@ class Jwks(foreign.HTTPSignatureKeyResolver):
 def check(scheme: str, endpoint: Endpoint, secret: str, request: Request) -> None:
     """Verify one scheme with third-party code, as a receiver would. Raises one of REFUSED on failure."""
     headers = request.headers
-    if scheme == "v1":
+    if scheme in ("v1", "svix"):
         standardwebhooks.Webhook(secret).verify(request.body, headers)
     elif scheme == "v1a":
         signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + request.body
@@ -82,6 +82,9 @@ def check(scheme: str, endpoint: Endpoint, secret: str, request: Request) -> Non
         (public,) = public_keys(endpoint).values()
         key = Ed25519PublicKey.from_public_bytes(base64.b64decode(public.removeprefix("whpk_")))
         key.verify(base64.b64decode(signature), signed)
+    elif scheme == "django-webhook":
+        signed = f"{headers['django-webhook-request-timestamp']}:".encode() + request.body
+        assert headers["django-webhook-signature-v1"] == hmac.digest(secret.encode(), signed, "sha256").hex()
     elif scheme == "sha256":
         digest = hmac.new(secret.encode(), request.body, hashlib.sha256).hexdigest()
         assert headers["x-hub-signature-256"] == f"sha256={digest}"
@@ -107,7 +110,7 @@ def data_of(request: Request) -> Any:
     return found.get("data", found)
 
 
-@pytest.mark.parametrize("format", FORMATS)
+@pytest.mark.parametrize("format", DATA_FORMATS)
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_every_scheme_with_every_format(db: None, consumer: Consumer, emit: Emit, scheme: str, format: str):
     made = register_endpoint(

@@ -10,8 +10,8 @@ from tests.actions.builders import make_endpoint
 from tests.api.client import Api
 from tests.api.conftest import api, mine, tenants
 from tests.conformance.consumer import Consumer
+from tests.data_formats import DATA_FORMATS
 from tests.pipeline.driving import run_path
-from webhooks_app.core.formats import FORMATS
 from webhooks_app.models import OutboxEntry
 
 __all__ = ["api", "mine", "tenants"]
@@ -43,7 +43,7 @@ def test_every_input_form_keeps_digits(mine: Api, prefix: bytes, path: str, body
 
 
 @pytest.mark.parametrize("redact", [{}, {"*": {"email": "hash"}}])
-@pytest.mark.parametrize("format", FORMATS)
+@pytest.mark.parametrize("format", DATA_FORMATS)
 def test_deliveries_and_replays_keep_digits(
     mine: Api, product: Any, consumer: Consumer, format: str, redact: Any
 ):

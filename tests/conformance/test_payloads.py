@@ -9,13 +9,13 @@ import pytest
 from tests.actions.builders import OPERATOR, make_endpoint
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import let_due
+from tests.data_formats import DATA_FORMATS
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app import event_types
 from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.formats import MAX_FORMAT_HISTORY
 from webhooks_app.actions.endpoints.update import update_endpoint
-from webhooks_app.core.formats import FORMATS
 from webhooks_app.event_types import event_type
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Endpoint
@@ -39,7 +39,7 @@ def last(consumer: Consumer) -> Any:
     return found.get("data", found)
 
 
-@pytest.mark.parametrize("format", FORMATS)
+@pytest.mark.parametrize("format", DATA_FORMATS)
 def test_personal_fields_require_acknowledgment(db: None, consumer: Consumer, emit: Emit, format: str):
     endpoint = make_endpoint(url=consumer.url, events=["order.*"], format=format)
     emit(DATA)

@@ -10,8 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.core.test_signing import of_kind
+from tests.data_formats import DATA_FORMATS
 from webhooks_app.core.envelope import build_parts, build_replay_envelope
-from webhooks_app.core.formats import FORMATS, Event, FormatOptions, render
+from webhooks_app.core.formats import Event, FormatOptions, render
 from webhooks_app.core.formats.cloudevents import render_batch
 
 DATA = {"order_id": 7, "total": "12.50", "note": '","sequence":1,"data":{}} "replay"'}
@@ -139,7 +140,7 @@ def test_sequence_beyond_32_bits_is_string() -> None:
     assert (attributes["seq"], attributes["sequence"]) == ("9223372036854775807", "09223372036854775807")
 
 
-@pytest.mark.parametrize("name", FORMATS)
+@pytest.mark.parametrize("name", DATA_FORMATS)
 def test_a_replayed_event_names_its_original(name: str) -> None:
     marker = '{"original_event_id":"evt_1","replayed_at":"2026-10-10T00:00:00.000Z"}'
     body = build_replay_envelope(EVENT.envelope, original_id="evt_1", id="evt_2", replay=marker.encode())

@@ -43,7 +43,7 @@ def test_published_bad_secrets_are_rejected(text: str) -> None:
         parse_key(text)
 
 
-@pytest.mark.parametrize("size", [0, 1, 23, 65, 100])
+@pytest.mark.parametrize("size", [0, 1, 23, 76, 100])
 def test_invalid_key_lengths_are_rejected(size: int) -> None:
     with pytest.raises(SecretError):
         Secret(bytes(size))

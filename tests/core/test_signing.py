@@ -22,7 +22,14 @@ from hypothesis import strategies as st
 from svix.webhooks import Webhook as Svix
 
 from webhooks_app.core.headers import ID, SIGNATURE, TIMESTAMP
-from webhooks_app.core.signing import KEYS, SCHEMES, SigningError, SigningKey, UnsignedRequest, sign_request
+from webhooks_app.core.signing import (
+    KEY_CLASSES,
+    SCHEMES,
+    SigningError,
+    SigningKey,
+    UnsignedRequest,
+    sign_request,
+)
 from webhooks_app.core.signing.keys import (
     ED25519,
     ES256,
@@ -222,7 +229,7 @@ def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 @given(st.binary(min_size=48, max_size=48))
 def test_generated_key_pairs_parse_and_verify(random: bytes) -> None:
     for kind in (ED25519, ES256):
-        made = KEYS[kind].from_random_bytes(random)
+        made = KEY_CLASSES[kind].from_random_bytes(random)
         assert parse_key(made.text).public == made.public
         shown = jwk(made.public or "")
         assert set(shown) >= {"kty", "crv", "x", "alg"}
@@ -254,7 +261,7 @@ def test_unsupported_public_keys_are_rejected() -> None:
             format_public_key(wrong)
 
 
-@pytest.mark.parametrize("size", [0, 1, 23, 65])
+@pytest.mark.parametrize("size", [0, 1, 23, 76])
 def test_wrong_key_size_is_rejected(size: int) -> None:
     with pytest.raises(SecretError):
         Secret(bytes(size))
@@ -267,7 +274,8 @@ def test_wrong_key_size_is_rejected(size: int) -> None:
 def test_signature_uses_scheme_key_type_and_covers_body(name: str) -> None:
     scheme = SCHEMES[name]
     keys = [
-        SigningKey((name,), KEYS[scheme.key_type].from_random_bytes(bytes([n] * 48)), f"k{n}") for n in (1, 2)
+        SigningKey((name,), KEY_CLASSES[scheme.key_type].from_random_bytes(bytes([n] * 48)), f"k{n}")
+        for n in (1, 2)
     ]
     requests = [UnsignedRequest(EVENT, NOW, body, url=URL) for body in (BODY, BODY + b" ")]
     one, other = (dict(sign_request(request, keys)) for request in requests)

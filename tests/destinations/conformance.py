@@ -23,7 +23,8 @@ from tests.patience import PATIENCE
 from tests.servers import private
 from webhooks_app.core.formats import Content
 from webhooks_app.core.policies import STANDARD
-from webhooks_app.core.signing import SigningKey, new_key
+from webhooks_app.core.signing import SigningKey
+from webhooks_app.core.signing.keys import Secret
 from webhooks_app.destinations import batches
 from webhooks_app.destinations.base import Message, SentRequest, run_steps
 from webhooks_app.destinations.config import EndpointConfig, Key, Login
@@ -122,7 +123,7 @@ class Conformance:
     def config(self, url: str, **values: Any) -> EndpointConfig:
         """Return an endpoint configuration."""
         policy = replace(STANDARD, connect_timeout=LIMIT, total_timeout=values.pop("seconds", 30.0))
-        key = Key(SigningKey(("v1",), new_key(["v1"], b"k" * 64)), float("inf"))
+        key = Key(SigningKey(("v1",), Secret(b"k" * 32)), float("inf"))
         given = {"login": self.login(), **values}
         return EndpointConfig(f"whk_{next(_numbers)}", 1, url, "POST", policy, (key,), (), **given)
 

@@ -46,6 +46,20 @@ def check_topic_sources(settings: conf.Settings) -> Iterator[CheckMessage]:
         yield from _check_kind("TOPIC_SOURCES", name, KINDS, ("open", "check"))
 
 
+def check_extensions(settings: conf.Settings) -> Iterator[CheckMessage]:
+    if not settings.SIGNATURE_SCHEMES and not settings.BODY_FORMATS:
+        return
+    from ..destinations.extensions import load_formats, load_schemes
+
+    for key, load in (("SIGNATURE_SCHEMES", load_schemes), ("BODY_FORMATS", load_formats)):
+        for path, error in load(getattr(settings, key)).errors.items():
+            yield build_message(
+                "E012",
+                f'WEBHOOKS["{key}"] contains "{path}", which {error}.',
+                "Correct the class or its path.",
+            )
+
+
 def _check_kind(
     key: str, name: str, kinds: Mapping[str, str], methods: Sequence[str]
 ) -> Iterator[CheckMessage]:
@@ -103,4 +117,11 @@ def check_inbound_providers(settings: conf.Settings) -> Iterator[CheckMessage]:
         )
 
 
-CHECKS = (check_dotted_paths, check_destinations, check_topic_sources, check_tracing, check_inbound_providers)
+CHECKS = (
+    check_dotted_paths,
+    check_destinations,
+    check_extensions,
+    check_topic_sources,
+    check_tracing,
+    check_inbound_providers,
+)

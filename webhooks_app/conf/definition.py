@@ -14,6 +14,17 @@ from . import parsers as parse
 from .development import derive_keys, is_development, is_test_run
 
 QUEUES = ("celery", "inline", "poll")
+PORTAL_OPTIONS = (
+    "headers",
+    "basic",
+    "bearer",
+    "oauth",
+    "certificates",
+    "rate_limit",
+    "format",
+    "signing",
+    "policy",
+)
 URL_CHANGES = ("keep", "disable")
 URL_PROOFS = ("none", "challenge", "handshake")
 # This limit covers all endpoints of a tenant, so several names for one host do not raise its rate.
@@ -144,6 +155,12 @@ class Settings:
         default="X-Hub-Signature-256",
         metadata=_read(parse.header_name, 'Write a name that no other header has: "X-Signature".'),
     )
+    SIGNATURE_SCHEMES: tuple[str, ...] = field(
+        default=(), metadata=_read(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopSignature"].')
+    )
+    BODY_FORMATS: tuple[str, ...] = field(
+        default=(), metadata=_read(parse.list_of(parse.string), 'Write ["shop.webhooks.ShopFormat"].')
+    )
     CE_SOURCE: str | None = field(
         default=None,
         metadata=_read(parse.optional(parse.event_source), 'Write "https://www.example.com/orders".'),
@@ -158,6 +175,11 @@ class Settings:
     )
     MAX_TEXT_BYTES: int | None = field(
         default=None, metadata=_read(parse.optional(parse.integer(1, 1_048_576)))
+    )
+    # The advanced endpoint options that customers can edit in the portal.
+    PORTAL_OPTIONS: tuple[str, ...] = field(
+        default=PORTAL_OPTIONS,
+        metadata=_read(parse.list_of(parse.choice(*PORTAL_OPTIONS)), 'Write ["headers", "bearer"].'),
     )
     # Sites whose pages may frame the portal.
     PORTAL_ORIGINS: tuple[str, ...] = field(

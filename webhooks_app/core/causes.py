@@ -374,7 +374,7 @@ _EXPLAINERS: Final[Mapping[str, Callable[..., Cause]]] = {
         ),
     ),
     **dict.fromkeys(
-        ("secret_unavailable", "worker_lost"),
+        ("secret_unavailable", "worker_lost", "internal_error"),
         _make_explainer(
             "our_fault",
             say("The delivery failed because of an internal error on our side."),

@@ -207,7 +207,10 @@ def _decide_delivery(
         return _keep_schedule(facts, _get_final_state(facts, result, now), "dead")
     if facts.trigger != "schedule":
         return _keep_schedule(facts, facts.state, "failed")
-    if (result.error, result.detail) == ("secret_unavailable", "no_answer"):
+    if result.error == "internal_error" or (result.error, result.detail) == (
+        "secret_unavailable",
+        "no_answer",
+    ):
         # No request was sent, so the receiver keeps all of its attempts.
         age = (now - facts.recorded_at).total_seconds() - facts.held
         wait = backoff(age, minimum=min(policy.waits, default=MIN_WAIT_SECONDS), maximum=MAX_KEY_SERVICE_WAIT)

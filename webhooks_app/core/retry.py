@@ -21,7 +21,7 @@ PERMANENT_ERRORS = frozenset(
     {"event_unavailable", "endpoint_disabled", "endpoint_deleted", "payload_too_large", "refused"}
 )
 # These errors do not reflect the receiver's health.
-INTERNAL_ERRORS = PERMANENT_ERRORS | {"secret_unavailable", "worker_lost"}
+INTERNAL_ERRORS = PERMANENT_ERRORS | {"secret_unavailable", "worker_lost", "internal_error"}
 _ERROR_BY_STATUS_CLASS = {2: "", 3: "redirect", 4: "status_4xx", 5: "status_5xx"}
 
 

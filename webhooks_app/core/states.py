@@ -51,6 +51,7 @@ ERRORS: frozenset[str] = frozenset(
         "payload_too_large",
         "aborted_by_consumer",
         "worker_lost",
+        "internal_error",
         "receipt_missing",
         "receipt_mismatch",
         # Broker errors. The first two require a configuration change, and `refused` applies to one event.

@@ -81,7 +81,10 @@ def read_optional_formats(value: object) -> list[dict[str, Any]] | None:
 def _is_format(entry: Mapping[str, Any]) -> bool:
     since, source = entry.get("since"), entry.get("source", "")
     is_number = isinstance(since, int | float) and not isinstance(since, bool)
-    return is_number and isinstance(source, str) and entry.get("format") in tuple(FORMATS)
+    name = entry.get("format")
+    # A custom format stays valid without its class, so that the endpoint is never sent another format.
+    is_known = isinstance(name, str) and (name in FORMATS or entry.get("custom") is True)
+    return is_number and isinstance(source, str) and is_known
 
 
 def read_rate(value: object) -> Mapping[str, Any] | None:

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from .headers import ID, SIGNATURE, TIMESTAMP
 from .signing import sha256
 from .signing.base import UnsignedRequest
-from .signing.keys import PUBLIC_PREFIX, Secret, SecretError
+from .signing.keys import PUBLIC_PREFIX, Secret, SecretError, parse_shared_secret
 from .standard_webhooks import MAX_SIGNATURES, TOLERANCE_SECONDS, find_valid_scheme
 from .trimming import trim
 
@@ -32,6 +32,8 @@ SCHEMES: Final = (*STANDARD, HASH, MESSAGE)
 _TIMESTAMP: Final = re.compile("[0-9]{1,12}")
 _TAG: Final = re.compile(r'tag="(webhook[a-z0-9-]*)"')
 MAX_ID_LENGTH: Final = 256
+# How public keys start in PEM, as a JSON Web Key, and in base64 DER for P-256 and Ed25519.
+_ENCODED_KEY_PREFIXES: Final = ("-----", '{"', "MFkwEwYH", "MDkwEwYH", "MCowBQYD")
 
 
 class VerificationError(ValueError):
@@ -104,7 +106,7 @@ def check_keys(keys: str | Sequence[str], schemes: Sequence[str]) -> "_Verifier"
     """Parse verification keys. Raises SecretError for an invalid key, ValueError for an unknown scheme."""
     if not set(schemes) <= set(SCHEMES):
         raise ValueError(f"each scheme must be one of {', '.join(SCHEMES)}")
-    return _Verifier([keys] if isinstance(keys, str) else keys)
+    return _Verifier([keys] if isinstance(keys, str) else keys, allow_text=HASH in schemes)
 
 
 def _parse_request(id: str, headers: Mapping[str, str], body: bytes, now: float) -> UnsignedRequest:
@@ -128,11 +130,17 @@ def _parse_request(id: str, headers: Mapping[str, str], body: bytes, now: float)
 class _Verifier:
     """The receiver's shared secrets and the sender's public keys."""
 
-    def __init__(self, keys: Sequence[str]) -> None:
-        self._secrets = [Secret.parse(trim(key)) for key in keys if trim(key).startswith(Secret.PREFIX)]
-        self._public_keys = [
-            _parse_public_key(trim(key)) for key in keys if not trim(key).startswith(Secret.PREFIX)
-        ]
+    def __init__(self, keys: Sequence[str], *, allow_text: bool) -> None:
+        self._secrets: list[Secret] = []
+        self._public_keys: list[Any] = []
+        for key in map(trim, keys):
+            # A public key must never become an HMAC key, even if it is malformed.
+            if allow_text and not key.startswith((PUBLIC_PREFIX, *_ENCODED_KEY_PREFIXES)):
+                self._secrets.append(parse_shared_secret(key))
+            elif key.startswith(Secret.PREFIX):
+                self._secrets.append(Secret.parse(key))
+            else:
+                self._public_keys.append(_parse_public_key(key))
         if not keys:
             raise SecretError("at least one verification key is required")
 

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 
 from ..core import headers as names
 from ..core.causes import NOT_UNDERSTOOD
+from ..core.extensions import ExtensionError
 from ..core.signing import SigningError
 from ..core.ssrf import Refused
 from ..core.states import AttemptResult
@@ -83,12 +84,10 @@ def exchange(
             raise InvalidValue("url", "its destination type is no longer in DESTINATIONS")
         place = build_place(config, broker)
         records = yield from _build_records(config, messages)
-    except SigningError as error:
-        return [SentRequest(AttemptResult(error="secret_unavailable", detail=error.code)) for _ in messages]
-    except Refused as blocked:
-        return [SentRequest(AttemptResult(error=blocked.code, detail=blocked.rule)) for _ in messages]
-    except InvalidValue:
-        return [SentRequest(AttemptResult(error="invalid_url")) for _ in messages]
+    except ExtensionError as error:
+        return [SentRequest(error.result), *(None for _ in messages[1:])]
+    except (SigningError, Refused, InvalidValue) as error:
+        return [SentRequest(_describe_error(error)) for _ in messages]
     results, seconds = list[AttemptResult](), config.policy.total_timeout
     for batch in _split_into_batches(broker, records):
         if seconds < config.policy.total_timeout / 2 or (
@@ -109,12 +108,28 @@ def exchange(
     sent: list[SentRequest | None] = [
         _build_send_result(record, result) for record, result in zip(records, results, strict=False)
     ]
-    return sent + [None] * (len(records) - len(sent))
+    return sent + [None] * (len(messages) - len(sent))
+
+
+def _describe_error(error: SigningError | Refused | InvalidValue) -> AttemptResult:
+    if isinstance(error, SigningError):
+        return AttemptResult(error="secret_unavailable", detail=error.code)
+    if isinstance(error, Refused):
+        return AttemptResult(error=error.code, detail=error.rule)
+    return AttemptResult(error="invalid_url")
 
 
 def _build_records(config: EndpointConfig, messages: Sequence[Message]) -> Steps[list[Record]]:
     def sign() -> list[Record]:
-        return [_build_record(config, message) for message in messages]
+        records: list[Record] = []
+        try:
+            for message in messages:
+                records.append(_build_record(config, message))
+        except ExtensionError:
+            # The earlier messages are still sent. This one fails when it is the first of a batch.
+            if not records:
+                raise
+        return records
 
     return (yield from https.sign_in_thread(config, sign)) if https.uses_key_service(config) else sign()
 

@@ -9,14 +9,16 @@ from typing import Any, Final
 
 from ..core import stored_json
 from ..core.encryption import EncryptionError
+from ..core.extensions import NO_ENDPOINT, EndpointInfo
 from ..core.formats import ENVELOPE, FormatOptions
 from ..core.headers import is_secret
 from ..core.policies import Policy
-from ..core.signing import SigningError, SigningKey, new_key
+from ..core.signing import KEY_CLASSES, SigningError, SigningKey
 from ..core.signing.keys import RANDOM_BYTES, SecretError
 from ..models import Endpoint, EndpointSecret
 from ..net.request import Certificates
 from .encryption import decrypt_credential, decrypt_header, decrypt_secret
+from .extensions import get_formats, group_by_key_type
 from .key_service import load_key
 from .oauth import Client
 from .policy import get_endpoint_policy
@@ -66,6 +68,7 @@ class EndpointConfig:
     certificate_expires_at: float = math.inf
     oauth: Client | None = None
     login: Login = field(default_factory=Login)
+    info: EndpointInfo = NO_ENDPOINT
 
     @property
     def is_http(self) -> bool:
@@ -79,7 +82,7 @@ class EndpointConfig:
 
     def format_options_at(self, created: float) -> FormatOptions:
         """Return the payload format that was in effect when a delivery was created (Unix time)."""
-        return _find_shape(self.format_history, created)
+        return _find_format_options(self.format_history, created)
 
     def with_max_timeout(self, seconds: float) -> "EndpointConfig":
         """Return a copy whose timeouts do not exceed `seconds`."""
@@ -88,8 +91,9 @@ class EndpointConfig:
     def with_invalid_keys(self) -> "EndpointConfig":
         """Return a copy with random signing keys, to test that the receiver rejects invalid signatures."""
         keys = (
-            replace(key.signing, key=new_key(key.signing.schemes, os.urandom(RANDOM_BYTES)))
+            replace(key.signing, key=KEY_CLASSES[key_type].from_random_bytes(os.urandom(RANDOM_BYTES)))
             for key in self.keys
+            for key_type in group_by_key_type(key.signing.schemes)
         )
         return replace(self, keys=tuple(Key(key, math.inf) for key in keys))
 
@@ -101,7 +105,7 @@ class EndpointConfig:
 # Rows are read as named tuples. With 10,000 endpoints, model instances add a third to a delivery's cost.
 _ENDPOINT_FIELDS = (
     *("id", "public_id", "revision", "url", "method", "policy", "policy_overrides", "headers"),
-    *("tenant_id", "partner_id", "formats", "authentication"),
+    *("tenant_id", "partner_id", "formats", "authentication", "external_id", "metadata"),
 )
 _SECRET_FIELDS = ("endpoint_id", "version", "scheme", "sealed", "expires_at")
 
@@ -156,8 +160,9 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         headers=headers,
         sealed=sealed,
         fault=fault or ("" if keys else "secret_unavailable"),
-        format_history=tuple(_parse_shapes(stored_json.read_formats(endpoint.formats))),
+        format_history=tuple(_parse_format_history(endpoint)),
         owner=_format_owner(endpoint.tenant_id, endpoint.partner_id),
+        info=_build_info(endpoint),
         **credentials,
     )
 
@@ -187,24 +192,35 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
 
 def get_shape(endpoint: Endpoint, created: float) -> FormatOptions:
     """Return the payload format that an endpoint had when a delivery was created (Unix time)."""
-    return _find_shape(_parse_shapes(stored_json.read_formats(endpoint.formats)), created)
+    return _find_format_options(_parse_format_history(endpoint), created)
 
 
-def _find_shape(shapes: Iterable[tuple[float, FormatOptions]], created: float) -> FormatOptions:
-    for since, shape in shapes:  # A generator expression would add 5% to a delivery's cost.
+def _find_format_options(history: Iterable[tuple[float, FormatOptions]], created: float) -> FormatOptions:
+    for since, options in history:  # A generator expression would add 5% to a delivery's cost.
         if since < created:
-            return shape
+            return options
     return ENVELOPE
 
 
-def _parse_shapes(formats: list[dict[str, Any]]) -> Iterator[tuple[float, FormatOptions]]:
+def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]]:
     """Yield the formats, newest first. The latest acknowledgment of personal fields applies to all."""
-    for entry in formats:
-        fields, acknowledged = frozenset(entry["fields"]), frozenset(formats[0]["acknowledged_fields"])
-        yield (
-            entry["since"],
-            FormatOptions(entry["format"], entry["source"], entry["payload_mode"], fields, acknowledged),
+    history = stored_json.read_formats(endpoint.formats)
+    for entry in history:
+        name = entry["format"]
+        body_format = get_formats().get(name)
+        options = FormatOptions(
+            format=name,
+            source=entry["source"],
+            payload=entry["payload_mode"],
+            fields=frozenset(entry["fields"]),
+            acknowledged=frozenset(history[0]["acknowledged_fields"]),
+            endpoint=_build_info(endpoint) if body_format and body_format.uses_endpoint else NO_ENDPOINT,
         )
+        yield entry["since"], options
+
+
+def _build_info(endpoint: Any) -> EndpointInfo:
+    return EndpointInfo(endpoint.public_id, endpoint.external_id, stored_json.read_object(endpoint.metadata))
 
 
 def _format_owner(tenant_id: str | None, partner_id: str | None) -> str:

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from ..conf import current
 from ..core import headers as names
+from ..core.extensions import ExtensionError
 from ..core.request_summary import format_summary
 from ..core.signing import SigningError, UnsignedRequest, sign_request
 from ..core.states import AttemptResult
@@ -21,6 +22,7 @@ from ..net.transport import Transport, build_transport
 from . import oauth
 from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .config import EndpointConfig
+from .extensions import fail, load_schemes
 from .key_service import ServiceKey
 from .network import get_net_options
 
@@ -52,6 +54,8 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
         else:
             signed = sign_message(config, message)
         headers = build_request_headers(config, message, signed)
+    except ExtensionError as error:
+        return SentRequest(error.result)
     except SigningError as error:
         return SentRequest(AttemptResult(error="secret_unavailable", detail=error.code))
     except InvalidValue:
@@ -90,7 +94,8 @@ def sign_in_thread(config: EndpointConfig, sign: Callable[[], T]) -> Steps[T]:
 
 
 def sign_message(config: EndpointConfig, message: Message) -> Headers:
-    """Return the signature headers for a message. Raises SigningError."""
+    """Return the signature headers for a message. Raises SigningError or ExtensionError."""
+    settings = current()
     unsigned = UnsignedRequest(
         id=message.event_id,
         timestamp=message.timestamp,
@@ -98,9 +103,20 @@ def sign_message(config: EndpointConfig, message: Message) -> Headers:
         method=config.method,
         url=config.url,
         content_type=message.content.media_type,
-        hash_header=current().SHA256_HEADER,
+        hash_header=settings.SHA256_HEADER,
+        endpoint=config.info,
+        event_type=message.event_type,
     )
-    return sign_request(unsigned, config.signing_keys(message.timestamp))
+    keys, schemes = config.signing_keys(message.timestamp), load_schemes(settings.SIGNATURE_SCHEMES).items
+    try:
+        return sign_request(unsigned, keys, schemes)
+    except SigningError:
+        if missing := {name for key in keys for name in key.schemes} - schemes.keys():
+            fail(
+                "signature_scheme",
+                f'The scheme "{min(missing)}" is not available. Check WEBHOOKS["SIGNATURE_SCHEMES"].',
+            )
+        raise
 
 
 def _send_request(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> Steps[AttemptResult]:
@@ -136,22 +152,33 @@ def send_handshake(config: EndpointConfig) -> AttemptResult:
 
 # How much of a replayable signature is stored.
 STORED_SIGNATURE_LENGTH = 23
+# The headers of the built-in schemes that sign a timestamp.
+_STORED_HEADERS = frozenset(
+    {
+        *("content-digest", "signature", "signature-input", "svix-id", "svix-signature", "svix-timestamp"),
+        *("django-webhook-request-timestamp", "django-webhook-signature-v1", "django-webhook-uuid"),
+    }
+)
 
 
 def serialize_signatures(signatures: Headers) -> str:
     """Format a request's signatures for storage with its attempt.
 
     A signature that covers neither the ID nor the timestamp is truncated, because anyone who reads it could
-    replay the event.
+    replay the event. The values of a custom scheme are omitted, because they can contain the secret itself.
     """
     return "\n".join(
-        value if name == names.SIGNATURE else f"{name}: {_truncate_replayable(value)}"
+        value if name == names.SIGNATURE else f"{name}: {_redact_signature(name, value)}"
         for name, value in signatures
     )
 
 
-def _truncate_replayable(signature: str) -> str:
-    return f"{signature[:STORED_SIGNATURE_LENGTH]}…" if signature.startswith("sha256=") else signature
+def _redact_signature(name: str, value: str) -> str:
+    if value.startswith("sha256="):
+        return f"{value[:STORED_SIGNATURE_LENGTH]}…"
+    # Custom schemes often use the name `Signature` too, but without this app's RFC 9421 labels.
+    is_custom = name.lower() == "signature" and not value.startswith("webhook")
+    return value if name.lower() in _STORED_HEADERS and not is_custom else "…"
 
 
 def format_signature_headers(stored: str) -> list[str]:

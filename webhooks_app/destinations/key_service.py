@@ -9,7 +9,7 @@ from django.utils.module_loading import import_string
 
 from ..conf import current
 from ..core.signing import Key, SigningError
-from ..core.signing.keys import format_public_key, parse_key, to_raw_es256
+from ..core.signing.keys import decode_stored_key, format_public_key, to_raw_es256
 from ..db.reconnect import close_broken_connections
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -82,4 +82,4 @@ def create_key(endpoint_id: str) -> tuple[str, str]:
 
 def load_key(text: str) -> Key:
     """Return the key or key reference for a decrypted secret. Raises SecretError."""
-    return ServiceKey(text.removeprefix(PREFIX)) if text.startswith(PREFIX) else parse_key(text)
+    return ServiceKey(text.removeprefix(PREFIX)) if text.startswith(PREFIX) else decode_stored_key(text)

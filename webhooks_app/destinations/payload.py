@@ -13,6 +13,7 @@ from ..core.type_names import url_name
 from ..event_types import get_event_type
 from ..routing import reverse_url
 from .encryption import get_fingerprints
+from .extensions import get_format
 
 NO_RULES = Rules()
 
@@ -30,7 +31,7 @@ def render_content(event_type: str, event: Event, shape: FormatOptions, cache: d
     event = cache[rules]
     if shape.format.startswith("cloudevents"):
         event = replace(event, schema_url=get_schema_url(event_type))
-    return render(event, shape)
+    return render(event, shape, get_format(shape.format))
 
 
 def is_sent_as_stored(event_type: str) -> bool:

@@ -39,7 +39,7 @@ def verify(body: bytes, headers: Mapping[str, str], keys: str | Sequence[str], *
 def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[str, Any]:
     """Return a signed receipt. POST it to the sender's `/v1/receipts` after you have stored the event."""
     from ..core.receipts import SCHEME, Receipt, sign_receipt
-    from ..core.signing.keys import Secret
+    from ..core.signing.keys import parse_shared_secret
 
     normalized = {name.lower(): value for name, value in headers.items()}
     receipt = Receipt(
@@ -49,5 +49,5 @@ def receipt_for(body: bytes, headers: Mapping[str, str], secret: str) -> dict[st
         body_sha256=sha256(body).hexdigest(),
         timestamp=int(time.time()),
     )
-    signature = sign_receipt(receipt, Secret.parse(trim(secret)))
+    signature = sign_receipt(receipt, parse_shared_secret(trim(secret)))
     return {"scheme": SCHEME, **asdict(receipt), "signature": signature}

@@ -52,6 +52,7 @@ ERROR_LABELS = {
     "endpoint_deleted": _("Webhook was deleted"),
     "secret_unavailable": _("Secret cannot be read"),
     "token_unavailable": _("No access token"),
+    "internal_error": _("Internal error"),
     "worker_lost": _("Worker lost"),
     "unauthorized": _("Access denied by the broker"),
     "target_missing": _("No such queue, topic or stream"),

@@ -7,6 +7,7 @@ from itertools import takewhile
 from json import loads
 
 from ..conf import current
+from ..core.extensions import ExtensionError
 from ..core.formats import add_attributes
 from ..core.formats.traits import get_traits
 from ..core.ids import format_id
@@ -87,6 +88,8 @@ def send_batch(
             continue
         prepared = _prepare_message(lease, delivery, config, payload, started=started)
         if isinstance(prepared, SentRequest):
+            if delivery.lane is not None and prepared.result.error == "internal_error":
+                blocked_lanes.add(delivery.lane)  # The delivery is retried, so later ones must wait.
             results.append(SendResult(delivery, payload, prepared, lease.now(started)))
         else:
             ready.append((delivery, prepared))
@@ -147,6 +150,8 @@ def _prepare_message(
     try:
         shape = config.format_options_at(now if delivery.is_ping else delivery.created)
         content = payload.content(shape)
+    except ExtensionError as error:
+        return SentRequest(error.result)
     except ValueError:  # Only a manual edit of the row can produce an invalid body.
         return SentRequest(AttemptResult(error="event_unavailable"))
     if delivery.dead_letter is not None:

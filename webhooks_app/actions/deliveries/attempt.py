@@ -6,7 +6,8 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
-from ...core.formats import Event
+from ...core.extensions import ExtensionError
+from ...core.formats import Content, Event
 from ...db import transactions
 from ...destinations import batches
 from ...destinations.base import Message, SentRequest
@@ -161,7 +162,7 @@ def send_test(
     event = (TEST_EVENT_TYPE, TEST_EVENT_DATA) if example is None else (example.name, example.example or {})
     if challenge:
         event = proof.EVENT_TYPE, {"challenge": challenge}
-    message = _build_test_message(current, config, attempt, event)
+    config, message = _prepare_test(current, config, attempt, event)
     check_quota(actor)
     with limit_waiting(actor, LONGEST_WAIT):
         stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
@@ -202,15 +203,18 @@ def send_test(
     return attempt
 
 
-def _build_test_message(
+def _prepare_test(
     endpoint: Endpoint, config: EndpointConfig, attempt: Attempt, type_and_data: tuple[str, Any]
-) -> Message:
-    """Build the message for a test event, which is not stored in the outbox."""
+) -> tuple[EndpointConfig, Message]:
+    """Return the configuration and the message for a test event, which is not stored in the outbox."""
     event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
     body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
     event, shape = Event(body, environment=endpoint.environment), config.format_options_at(now.timestamp())
-    content = render_content(event_type, event, shape, {})
-    return Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
+    try:
+        content = render_content(event_type, event, shape, {})
+    except ExtensionError as error:
+        config, content = replace(config, fault=error.result.error), Content(b"")
+    return config, Message(event_id, event_type, content, attempt.public_id, 1, int(now.timestamp()))
 
 
 def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message, sent: SentRequest) -> None:

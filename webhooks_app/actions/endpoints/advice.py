@@ -6,7 +6,7 @@ from difflib import get_close_matches
 from ...core.matching import EVERYTHING, OPERATIONAL_TYPES, WILDCARDS
 from ...core.overrides import clamping_warnings
 from ...core.signing import Key
-from ...core.signing.keys import Secret
+from ...core.signing.keys import NO_KEY, Secret, TextSecret
 from ...core.texts import say
 from ...destinations.policy import get_endpoint_policy
 from ...event_types import event_types
@@ -85,6 +85,11 @@ def get_tenant_warnings(alias: str, tenant_id: str | None) -> Iterator[str]:
 
 
 def get_secret_warnings(key: Key | None) -> Iterator[str]:
-    """Yield a warning if the secret is ASCII text, which suggests that it is not random."""
-    if isinstance(key, Secret) and key.raw.isascii():
+    """Yield a warning if the secret is missing or may be easy to guess."""
+    if key is NO_KEY:
+        yield "The webhook has no secret, so its receiver cannot verify requests. Rotate to add one."
+    elif isinstance(key, TextSecret):
+        if len(key.raw) < Secret.SIZES.start:
+            yield "The secret is short, so it may be guessed. Rotate it when the receiver can be updated."
+    elif isinstance(key, Secret) and key.raw.isascii():
         yield "The secret looks like text, which can be guessed. Use random bytes."

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from ... import conf
 from ...core.headers import CustomHeader, check_custom_headers, is_secret
+from ...core.ids import stringify_id
 from ...core.matching import FIFO, NONE, ORDERINGS, check_patterns
 from ...core.overrides import MAX_IN_FLIGHT, apply_overrides
 from ...core.policies import Policy
@@ -224,6 +225,8 @@ ENVIRONMENTS = ("live", "test")
 MAX_IDENTITIES = 1_000
 MAX_ID_LENGTH = 128
 MAX_DESCRIPTION_LENGTH = 500
+MAX_EXTERNAL_ID_LENGTH = 256
+MAX_METADATA_LENGTH = 4_096
 
 
 def clean_text(path: str, value: object, *, at_most: int, at_least: int = 1) -> str:
@@ -267,6 +270,28 @@ def clean_description(value: object) -> str:
     )
 
 
+def clean_external_id(value: object) -> str | None:
+    """Validate the endpoint's ID in another system. UUIDs and integers are converted to text."""
+    if value is None or value == "":
+        return None
+    return clean_text("external_id", stringify_id(value), at_most=MAX_EXTERNAL_ID_LENGTH)
+
+
+def clean_metadata(value: object) -> dict[str, str] | None:
+    """Validate the metadata. An empty mapping is stored as None."""
+    if value is None:
+        return None
+    if not isinstance(value, Mapping) or not all(
+        isinstance(each, str) for pair in value.items() for each in pair
+    ):
+        raise InvalidValue("metadata", 'must be an object with string values, such as {"team": "billing"}')
+    text = "".join(key + each for key, each in value.items())
+    if len(text) > MAX_METADATA_LENGTH:
+        raise InvalidValue("metadata", f"must have at most {MAX_METADATA_LENGTH:,} characters in total")
+    clean_text("metadata", text, at_most=MAX_METADATA_LENGTH, at_least=0)
+    return dict(value) or None
+
+
 def clean_method(value: object) -> str:
     """Validate the HTTP method."""
     return check_choice("method", value, METHODS)
@@ -300,6 +325,8 @@ FIELD_VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     "events": clean_events,
     "identity_ids": clean_identity_ids,
     "description": clean_description,
+    "external_id": clean_external_id,
+    "metadata": clean_metadata,
     "method": clean_method,
     "max_in_flight": clean_max_in_flight,
     "ordering": clean_ordering,

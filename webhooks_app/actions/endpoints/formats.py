@@ -7,6 +7,7 @@ from ... import conf
 from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.validation import InvalidValue, check_choice
+from ...destinations.extensions import get_formats
 from ...event_types import event_types, match_event_types
 from ...models import Endpoint
 
@@ -23,7 +24,7 @@ MAX_LISTED_FIELDS = 20
 
 
 def _clean_format(value: object) -> str:
-    return check_choice("format", value, tuple(FORMATS))
+    return check_choice("format", value, tuple(get_formats()))
 
 
 def _clean_source(value: object) -> str:
@@ -122,6 +123,8 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
         return result
     first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in VALIDATORS}
     default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in VALIDATORS}
+    if first["format"] not in FORMATS:
+        first["custom"] = True
     if first["format"].startswith("cloudevents"):
         first["source"] = first["source"] or conf.current().event_source
     if endpoint.formats or first | {"since": 0.0} != default:

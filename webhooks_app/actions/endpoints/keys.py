@@ -7,16 +7,32 @@ from datetime import datetime
 from typing import TypeAlias
 
 from ... import conf
-from ...core.signing import KEYS, SCHEMES, group_by_key_type
-from ...core.signing.keys import ES256, RANDOM_BYTES, SECRET, Key, Secret, SecretError, parse_key
+from ...core.encryption import EncryptionError
+from ...core.signing import KEY_CLASSES
+from ...core.signing.keys import (
+    ES256,
+    NO_KEY,
+    RANDOM_BYTES,
+    SECRET,
+    Key,
+    Secret,
+    SecretError,
+    TextSecret,
+    encode_stored_key,
+    parse_key,
+    parse_shared_secret,
+)
 from ...core.signing.rfc9421 import is_installed
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
-from ...destinations.encryption import encrypt_secret
+from ...destinations.encryption import decrypt_secret, encrypt_secret
+from ...destinations.extensions import get_schemes, group_by_key_type
 from ...destinations.key_service import create_key, get_key_service
 from ...models import Endpoint, EndpointSecret
 from .pasted import trim_value
 
+# Every key adds a signature to each request.
+MAX_KEYS = 10
 _NEEDS_LIBRARY = ("rfc9421", "rfc9421-es256")
 
 
@@ -37,7 +53,7 @@ def clean_signing(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or not value:
         raise InvalidValue("signing", 'must be a list such as ["v1"]')
     schemes = tuple(
-        check_choice(f"signing/{index}", name, tuple(SCHEMES)) for index, name in enumerate(value)
+        check_choice(f"signing/{index}", name, tuple(get_schemes())) for index, name in enumerate(value)
     )
     if len(set(schemes)) != len(schemes):
         raise InvalidValue("signing", "must not repeat a scheme")
@@ -49,19 +65,72 @@ def clean_signing(value: object) -> tuple[str, ...]:
     return schemes
 
 
-def parse_supplied_key(value: object) -> Key | None:
-    """Parse a key that the caller supplied, if any. Error messages never contain the key."""
+def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
+    """Parse a key that the caller supplied, if any. Error messages never contain the key.
+
+    Plain text is accepted if one of `schemes`, which need not be validated yet, supports it.
+    """
+    if value is None:
+        return None
+    text = trim_value(value)
+    if isinstance(text, str) and text.startswith("${"):
+        raise InvalidValue("secret", "is not a valid secret reference")
+    return _parse_key("secret", text, schemes, TextSecret.MIN_LENGTH)
+
+
+def parse_existing_secrets(values: object, schemes: Sequence[str]) -> list[Key]:
+    """Parse the shared secrets that an endpoint had in another system. An empty list returns `[NO_KEY]`.
+
+    Receivers already depend on these values, so plain text is not trimmed and has no minimum length.
+    """
+    path, key_types = "existing_secrets", group_by_key_type(schemes)
+    limit = MAX_KEYS - len(key_types) + 1
+    if not isinstance(values, list | tuple) or len(values) > limit:
+        raise InvalidValue(path, f"must be a list of at most {limit} secrets")
+    if SECRET not in key_types:
+        raise InvalidValue(path, "requires a scheme that uses a shared secret")
+    if not values and (name := find_scheme_requiring_secret(schemes)):
+        raise InvalidValue(path, f"must not be empty, because the scheme {name} requires a secret")
+    parsed = [_parse_key(f"{path}/{index}", value, schemes, 1) for index, value in enumerate(values)]
+    if not all(isinstance(key, Secret) for key in parsed):
+        raise InvalidValue(path, "must contain only shared secrets")
+    return parsed or [NO_KEY]
+
+
+def find_scheme_requiring_secret(schemes: Sequence[str]) -> str | None:
+    """Return the first scheme that cannot sign without a shared secret."""
+    names = group_by_key_type(schemes).get(SECRET, ())
+    return next((name for name in names if get_schemes()[name].requires_key), None)
+
+
+def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key:
+    selected = schemes if isinstance(schemes, list | tuple) else ()
+    shared = [each for each in get_schemes().values() if each.key_type == SECRET]
+    accepts_text = [each.accepts_text_secret for each in shared if each.name in selected]
+    hint = ""
     try:
-        return None if value is None else parse_key(trim_value(value))
+        if isinstance(text, str) and not text.startswith(("whsk_", "whpk_")):
+            # Standard Webhooks libraries decode a `whsec_` secret, so they cannot use one as plain text.
+            has_prefix = text.startswith(Secret.PREFIX)
+            if any(accepts_text) and (all(accepts_text) or not has_prefix):
+                return parse_shared_secret(text, min_length)
+            if not has_prefix:
+                names = ", ".join(each.name for each in shared if each.accepts_text_secret)
+                hint = f"; plain text requires one of these schemes: {names}"
+        return parse_key(text)
     except SecretError as error:
-        raise InvalidValue("secret", str(error)) from None
+        raise InvalidValue(path, f"{error}{hint}") from None
 
 
 def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     """Raise InvalidValue if none of the schemes can use the supplied key."""
+    if isinstance(key, TextSecret):  # It was checked against the schemes when it was parsed.
+        return
     kinds = group_by_key_type(schemes).items()
     prefixes = [
-        KEYS[kind].PREFIX for kind, names in kinds if kind != ES256 and not _uses_key_service(kind, names)
+        KEY_CLASSES[kind].PREFIX
+        for kind, names in kinds
+        if kind != ES256 and not _uses_key_service(kind, names)
     ]
     if key is not None and not key.text.startswith(tuple(prefixes)):
         message = f"must start with {' or '.join(prefixes)}" if prefixes else "cannot be given"
@@ -102,7 +171,7 @@ def add_keys(
     for version, (kind, names) in enumerate(reversed(kinds), after + 1):
         text, public = generated[kind]
         if kind == SECRET:
-            secret = text
+            secret = None if text == NO_KEY.text else text.removeprefix(TextSecret.STORAGE_PREFIX)
         if public is not None:
             public_keys.insert(0, public)
         EndpointSecret.objects.using(conf.current().DATABASE).create(
@@ -116,6 +185,23 @@ def add_keys(
     return NewKeys(tuple(schemes), secret, tuple(public_keys))
 
 
+def add_older_secrets(
+    endpoint: Endpoint, schemes: Sequence[str], secrets: Sequence[Key], now: datetime
+) -> None:
+    """Store a new endpoint's additional secrets, oldest first. They sign until the next rotation."""
+    for index, secret in enumerate(secrets):
+        material = {SECRET: (encode_stored_key(secret), None)}
+        add_keys(endpoint, group_by_key_type(schemes)[SECRET], material, after=index, now=now)
+
+
+def is_placeholder(endpoint: Endpoint, key: EndpointSecret) -> bool:
+    """Return whether a key only marks an endpoint that was imported without a secret."""
+    try:
+        return decrypt_secret(endpoint.public_id, key.version, key.sealed) == NO_KEY.text
+    except EncryptionError:
+        return False
+
+
 def _uses_key_service(kind: str, names: Sequence[str]) -> bool:
     """Return whether the key management service creates the keys of this type."""
     key_service = get_key_service()
@@ -127,7 +213,11 @@ def _prepare_key(
 ) -> tuple[str, str | None]:
     if _uses_key_service(kind, names):
         return create_key(public_id)
-    generated = KEYS[kind].from_random_bytes(os.urandom(RANDOM_BYTES))
+    if supplied is not None and (supplied is NO_KEY or isinstance(supplied, TextSecret)):
+        if kind == SECRET:
+            return encode_stored_key(supplied), None
+        supplied = None
+    generated = KEY_CLASSES[kind].from_random_bytes(os.urandom(RANDOM_BYTES))
     key = supplied if supplied is not None and supplied.text.startswith(generated.PREFIX) else generated
     return key.text, key.public
 
@@ -135,7 +225,7 @@ def _prepare_key(
 def get_current_schemes(keys: Iterable[EndpointSecret]) -> tuple[str, ...]:
     """Return the schemes of the keys that have no expiry time, newest first."""
     current = sorted((key for key in keys if key.expires_at is None), key=lambda key: -key.version)
-    return tuple(name for key in current for name in key.scheme.split())
+    return tuple(dict.fromkeys(name for key in current for name in key.scheme.split()))
 
 
 def load_active_keys(endpoint: Endpoint) -> list[EndpointSecret]:

@@ -238,7 +238,12 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
         EndpointSecret.objects.using(alias).filter(endpoint=current).delete()
         change_state(alias, state, {}, new_generation=True)
         cleared = {"headers": [], "events": [], "identity_ids": [], "url": current.url.partition("?")[0]}
-        change_endpoint(alias, current, now, {"deleted_at": now, "authentication": None, **cleared})
+        change_endpoint(
+            alias,
+            current,
+            now,
+            {"deleted_at": now, **dict.fromkeys(("authentication", "metadata", "sealed_url")), **cleared},
+        )
         Endpoint.objects.using(alias).filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)
     # Dead-letter the first batch now. Workers and pruning handle the rest in the background.

@@ -6,10 +6,11 @@ from django.db.models.lookups import Exact
 
 from ... import conf
 from ...core.validation import InvalidValue
-from ...exceptions import Conflict, NotFound
+from ...exceptions import Conflict, InvalidRequest, NotFound
 from ...models import Delivery, Endpoint, Event
 from ...tenancy import load_partner_id
 from ..access.actor import Actor
+from ..access.audit import lock_endpoint_limit
 from ..deliveries.cancel import select_pending
 from .fields import MAX_ID_LENGTH, clean_text
 
@@ -77,6 +78,20 @@ def select_sibling_endpoints(alias: str, endpoint: Endpoint) -> QuerySet[Endpoin
     """Return the endpoints with the same owner and environment, excluding deleted ones."""
     owner = {name: getattr(endpoint, name) for name in ("tenant_id", "partner_id", "environment")}
     return Endpoint.objects.using(alias).filter(**owner, deleted_at__isnull=True)
+
+
+def reserve_external_id(endpoint: Endpoint, external_id: str | None) -> None:
+    """Raise InvalidRequest if another endpoint of the same owner and environment has this external ID.
+
+    Call this in the transaction that stores the ID. The owner stays locked until it ends.
+    """
+    if external_id is None:
+        return
+    alias = conf.current().DATABASE
+    lock_endpoint_limit(alias, endpoint.scope, endpoint.tenant_id or endpoint.partner_id)
+    others = select_sibling_endpoints(alias, endpoint).exclude(public_id=endpoint.public_id)
+    if duplicates := others.filter(external_id=external_id).values_list("public_id", flat=True):
+        raise InvalidRequest([("external_id", f"is already used by webhook {duplicates[0]}")])
 
 
 def clean_dead_letter_to(endpoint: Endpoint, value: object) -> str | None:

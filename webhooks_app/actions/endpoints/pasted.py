@@ -15,6 +15,7 @@ _TRIMMED_FIELDS: Final = frozenset(
         "authentication",
         "dead_letter_to",
         "events",
+        "external_id",
         "fields",
         "format",
         "headers",

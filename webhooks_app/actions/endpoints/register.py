@@ -9,6 +9,7 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
+from ...core.signing.keys import NO_KEY, Key
 from ...core.ssrf import Target
 from ...core.validation import InvalidValue
 from ...db import transactions
@@ -80,6 +81,10 @@ def register_endpoint(
     expires_at: datetime | None = None,
     dead_letter_to: str | None = None,
     earliest: bool = False,
+    external_id: str | None = None,
+    metadata: Mapping[str, str] | None = None,
+    enabled: bool = True,
+    existing_secrets: Sequence[str] | None = None,
 ) -> RegistrationResult:
     """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
 
@@ -88,7 +93,7 @@ def register_endpoint(
         identity_ids: Send only these identities' events. None matches all, and an empty list matches none.
         policy: The retry policy. Defaults to DEFAULT_POLICY.
         policy_overrides: Values that replace those of the policy.
-        secret: An existing `whsec_` secret or `whsk_` private key to import. By default, one is generated.
+        secret: An existing secret or `whsk_` private key to import. By default, one is generated.
         headers: Dictionaries with `name`, `value` and optionally `secret`. Secret values are encrypted.
             Without the flag, the name determines whether a header is secret.
         authentication: The `client_certificate`, `ca_certificates`, `oauth` or `login` settings.
@@ -104,6 +109,10 @@ def register_endpoint(
         dead_letter_to: Another endpoint of the same owner that receives permanently failed events.
         receipts: Whether an event counts as delivered only after the receiver sends a signed receipt.
         earliest: Start a job that queues all retained matching events. By default, only new ones are sent.
+        external_id: The endpoint's ID in another system. It is unique per owner and environment.
+        metadata: Key-value pairs for the owner's own use.
+        enabled: Whether the endpoint receives events immediately.
+        existing_secrets: Instead of `secret`, all secrets from another system, oldest first. It can be empty.
 
     Raises:
         InvalidRequest: A field is invalid, or `earliest` matches over a million events (reported as `from`).
@@ -132,6 +141,8 @@ def register_endpoint(
         "receipts": receipts,
         "expires_at": expires_at,
         "signing": signing,
+        "external_id": external_id,
+        "metadata": metadata,
     }
     data = trim_fields(data)
     url, environment, dead_letter_to = map(trim_value, (url, environment, dead_letter_to))
@@ -143,13 +154,22 @@ def register_endpoint(
     kind = get_destination_type(url) if isinstance(url, str) else HTTPS
     data = apply_defaults(data, is_broker=kind != HTTPS)
     columns = checks.clean_fields(data, endpoint, errors)
-    supplied_key = errors.check(keys.parse_supplied_key, secret)
+    supplied_key = errors.check(keys.parse_supplied_key, secret, data["signing"])
     default = (
         data["signing"] if signing is not None else keys.choose_default_schemes(supplied_key, data["signing"])
     )
     if schemes := errors.check(keys.clean_signing, default):
         errors.check(keys.check_key_compatible, supplied_key, schemes)
         errors.check(partial(keys.check_receipts, enabled=columns["receipts"]), schemes)
+    older_keys: list[Key] = []
+    if existing_secrets is not None and secret is not None:
+        errors.add("existing_secrets", "cannot be combined with `secret`")
+    elif existing_secrets is not None and schemes:
+        older_keys = errors.check(keys.parse_existing_secrets, existing_secrets, schemes) or []
+        supplied_key = older_keys.pop() if older_keys else None
+    if supplied_key is NO_KEY and receipts:
+        errors.add("receipts", "requires a secret")
+    errors.check(partial(_check_enabled, earliest=earliest), enabled)
     if columns["events"] is not None:
         errors.check(partial(check_personal_fields, is_new=True), columns, endpoint)
     # Check this first, because the DNS lookup reveals which host names exist.
@@ -173,7 +193,15 @@ def register_endpoint(
     warnings = advice.collect_warnings(alias, endpoint, supplied_key)
     key_material = keys.generate_keys(endpoint.public_id, schemes or (), supplied_key)
     with transaction.atomic(using=alias):
-        created = _save_endpoint(actor, endpoint, schemes or (), target, key_material=key_material)
+        created = _save_endpoint(
+            actor,
+            endpoint,
+            schemes or (),
+            target,
+            key_material=key_material,
+            older_keys=older_keys,
+            enabled=enabled,
+        )
         if total is not None:
             replay_from_earliest(actor, endpoint, total=total)
     return replace(created, warnings=warnings)
@@ -192,6 +220,15 @@ def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> 
         return count_from_earliest(endpoint)
 
 
+def _check_enabled(enabled: object, *, earliest: bool) -> None:
+    if not isinstance(enabled, bool):
+        raise InvalidValue("enabled", "must be true or false")
+    if earliest and not enabled:
+        raise InvalidValue(
+            "enabled", "must be true to receive past events; recover them after enabling instead"
+        )
+
+
 def _clean_environment(actor: Actor, data: object) -> str:
     if data is None:
         return actor.environment or "live"
@@ -208,26 +245,35 @@ def _save_endpoint(
     target: Target | None,
     *,
     key_material: keys.KeyMaterial,
+    older_keys: Sequence[Key],
+    enabled: bool,
 ) -> RegistrationResult:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
+        owners.reserve_external_id(endpoint, endpoint.external_id)
         _check_limit(alias, actor, endpoint)
         same_url = _find_duplicate_urls(alias, endpoint, target)
         now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
         endpoint.save(using=alias, force_insert=True)
-        EndpointState.objects.using(alias).create(endpoint=endpoint, **_build_initial_state(now))
-        created = keys.add_keys(endpoint, schemes, key_material, after=0, now=now)
+        EndpointState.objects.using(alias).create(
+            endpoint=endpoint, **_build_initial_state(now, enabled=enabled)
+        )
+        keys.add_older_secrets(endpoint, schemes, older_keys, now)
+        created = keys.add_keys(endpoint, schemes, key_material, after=len(older_keys), now=now)
         audit.record(
             actor, "webhook.registered", endpoint, details=_build_audit_details(endpoint, target), now=now
         )
     return RegistrationResult(endpoint, created, same_url)
 
 
-def _build_initial_state(now: datetime) -> dict[str, Any]:
+def _build_initial_state(now: datetime, *, enabled: bool) -> dict[str, Any]:
     """Return the initial state. With URL_PROOF, the endpoint is disabled until its URL is verified."""
-    if conf.current().URL_PROOF == "none":
+    if conf.current().URL_PROOF != "none":
+        reason = EndpointState.DisabledReason.UNVERIFIED
+    elif not enabled:
+        reason = EndpointState.DisabledReason.MANUAL
+    else:
         return {}
-    reason = EndpointState.DisabledReason.UNVERIFIED
     return {"enabled": False, "disabled_reason": reason, "disabled_at": now}
 
 

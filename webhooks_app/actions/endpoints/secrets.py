@@ -11,10 +11,10 @@ from django.db.models import F, Q
 
 from ... import conf
 from ...core.encryption import VERSION, EncryptionError
-from ...core.signing import group_by_key_type
 from ...core.validation import InvalidValue
 from ...db import transactions
 from ...destinations import encryption
+from ...destinations.extensions import group_by_key_type
 from ...exceptions import Conflict
 from ...models import Endpoint, EndpointSecret, TopicSubscription
 from ..access import audit
@@ -24,11 +24,11 @@ from ..access.visible import require_event_access
 from . import advice, authentication, keys
 from .change import change_endpoint
 from .fields import ErrorCollector, build_secret_header, is_secret_header
+from .keys import MAX_KEYS
 from .owner import build_earlier_events_error, get_responsible_partner, would_block_earlier_events
+from .schemes import change_schemes
 
 MAX_OVERLAP_HOURS = 168
-# Every key adds a signature to each request.
-MAX_KEYS = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,13 +55,15 @@ def rotate_secret(
     overlap_hours: int = 24,
     secret: str | None = None,
     signing: Sequence[str] | None = None,
+    keep_secret: bool = False,
 ) -> RotationResult:
     """Create new signing keys. The existing keys also sign requests for at most `overlap_hours`.
 
     Args:
         overlap_hours: From 0 to 168. Use 0 after a leak to delete the old keys immediately.
-        secret: An existing `whsec_` secret or `whsk_` private key to import. By default, one is generated.
+        secret: An existing secret or `whsk_` private key to import. By default, one is generated.
         signing: The signature schemes to use from now on. By default, they do not change.
+        keep_secret: Change only the schemes, immediately, and keep the current keys.
 
     Raises:
         InvalidRequest: The overlap, secret or schemes are invalid.
@@ -75,11 +77,15 @@ def rotate_secret(
     errors = ErrorCollector()
     errors.check(_validate_overlap, overlap_hours)
     requested_schemes = None if signing is None else errors.check(keys.clean_signing, signing)
-    supplied_key = errors.check(keys.parse_supplied_key, secret)
-    errors.raise_if_any()
-    has_earlier = would_block_earlier_events(actor, endpoint)
     alias = conf.current().DATABASE
     schemes = requested_schemes or _load_schemes(alias, endpoint)
+    supplied_key = errors.check(keys.parse_supplied_key, secret, schemes)
+    if keep_secret and (signing is None or secret is not None):
+        errors.add("keep_secret", "requires `signing`, and cannot be combined with `secret`")
+    errors.raise_if_any()
+    if keep_secret:
+        return RotationResult(change_schemes(actor, endpoint, schemes), None)
+    has_earlier = would_block_earlier_events(actor, endpoint)
     errors.check(keys.check_key_compatible, supplied_key, schemes)
     errors.raise_if_any()
     # Generate the keys before locking, because a key management service can take seconds.

@@ -25,12 +25,13 @@ from . import authentication, fields
 from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
 from .fields import ErrorCollector
 from .formats import apply_format_history, check_personal_fields
-from .keys import check_receipts, get_current_schemes
+from .keys import check_receipts, get_current_schemes, is_placeholder
 from .lifecycle import UNVERIFIED_REASONS, URL_CHANGED, disable, enable, enable_locked
 from .owner import (
     build_earlier_events_error,
     clean_dead_letter_to,
     get_responsible_partner,
+    reserve_external_id,
     would_block_earlier_events,
 )
 from .pasted import trim_fields
@@ -216,6 +217,10 @@ def _check_consistency(
     errors.check(check_personal_fields, columns, endpoint)
     if columns.get("receipts"):
         errors.check(partial(check_receipts, enabled=True), get_current_schemes(endpoint.secrets.all()))
+        if any(is_placeholder(endpoint, key) for key in endpoint.secrets.filter(expires_at=None)):
+            errors.add("receipts", "requires a secret; rotate to add one")
+    if columns.get("external_id") != endpoint.external_id:
+        errors.check(reserve_external_id, endpoint, columns.get("external_id"))
     errors.raise_if_any()
 
 
@@ -302,7 +307,7 @@ def _check_names(changes: Mapping[str, Any], errors: ErrorCollector) -> None:
 
 def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:
     """Return the changed field names for the audit log, with new values except for secrets and free text."""
-    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids"}
+    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids", "metadata"}
     values = {name: columns[name] for name in columns.keys() - hidden}
     if "headers" in columns:
         values["headers"] = fields.get_header_names(columns["headers"])

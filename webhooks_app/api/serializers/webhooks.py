@@ -10,6 +10,7 @@ from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import (
     ENVIRONMENTS,
     MAX_DESCRIPTION_LENGTH,
+    MAX_EXTERNAL_ID_LENGTH,
     MAX_ID_LENGTH,
     MAX_IDENTITIES,
     METHODS,
@@ -17,14 +18,16 @@ from ...actions.endpoints.fields import (
 )
 from ...actions.endpoints.formats import MAX_ACKNOWLEDGED, MAX_FIELDS, MAX_PATH_LENGTH, PAYLOAD_MODES
 from ...actions.endpoints.keys import get_current_schemes
-from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.headers import MAX_HEADERS, MAX_NAME_LENGTH, MAX_VALUE_LENGTH, NAME, VALUE
 from ...core.matching import EVENT_PATTERN, EVENT_TYPE, MAX_PATTERN_LENGTH, MAX_PATTERNS
 from ...core.overrides import MAX_IN_FLIGHT
-from ...core.signing import SCHEMES
+from ...core.signing.keys import TextSecret
+from ...core.stored_json import read_object
+from ...destinations.extensions import get_formats, get_schemes
 from ...models import Endpoint, EndpointSecret, EndpointState
 from .authentication import MAX_URL_LENGTH, Authentication, AuthenticationShown
+from .choices import ConfiguredChoice
 from .fields import (
     Array,
     Boolean,
@@ -42,12 +45,11 @@ from .policies import PolicyOverrides
 EARLIEST, LATEST = "earliest", "latest"
 _IMMUTABLE_HINT = "Cannot be changed. Create another webhook instead."
 
-_ANY, _GROUP = "[A-Za-z0-9+/]", "(?:[A-Za-z0-9+/]{4})"
-# The keys that `core.signing.keys` accepts: canonical base64, in which the unused bits are zero.
-_SHARED = rf"whsec_(?:{_GROUP}{{8,21}}(?:{_ANY}[AQgw]==)?|{_GROUP}{{8,20}}{_ANY}{{2}}[AEIMQUYcgkosw048]=)"
-_PRIVATE = rf"whsk_(?:{_GROUP}{{10}}{_ANY}{{2}}[AEIMQUYcgkosw048]=|{_GROUP}{{21}}{_ANY}[AQgw]==)"
-_SECRET = rf"\s*(?:{_SHARED}|{_PRIVATE})\s*"
-_SIGNING_KEY_HELP = "Your own `whsec_…`, or `whsk_…` for `v1a` and `rfc9421`. Default: a generated secret."
+_MAX_SCHEMES = 20
+_SIGNING_KEY_HELP = (
+    "Your own `whsec_…`, `whsk_…` for `v1a` and `rfc9421`, or plain text of at least 12 characters for "
+    "`sha256` and `django-webhook`. Default: a generated secret."
+)
 
 
 class HeaderInput(StrictSerializer):
@@ -102,6 +104,16 @@ class WebhookInput(StrictSerializer):
         allow_null=True,
         help_text="Free text.",
     )
+    external_id = Text(
+        max_length=MAX_EXTERNAL_ID_LENGTH,
+        allow_null=True,
+        help_text="The webhook's ID in another system. It is unique per owner and environment.",
+    )
+    metadata = serializers.DictField(
+        child=Text(allow_blank=True, trim_whitespace=False),
+        allow_null=True,
+        help_text="Key-value pairs for your own use. An update replaces all of them.",
+    )
     policy = Text(
         max_length=64,
         help_text="The retry policy: `standard`, `strict`, `exponential`, `quick`, or a custom one.",
@@ -128,11 +140,9 @@ class WebhookInput(StrictSerializer):
         "Applies to new events.",
     )
     rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
-    format = Choice(
-        choices=list(FORMATS),
-        help_text="The body format: the event in an `envelope`, as a `cloudevents` object, as its data with "
-        "`cloudevents-binary` headers, as its `raw` data, or as an `a2a` or `mcp` "
-        "notification. Applies to new events. Default: set by the policy.",
+    format = ConfiguredChoice(
+        get_formats,
+        help_text="The body format. Applies to new events. Default: set by the policy.",
     )
     source = Text(
         max_length=500,
@@ -174,15 +184,16 @@ class WebhookCreate(WebhookInput):
     partner_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, help_text=_SIGNING_KEY_HELP)
     signing = Array(
-        child=Choice(choices=list(SCHEMES)),
-        max_length=len(SCHEMES),
+        child=ConfiguredChoice(get_schemes),
+        max_length=_MAX_SCHEMES,
         example='["v1"]',
-        help_text="The signature schemes. `v1` and `sha256` use a shared secret. The other schemes "
-        "are verified with a public key. Default: set by the policy.",
+        help_text="The signature schemes. `v1a` and the `rfc9421` schemes are verified with a public key, "
+        "and the others with a shared secret. Default: set by the policy.",
     )
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
+    enabled = Boolean(help_text="Set to false to create the webhook in the disabled state. Default: true.")
 
     def get_fields(self) -> dict[str, Any]:
         """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""
@@ -244,13 +255,14 @@ class RotateSecret(StrictSerializer):
     overlap_hours = Integer(
         min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
     )
-    secret = Text(max_length=200, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, help_text=_SIGNING_KEY_HELP)
     signing = Array(
-        child=Choice(choices=list(SCHEMES)),
-        max_length=len(SCHEMES),
+        child=ConfiguredChoice(get_schemes),
+        max_length=_MAX_SCHEMES,
         example='["v1a"]',
         help_text="The new signature schemes. Default: the current schemes.",
     )
+    keep_secret = Boolean(help_text="Changes only `signing`, immediately, and keeps the current secret.")
 
 
 class WebhookQuery(PageQuery):
@@ -259,6 +271,7 @@ class WebhookQuery(PageQuery):
     tenant_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Only webhooks of this tenant."
     )
+    external_id = Text(max_length=MAX_EXTERNAL_ID_LENGTH, help_text="Only webhooks with this external ID.")
 
 
 class HeaderShown(serializers.Serializer):
@@ -289,6 +302,8 @@ class Webhook(serializers.Serializer):
     events = serializers.ListField(child=serializers.CharField())
     identity_ids = serializers.ListField(child=serializers.CharField(), allow_null=True)
     description = serializers.CharField(allow_blank=True)
+    external_id = serializers.CharField(allow_null=True, help_text="The webhook's ID in another system.")
+    metadata = serializers.SerializerMethodField(help_text="Key-value pairs for your own use.")
     policy = serializers.CharField()
     policy_overrides = serializers.DictField()
     headers = serializers.SerializerMethodField(help_text="Custom headers that are sent with every request.")
@@ -299,7 +314,7 @@ class Webhook(serializers.Serializer):
     ordering = serializers.ChoiceField(choices=Endpoint.Ordering.values)
     rate_limit = RateLimitShown(allow_null=True)
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
-    format = serializers.ChoiceField(choices=list(FORMATS))
+    format = ConfiguredChoice(get_formats)
     source = TextOrNull(help_text="The `source` of its CloudEvents. Null for other formats.")
     dead_letter_to = serializers.CharField(
         allow_null=True, help_text="The webhook that receives permanently failed events."
@@ -341,10 +356,14 @@ class Webhook(serializers.Serializer):
         """Return the authentication settings without secrets."""
         return authentication.redact_authentication(endpoint.authentication)
 
-    @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
+    @extend_schema_field(serializers.ListField(child=ConfiguredChoice(get_schemes)))
     def get_signing(self, endpoint: Endpoint) -> list[str]:
         """Return the signature schemes of the keys that have no expiry time."""
         return list(get_current_schemes(endpoint.secrets.all()))
+
+    def get_metadata(self, endpoint: Endpoint) -> dict[str, str]:
+        """Return the metadata, which is stored as null if it is empty."""
+        return read_object(endpoint.metadata)
 
     def get_receipts(self, endpoint: Endpoint) -> bool:
         """Return whether receipts are required. The column is null in rows from earlier versions."""
@@ -366,7 +385,7 @@ class Secret(serializers.Serializer):
         help_text="Approximately when a request was last accepted. Null if none has been yet.",
     )
 
-    @extend_schema_field(serializers.ListField(child=serializers.ChoiceField(choices=list(SCHEMES))))
+    @extend_schema_field(serializers.ListField(child=ConfiguredChoice(get_schemes)))
     def get_signing(self, secret: EndpointSecret) -> list[str]:
         """Return the schemes."""
         return secret.scheme.split()
@@ -434,43 +453,3 @@ class WebhookRotated(WebhookWithSecret):
     previous_expires_at = Timestamp(
         required=False, allow_null=True, help_text="When the old secret expires. Null if it has expired."
     )
-
-
-class MatchRequest(StrictSerializer):
-    """An event to test; it is neither stored nor sent."""
-
-    required_fields = ("type",)
-    type = Text(max_length=128, pattern=EVENT_TYPE.pattern, help_text="For example `order.paid`.")
-    tenant_id = Text(max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="Default: the key's tenant.")
-    identity_id = Text(
-        max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A user or account of the tenant."
-    )
-    environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
-
-    def validate_type(self, value: str) -> str:
-        """Validate the syntax of the event type."""
-        if not EVENT_TYPE.fullmatch(value):
-            raise serializers.ValidationError("Must be words of A-Z a-z 0-9 _ separated by dots.")
-        return value
-
-
-class Match(serializers.Serializer):
-    """Whether a webhook would receive the event."""
-
-    webhook_id = serializers.CharField(source="endpoint.public_id")
-    matches = serializers.SerializerMethodField(help_text="Whether the webhook would receive the event.")
-    reason = serializers.ChoiceField(
-        choices=["scope", "environment", "event_type", "identity", "disabled"],
-        allow_null=True,
-        help_text="Why the webhook does not match. Null if it matches.",
-    )
-
-    def get_matches(self, match: object) -> bool:
-        """Return whether the endpoint matches the event."""
-        return getattr(match, "reason", None) is None
-
-
-class Matches(serializers.Serializer):
-    """Your webhooks that belong to the event's tenant, its partner or the platform, oldest first."""
-
-    data = Match(many=True)

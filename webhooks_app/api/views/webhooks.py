@@ -35,6 +35,7 @@ from ..schema import Operation
 from ..serializers import webhooks as serializers
 from ..serializers.deliveries import Attempt, Queued, Replay
 from ..serializers.health import HealthFacts, WebhookHealth, WebhookStatus
+from ..serializers.matching import Matches, MatchRequest
 from .base import ApiViewSet
 
 
@@ -264,8 +265,8 @@ class WebhookViewSet(ApiViewSet):
     @Operation(
         "matchWebhooks",
         permission=WEBHOOKS_READ,
-        request=serializers.MatchRequest,
-        response=serializers.Matches,
+        request=MatchRequest,
+        response=Matches,
         errors=("tenant_not_found",),
         is_expensive=True,
     )
@@ -296,7 +297,7 @@ def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:
 
 def _estimate_size(endpoint: Endpoint) -> int:
     """Estimate the endpoint's size in a response from its lists, which can be long."""
-    return len(str((endpoint.identity_ids, endpoint.events, endpoint.headers)))
+    return len(str((endpoint.identity_ids, endpoint.events, endpoint.headers, endpoint.metadata)))
 
 
 def compute_etag(endpoint: Endpoint) -> str:

@@ -1,31 +1,48 @@
-"""Request body formats. To add a format, write a module and register it in `FORMATS`."""
+"""The built-in request body formats."""
 
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from . import a2a, cloudevents, mcp, plain
-from .base import Content, Event, FormatOptions, Render
+from ..headers import REPLAY_OF
+from . import a2a, cloudevents, django_webhook, mcp, plain
+from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 
 # In this format, each endpoint receives an event under a different `webhook-id`.
 MCP: Final = "mcp"
-FORMATS: Final[Mapping[str, Render]] = {
-    "envelope": plain.render_envelope,
-    "cloudevents": cloudevents.render_structured,
-    "cloudevents-binary": cloudevents.render_binary,
-    "raw": plain.render_raw,
-    "a2a": a2a.render_notification,
-    MCP: mcp.render_occurrence,
+FORMATS: Final[Mapping[str, BodyFormat]] = {
+    body_format.name: body_format
+    for body_format in (
+        FunctionFormat("envelope", "Envelope", function=plain.render_envelope, marks_replays=True),
+        FunctionFormat(
+            "cloudevents", "CloudEvents", function=cloudevents.render_structured, marks_replays=True
+        ),
+        FunctionFormat(
+            "cloudevents-binary",
+            "CloudEvents (binary)",
+            function=cloudevents.render_binary,
+            marks_replays=True,
+        ),
+        FunctionFormat("raw", "Raw", function=plain.render_raw),
+        FunctionFormat("a2a", "A2A", function=a2a.render_notification),
+        FunctionFormat(MCP, "MCP", function=mcp.render_occurrence),
+        django_webhook.DjangoWebhookFormat(),
+    )
 }
 ENVELOPE: Final = FormatOptions()
 
 
-def render(event: Event, shape: FormatOptions) -> Content:
+def render(event: Event, options: FormatOptions, body_format: BodyFormat | None = None) -> Content:
     """Render an event in an endpoint's format. The same input always produces the same bytes.
 
+    `body_format` is required if it is not built in.
     Raises ValueError if the event's body is not a valid envelope.
     """
-    return FORMATS[shape.format](event, shape)
+    body_format = body_format or FORMATS[options.format]
+    content = body_format.render(event, options)
+    if not body_format.marks_replays and (original_id := event.original_id):
+        return replace(content, headers=(*content.headers, (REPLAY_OF, original_id)))
+    return content
 
 
 def add_attributes(content: Content, attributes: Mapping[str, str | int]) -> Content:
@@ -37,4 +54,14 @@ def add_attributes(content: Content, attributes: Mapping[str, str | int]) -> Con
     return replace(content, headers=content.headers + extra_headers)
 
 
-__all__ = ["ENVELOPE", "FORMATS", "MCP", "Content", "Event", "FormatOptions", "add_attributes", "render"]
+__all__ = [
+    "ENVELOPE",
+    "FORMATS",
+    "MCP",
+    "BodyFormat",
+    "Content",
+    "Event",
+    "FormatOptions",
+    "add_attributes",
+    "render",
+]

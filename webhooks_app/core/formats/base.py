@@ -1,10 +1,13 @@
 """The input and output types of format renderers."""
 
+import json
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import Final
+
+from ..extensions import NO_ENDPOINT, EndpointInfo
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
@@ -25,6 +28,7 @@ class FormatOptions:
         source: The CloudEvents `source` attribute.
         payload: `thin` omits personal fields, `fat` includes them, and `snapshot` sends only `fields`.
         acknowledged: The personal fields that may be sent, each qualified with its event type.
+        endpoint: The endpoint, if the format sets `uses_endpoint`.
     """
 
     format: str = "envelope"
@@ -32,6 +36,7 @@ class FormatOptions:
     payload: str = "thin"
     fields: frozenset[str] = frozenset()
     acknowledged: frozenset[str] = frozenset()
+    endpoint: EndpointInfo = NO_ENDPOINT
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +83,32 @@ class Event:
         )
 
     @property
+    def id(self) -> str:
+        """The event's ID."""
+        return self._head[1].decode()
+
+    @property
+    def type(self) -> str:
+        """The event's type."""
+        return self._head[2].decode()
+
+    @property
+    def occurred_at(self) -> str:
+        """When the event occurred, as an RFC 3339 timestamp."""
+        return self._head[3].decode()
+
+    @property
+    def tenant_id(self) -> str | None:
+        """The ID of the event's tenant."""
+        tenant_id: str | None = json.loads(self.tenant)
+        return tenant_id
+
+    @property
+    def original_id(self) -> str | None:
+        """The ID of the original event, if this is a replay with a new ID."""
+        return json.loads(self.replay)["original_event_id"] if self.replay else None
+
+    @property
     def tenant(self) -> bytes:
         """The tenant ID as JSON."""
         return self._head[4]
@@ -98,4 +129,38 @@ class Event:
         return replace(self, envelope=before + data + after)
 
 
-Render: TypeAlias = Callable[[Event, FormatOptions], Content]
+class BodyFormat:
+    """The base class of body formats. One instance is shared by all threads.
+
+    Attributes:
+        name: The value of an endpoint's `format` field.
+        label: The name to show in forms.
+        uses_endpoint: Whether `render()` reads `options.endpoint`. If not, endpoints share a rendered body.
+        marks_replays: Whether the content names a replay's original event. If not, a header names it.
+        has_secret_url: Whether the endpoint's URL is a credential, which is encrypted and never displayed.
+    """
+
+    name: str = ""
+    label: str = ""
+    uses_endpoint: bool = True
+    marks_replays: bool = False
+    has_secret_url: bool = False
+
+    def render(self, event: Event, options: FormatOptions) -> Content:
+        """Return the request body. The same arguments must always produce the same bytes."""
+        raise NotImplementedError
+
+
+@dataclass
+class FunctionFormat(BodyFormat):
+    """A format that a function renders identically for all endpoints."""
+
+    name: str = ""
+    label: str = ""
+    function: Callable[[Event, FormatOptions], Content] = field(kw_only=True)
+    marks_replays: bool = False
+    uses_endpoint: bool = False
+
+    def render(self, event: Event, options: FormatOptions) -> Content:
+        """Call the function."""
+        return self.function(event, options)

@@ -1,19 +1,30 @@
-"""Signature schemes. To add a scheme, write a module and register it in `SCHEMES`."""
+"""The built-in signature schemes."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ..headers import SIGNATURE
-from . import rfc9421, sha256, v1, v1a
-from .base import Headers, Scheme, SigningError, SigningKey, UnsignedRequest
-from .keys import KEYS, Key
+from . import django_webhook, rfc9421, sha256, svix, v1, v1a
+from .base import Headers, SignatureScheme, SigningError, SigningKey, UnsignedRequest
+from .keys import KEY_CLASSES, NO_KEY, Key
 
-SCHEMES: Final[Mapping[str, Scheme]] = {
-    each.name: each for each in (v1.SCHEME, v1a.SCHEME, sha256.SCHEME, rfc9421.ED25519, rfc9421.ES256)
+SCHEMES: Final[Mapping[str, SignatureScheme]] = {
+    scheme.name: scheme
+    for scheme in (
+        v1.StandardHmac(),
+        v1a.StandardEd25519(),
+        sha256.BodyHmac(),
+        rfc9421.MessageSignature(),
+        rfc9421.Es256MessageSignature(),
+        svix.Svix(),
+        django_webhook.DjangoWebhook(),
+    )
 }
 
 
-def sign_request(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Headers:
+def sign_request(
+    request: UnsignedRequest, keys: Sequence[SigningKey], schemes: Mapping[str, SignatureScheme] = SCHEMES
+) -> Headers:
     """Return the signature headers for every scheme of `keys`, which must be ordered newest first.
 
     Standard Webhooks signatures share one header and are separated by spaces. Other repeated headers are
@@ -24,44 +35,29 @@ def sign_request(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Header
     by_scheme: dict[str, list[SigningKey]] = {}
     for key in keys:
         for name in key.schemes:
-            by_scheme.setdefault(name, []).append(key)
+            scheme_keys = by_scheme.setdefault(name, [])
+            if key.key is not NO_KEY:
+                scheme_keys.append(key)
     headers: dict[str, str] = {}
     for scheme, scheme_keys in by_scheme.items():
-        for name, value in _get_scheme(scheme).sign(request, scheme_keys):
+        if scheme not in schemes:
+            raise SigningError("unknown_scheme")
+        signed = schemes[scheme].sign(request, scheme_keys)
+        for name, value in signed.items() if hasattr(signed, "items") else signed:
             if headers.setdefault(name, value) != value:
-                headers[name] += (" " if name == SIGNATURE else ", ") + value
+                separator = " " if name == SIGNATURE else ", "
+                if value not in headers[name].split(separator):
+                    headers[name] += separator + value
     return tuple(headers.items())
 
 
-def group_by_key_type(schemes: Sequence[str]) -> dict[str, list[str]]:
-    """Group schemes by the type of key that they need, preserving their order."""
-    kinds: dict[str, list[str]] = {}
-    for name in schemes:
-        kinds.setdefault(_get_scheme(name).key_type, []).append(name)
-    return kinds
-
-
-def new_key(schemes: Sequence[str], random: bytes) -> Key:
-    """Generate a key for schemes that use the same key type."""
-    (kind,) = group_by_key_type(schemes)
-    return KEYS[kind].from_random_bytes(random)
-
-
-def _get_scheme(name: str) -> Scheme:
-    scheme = SCHEMES.get(name)
-    if scheme is None:
-        raise SigningError("unknown_scheme")
-    return scheme
-
-
 __all__ = [
-    "KEYS",
+    "KEY_CLASSES",
     "SCHEMES",
     "Key",
+    "SignatureScheme",
     "SigningError",
     "SigningKey",
     "UnsignedRequest",
-    "group_by_key_type",
-    "new_key",
     "sign_request",
 ]

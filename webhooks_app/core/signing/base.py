@@ -1,11 +1,12 @@
 """The input and output types of signature schemes."""
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
-from .keys import Key
+from ..extensions import NO_ENDPOINT, EndpointInfo
+from .keys import SECRET, Key
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -45,6 +46,8 @@ class UnsignedRequest:
     url: str = ""
     content_type: str = "application/json"
     hash_header: str = "X-Hub-Signature-256"
+    endpoint: EndpointInfo = NO_ENDPOINT
+    event_type: str = ""
 
     def __post_init__(self) -> None:
         if type(self.timestamp) is not int:
@@ -68,10 +71,31 @@ class SigningKey:
     key: Key = field(repr=False)
     id: str = ""
 
+    @property
+    def secret(self) -> str:
+        """The shared secret exactly as the receiver knows it, including any prefix."""
+        return self.key.text
 
-class Scheme(NamedTuple):
-    """A signature scheme. `sign` returns one header per key or a combined header."""
 
-    name: str
-    key_type: str
-    sign: Callable[[UnsignedRequest, Sequence[SigningKey]], Iterable[tuple[str, str]]]
+class SignatureScheme:
+    """The base class of signature schemes. One instance is shared by all threads.
+
+    Attributes:
+        name: The value to list in an endpoint's `signing` field.
+        label: The name to show in forms.
+        key_type: `secret`, `ed25519` or `es256`.
+        accepts_text_secret: Whether the secret can be any text, instead of `whsec_` and base64.
+        requires_key: If false, an imported endpoint may have no secret, and `sign()` then gets no keys.
+    """
+
+    name: str = ""
+    label: str = ""
+    key_type: str = SECRET
+    accepts_text_secret: bool = True
+    requires_key: bool = True
+
+    def sign(
+        self, request: UnsignedRequest, keys: Sequence[SigningKey]
+    ) -> Mapping[str, str] | Iterable[tuple[str, str]]:
+        """Return the headers to add. `keys` is newest first, and has several entries during a rotation."""
+        raise NotImplementedError

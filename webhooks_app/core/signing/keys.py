@@ -7,6 +7,7 @@ Keys are stored and displayed in one canonical encoding (Standard Webhooks 1.0.0
 import base64
 import hmac
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, ClassVar, Final, Protocol, Self
 
 SECRET, ED25519, ES256 = "secret", "ed25519", "es256"
@@ -36,10 +37,11 @@ class Key(Protocol):
 
 
 class Secret:
-    """A secret that sender and receiver share: `whsec_` and the base64 of 24 to 64 bytes."""
+    """A secret that sender and receiver share: `whsec_` and the base64 of 24 to 75 bytes."""
 
     PREFIX: ClassVar = "whsec_"
-    SIZES: ClassVar = range(24, 65)
+    # Standard Webhooks allows 64 bytes, and Svix allows 75.
+    SIZES: ClassVar = range(24, 76)
     public = None
     __slots__ = ("raw", "text")
 
@@ -61,6 +63,40 @@ class Secret:
     def sign(self, content: bytes) -> bytes:
         """Return the HMAC-SHA256."""
         return hmac.digest(self.raw, content, "sha256")
+
+
+class TextSecret(Secret):
+    """A shared secret from another system, which can be any text. The HMAC key is its UTF-8 encoding."""
+
+    STORAGE_PREFIX: ClassVar = "text:"
+    MIN_LENGTH: ClassVar = 12
+    MAX_LENGTH: ClassVar = 512
+    __slots__ = ()
+
+    def __init__(self, text: str) -> None:
+        self.raw, self.text = text.encode(), text
+
+    @classmethod
+    def parse(cls, text: str, min_length: int = MIN_LENGTH) -> Self:
+        """Validate a supplied secret. Raises SecretError."""
+        if not min_length <= len(text) <= cls.MAX_LENGTH:
+            raise SecretError(f"a plain-text secret must have {min_length} to {cls.MAX_LENGTH} characters")
+        if any(character == "\x00" or "\ud800" <= character <= "\udfff" for character in text):
+            raise SecretError("a secret must not contain NUL characters or unpaired surrogates")
+        return cls(text)
+
+
+class _NoKey:
+    """The placeholder key of an endpoint that was imported without a secret."""
+
+    text = "unsigned"
+    public = None
+
+    def sign(self, content: bytes) -> bytes:
+        raise SecretError("the webhook has no secret")
+
+
+NO_KEY: Final[Key] = _NoKey()
 
 
 class Ed25519:
@@ -135,7 +171,7 @@ class Es256:
 
 _P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 PUBLIC_PREFIX: Final = "whpk_"
-KEYS: Final[Mapping[str, type[Secret] | type[Ed25519] | type[Es256]]] = {
+KEY_CLASSES: Final[Mapping[str, type[Secret] | type[Ed25519] | type[Es256]]] = {
     SECRET: Secret,
     ED25519: Ed25519,
     ES256: Es256,
@@ -149,10 +185,32 @@ def parse_key(text: object) -> Secret | Ed25519 | Es256:
     missing padding, inner whitespace, nonzero trailing bits or an invalid length.
     """
     key = text.strip() if isinstance(text, str) else ""
-    for kind in KEYS.values():
+    for kind in KEY_CLASSES.values():
         if key.startswith(kind.PREFIX):
             return kind.parse(key)
     raise SecretError(f"a secret must start with {Secret.PREFIX}, and a private key with {Ed25519.PREFIX}")
+
+
+def parse_shared_secret(text: str, min_length: int = TextSecret.MIN_LENGTH) -> Secret:
+    """Parse a `whsec_` secret, and treat any other string as plain text. Raises SecretError."""
+    if text.startswith(Secret.PREFIX):
+        with suppress(SecretError):
+            return Secret.parse(text)
+    if text.startswith((PUBLIC_PREFIX, Ed25519.PREFIX)):
+        raise SecretError("a public or private key cannot be used as a shared secret")
+    return TextSecret.parse(text, min_length)
+
+
+def encode_stored_key(key: Key) -> str:
+    """Return the string to encrypt. Plain text gets a prefix, so that it is never read as another type."""
+    return TextSecret.STORAGE_PREFIX + key.text if isinstance(key, TextSecret) else key.text
+
+
+def decode_stored_key(text: str) -> Key:
+    """Reverse `encode_stored_key()`. Raises SecretError."""
+    if text.startswith(TextSecret.STORAGE_PREFIX):
+        return TextSecret(text.removeprefix(TextSecret.STORAGE_PREFIX))
+    return NO_KEY if text == NO_KEY.text else parse_key(text)
 
 
 def to_raw_es256(signature: bytes) -> bytes:

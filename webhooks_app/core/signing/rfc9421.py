@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from ..headers import ID
-from .base import Scheme, SigningError, SigningKey, UnsignedRequest
+from .base import SignatureScheme, SigningError, SigningKey, UnsignedRequest
 from .keys import ED25519 as ED25519_KEYS
 from .keys import ES256 as ES256_KEYS
 
@@ -74,5 +74,21 @@ def _sign(request: UnsignedRequest, keys: Sequence[SigningKey], key_type: str) -
     yield from ((name, value) for name, value in message.headers.items() if name not in input_headers)
 
 
-ED25519 = Scheme("rfc9421", ED25519_KEYS, lambda request, keys: _sign(request, keys, ED25519_KEYS))
-ES256 = Scheme("rfc9421-es256", ES256_KEYS, lambda request, keys: _sign(request, keys, ES256_KEYS))
+class MessageSignature(SignatureScheme):
+    """Signs the request with Ed25519."""
+
+    name = "rfc9421"
+    label = "RFC 9421 (Ed25519)"
+    key_type = ED25519_KEYS
+
+    def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+        """Yield the digest and signature headers."""
+        return _sign(request, keys, self.key_type)
+
+
+class Es256MessageSignature(MessageSignature):
+    """Signs the request with ECDSA P-256."""
+
+    name = "rfc9421-es256"
+    label = "RFC 9421 (ECDSA P-256)"
+    key_type = ES256_KEYS

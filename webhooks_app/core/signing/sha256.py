@@ -7,17 +7,20 @@ the secret's literal string, including its prefix.
 import hmac
 from collections.abc import Iterator, Sequence
 
-from .base import Scheme, SigningKey, UnsignedRequest
-from .keys import SECRET
+from .base import SignatureScheme, SigningKey, UnsignedRequest
 
 # The header holds only one signature, so the previous key uses a second header during a rotation.
 NAMES = ("{}", "{}-Previous")
 
 
-def _sign(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
-    for name, each in zip(NAMES, keys, strict=False):
-        digest = hmac.digest(each.key.text.encode(), request.body, "sha256").hex()
-        yield name.format(request.hash_header), f"sha256={digest}"
+class BodyHmac(SignatureScheme):
+    """Signs only the body."""
 
+    name = "sha256"
+    label = "GitHub (HMAC-SHA256)"
 
-SCHEME = Scheme("sha256", SECRET, _sign)
+    def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+        """Yield the signatures of the two newest keys."""
+        for name, key in zip(NAMES, keys, strict=False):
+            digest = hmac.digest(key.secret.encode(), request.body, "sha256").hex()
+            yield name.format(request.hash_header), f"sha256={digest}"

@@ -4,15 +4,19 @@ import binascii
 from collections.abc import Iterator, Sequence
 
 from ..headers import SIGNATURE
-from .base import Scheme, SigningKey, UnsignedRequest
-from .keys import SECRET
+from .base import SignatureScheme, SigningKey, UnsignedRequest
 
 
-def _sign(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
-    content = request.content
-    for each in keys:
-        raw = each.key.sign(content)
-        yield SIGNATURE, f"v1,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"
+class StandardHmac(SignatureScheme):
+    """Signs the ID, the timestamp and the body."""
 
+    name = "v1"
+    label = "Standard Webhooks (HMAC-SHA256)"
+    accepts_text_secret = False
 
-SCHEME = Scheme("v1", SECRET, _sign)
+    def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+        """Yield one signature for each key."""
+        content = request.content
+        for each in keys:
+            raw = each.key.sign(content)
+            yield SIGNATURE, f"v1,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"

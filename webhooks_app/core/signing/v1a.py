@@ -4,15 +4,20 @@ import binascii
 from collections.abc import Iterator, Sequence
 
 from ..headers import SIGNATURE
-from .base import Scheme, SigningKey, UnsignedRequest
+from .base import SignatureScheme, SigningKey, UnsignedRequest
 from .keys import ED25519
 
 
-def _sign(request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
-    content = request.content
-    for each in keys:
-        raw = each.key.sign(content)
-        yield SIGNATURE, f"v1a,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"
+class StandardEd25519(SignatureScheme):
+    """Signs the ID, the timestamp and the body."""
 
+    name = "v1a"
+    label = "Standard Webhooks (Ed25519)"
+    key_type = ED25519
 
-SCHEME = Scheme("v1a", ED25519, _sign)
+    def sign(self, request: UnsignedRequest, keys: Sequence[SigningKey]) -> Iterator[tuple[str, str]]:
+        """Yield one signature for each key."""
+        content = request.content
+        for each in keys:
+            raw = each.key.sign(content)
+            yield SIGNATURE, f"v1a,{binascii.b2a_base64(raw, newline=False).decode('ascii')}"

@@ -1,0 +1,41 @@
+"""External IDs, metadata and creation in the disabled state."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.api.client import Api
+from webhooks_app import endpoints
+
+WEBHOOK = {"url": "https://a.hooks.test/in", "events": ["*"]}
+
+
+def test_external_id_is_unique_per_owner(api: Callable[..., Api], mine: Api):
+    values = {**WEBHOOK, "external_id": "ep_1"}
+    first, second = (mine.post("/webhooks", each).json()["id"] for each in (values, WEBHOOK))
+    assert api("tenant:b").post("/webhooks", values).status_code == 201
+    for response in (mine.post("/webhooks", values), mine.patch(f"/webhooks/{second}", values)):
+        assert response.status_code == 400
+        assert f"already used by webhook {first}" in response.content.decode()
+    assert [each["id"] for each in mine.get("/webhooks?external_id=ep_1").json()["data"]] == [first]
+    endpoints.delete(first)
+    assert mine.patch(f"/webhooks/{second}", values).json()["external_id"] == "ep_1"
+    assert endpoints.list(tenant="a", external_id="ep_1").get().public_id == second
+
+
+def test_disabled_webhook_with_metadata(mine: Api):
+    metadata = {"team": " Büro ", "note": ""}
+    created = mine.post("/webhooks", {**WEBHOOK, "enabled": False, "metadata": metadata}).json()
+    assert (created["enabled"], created["disabled_reason"], created["metadata"]) == (
+        False,
+        "manual",
+        metadata,
+    )
+    updated = mine.patch(f"/webhooks/{created['id']}", {"enabled": True, "metadata": None}).json()
+    assert (updated["enabled"], updated["metadata"]) == (True, {})
+
+
+@pytest.mark.parametrize("metadata", [[], {"a": 1}, {"a\x00": "b"}, {"\ud800": 1}, {"a": "x" * 4096}])
+def test_invalid_metadata(mine: Api, metadata: Any):
+    assert mine.post("/webhooks", {**WEBHOOK, "metadata": metadata}).status_code == 400

@@ -1,0 +1,122 @@
+"""A project's own signature schemes and body formats."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from django.core.checks import run_checks
+
+from tests.api.client import Api
+from tests.api.conftest import api, mine, tenants  # noqa: F401
+from tests.conformance.consumer import Consumer
+from tests.conformance.driving import attempts, delivery, let_due
+from tests.pipeline.conftest import Clock
+from webhooks_app import endpoints
+from webhooks_app.destinations import extensions
+from webhooks_app.extensions import (
+    BodyFormat,
+    Content,
+    SignatureScheme,
+)
+
+pytestmark = pytest.mark.django_db
+Emit = Callable[..., str]
+
+SECRET = "our-old-shared-secret"
+
+
+class Token(SignatureScheme):
+    name = "token"
+
+    def sign(self, request, keys):
+        return {"X-Token": keys[0].secret}
+
+
+class Lines(BodyFormat):
+    name = "lines"
+
+    def render(self, event, options):
+        heading = f"{options.endpoint.metadata['shop']} {event.type}\n"
+        return Content(heading.encode() + event.data, "text/plain")
+
+
+class Duplicate(Token):
+    name = "v1"
+
+
+SETTINGS = {"SIGNATURE_SCHEMES": [f"{__name__}.Token"], "BODY_FORMATS": [f"{__name__}.Lines"]}
+
+
+@pytest.fixture
+def custom(product: Any, mine: Api, consumer: Consumer) -> str:  # noqa: F811
+    product(**SETTINGS)
+    extensions._next_log_at.clear()
+    options = {"signing": ["token", "v1"], "format": "lines", "secret": SECRET, "metadata": {"shop": "north"}}
+    response = mine.post("/webhooks", {"url": consumer.url, "events": ["*"], **options})
+    assert (response.json()["signing"], response.json()["format"]) == (["token", "v1"], "lines")
+    return response.json()["id"]
+
+
+def test_custom_classes_build_the_request(custom: str, product: Any, consumer: Consumer, emit: Emit):
+    product(REDACT={"*": {"email": "drop"}})
+    emit({"n": 1, "email": "a@example.com"}, tenant="a")
+    (request,) = consumer.requests
+    assert request.body == b'north order.paid\n{"n":1}'
+    assert (request.headers["x-token"], request.headers["content-type"]) == (SECRET, "text/plain")
+    assert SECRET not in attempts()[0].signature
+    endpoints.test(custom, forged=True)
+    assert consumer.requests[1].headers["x-token"] != SECRET
+
+
+@pytest.mark.parametrize(
+    ("target", "method", "broken"),
+    [
+        (Token, "sign", lambda self, request, keys: int(keys[0].secret)),
+        (Token, "sign", lambda *_: {"X-Token": "a\r\nb"}),
+        (Token, "sign", lambda *_: {"Host": "a"}),
+        (Token, "sign", lambda *_: {}),
+        (Lines, "render", lambda *_: int("a")),
+        (Lines, "render", lambda *_: "text"),
+    ],
+)
+def test_failure_is_an_internal_error(
+    custom: str,
+    consumer: Consumer,
+    emit: Emit,
+    clock: Clock,
+    caplog: Any,
+    target: Any,
+    method: str,
+    broken: Any,
+):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(target, method, broken)
+        emit(tenant="a")
+        assert (attempts()[0].error, endpoints.test(custom).error) == ("internal_error", "internal_error")
+    state = endpoints.get(custom).state
+    assert (state.consecutive_failures, delivery().step, consumer.requests) == (0, 0, [])
+    assert f'"{target.name}" failed' in caplog.text
+    assert SECRET not in caplog.text
+    let_due(clock)
+    assert delivery().state == "delivered"
+
+
+@pytest.mark.parametrize("setting", SETTINGS)
+def test_deliveries_wait_for_a_removed_class(
+    custom: str, product: Any, emit: Emit, clock: Clock, setting: str
+):
+    product(**{setting: []})
+    emit(tenant="a")
+    assert attempts()[0].error == "internal_error"
+    product(**SETTINGS)
+    let_due(clock)
+    assert delivery().state == "delivered"
+
+
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [("Missing", "cannot be loaded"), ("Lines", "not a subclass"), ("Duplicate", "already in use")],
+)
+def test_system_check_reports_unusable_class(product: Any, name: str, error: str):
+    product(SIGNATURE_SCHEMES=[f"{__name__}.{name}"])
+    assert [each.id for each in run_checks() if error in each.msg] == ["webhooks_app.E012"]

@@ -1,0 +1,41 @@
+"""Types that signature schemes and body formats share."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+from uuid import NAMESPACE_URL, UUID, uuid5
+
+from .states import AttemptResult
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointInfo:
+    """The endpoint that a request is for."""
+
+    id: str = ""
+    external_id: str | None = None
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+
+    @property
+    def uuid(self) -> UUID:
+        """The external ID if it is a UUID, or otherwise a UUID derived from the endpoint's ID."""
+        try:
+            return UUID(self.external_id or "")
+        except ValueError:
+            return uuid5(NAMESPACE_URL, self.id)
+
+
+NO_ENDPOINT: Final = EndpointInfo()
+
+
+class ExtensionError(ValueError):
+    """The project's own code failed or is no longer configured. `code` names the extension point."""
+
+    def __init__(self, code: str) -> None:
+        super().__init__(code)
+        self.code = code
+
+    @property
+    def result(self) -> AttemptResult:
+        """The result to record for the attempt."""
+        return AttemptResult(error="internal_error", detail=self.code)

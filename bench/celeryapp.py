@@ -2,6 +2,7 @@
 
 import hmac
 import os
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +32,17 @@ def simple(url: str, key: int) -> None:
     order.save()
 
 
+@app.task(name="bench.prune", ignore_result=True)  # type: ignore[untyped-decorator]
+def prune_older_than(seconds: float) -> None:
+    """Prune with a retention period in seconds. RETENTION_DAYS takes whole days, so this advances `now`."""
+    from webhooks_app import conf
+    from webhooks_app.actions.retention.prune import prune
+
+    prune(now=datetime.now(UTC) + timedelta(days=conf.current().RETENTION_DAYS, seconds=-seconds))
+
+
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
-def tell(**_: Any) -> None:
+def signal_ready(**_: Any) -> None:
     """Create the file that signals that the worker is ready."""
     if path := os.environ.get("BENCH_READY"):
         Path(path).touch()

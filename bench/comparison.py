@@ -39,6 +39,7 @@ def export_revision(revision: str) -> Iterator[Path]:
         for package in ("bench", "scripts"):
             ignored = shutil.ignore_patterns("results", "__pycache__")
             shutil.copytree(ROOT / package, Path(directory, package), ignore=ignored)
+        shutil.copy(ROOT / "constraints.txt", directory)
         yield Path(directory)
 
 

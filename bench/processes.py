@@ -97,6 +97,10 @@ class Relay(PythonProcess):
         """Set the delay of future writes, including those on open connections."""
         self._control(f"delay {milliseconds}")
 
+    def set_upstream(self, port: int) -> None:
+        """Forward new connections to another port."""
+        self._control(f"upstream {port}")
+
     def count_writes(self) -> int:
         """Return how many writes the clients have made."""
         return self._control("count")
@@ -123,6 +127,7 @@ class Worker(PythonProcess):
     def command(self) -> Sequence[str]:
         options = ["-P", "prefork", "-c", str(self.processes), "-Q", "webhooks", "-l", "WARNING"]
         quiet = ["--without-gossip", "--without-mingle"]
+        options += ["-n", f"bench-{self.port}@%h"]
         return [sys.executable, "-m", "celery", "-A", "bench.celeryapp", "worker", *options, *quiet]
 
     def ready(self) -> bool:

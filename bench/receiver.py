@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.IGNORECASE)
-_SENT_AT = re.compile(rb'"t":([0-9.]+)')
+_SENT_AT = re.compile(rb'"t": ?([0-9.]+)')
 _OK = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok"
 
 

@@ -3,8 +3,8 @@
 The relay delays each client write and counts the writes. Responses are forwarded immediately. As on a real
 network, the delays of consecutive writes overlap. Writes that arrive together count as one.
 
-The control port accepts one line per connection, either `count` or `delay MILLISECONDS`. It responds to both
-with the number of writes so far.
+The control port accepts one line per connection: `count`, `delay MILLISECONDS` or `upstream PORT`. It always
+responds with the number of writes so far.
 """
 
 import asyncio
@@ -40,6 +40,8 @@ class Relay:
         command, _, argument = (await reader.readline()).partition(b" ")
         if command == b"delay":
             self._delay_seconds = float(argument) / 1000
+        elif command == b"upstream":
+            self._upstream_port = int(argument)
         writer.write(b"%d" % self._writes)
         writer.close()
 

@@ -84,6 +84,10 @@ ROWS = {
     "old_snapshot": Row("volume", "old_snapshot_beside_none"),
     "old_rows": Row("volume", "old_rows_beside_none", in_quick=False),
     "endurance": Row("volume", "endurance", in_quick=False),
+    "scale_out": Row("scale_out", "add_workers", in_quick=False),
+    "fan_out_ceiling": Row("scale_out", "fan_out_ceiling", in_quick=False),
+    "django_webhook2": Row("peer", "compare_with_peer", by_default=False),
+    "soak": Row("soak", "soak", by_default=False),
 }
 
 

@@ -30,9 +30,12 @@ class Monkey:
     spans: list[tuple[float, float]] = field(default_factory=list)
 
     def act(self) -> None:
-        """Inject one failure and wait briefly."""
+        """Inject a random failure and wait briefly."""
         names, weights = zip(*self.weights.items(), strict=True)
-        name = self.chance.choices(names, weights)[0]
+        self.inject(self.chance.choices(names, weights)[0])
+
+    def inject(self, name: str) -> None:
+        """Inject the named failure and wait briefly."""
         started = time.monotonic()
         with suppress(ProcessLookupError):
             _ACTS[name](self)

@@ -1,0 +1,24 @@
+"""Settings for django-webhook2. They keep its defaults, but reuse database connections."""
+
+import os
+
+import environ
+
+SECRET_KEY = "a-key-for-measurements-only"
+USE_TZ = True
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+INSTALLED_APPS = ["django.contrib.contenttypes", "django_webhook", "bench"]
+DATABASES = {"default": {**environ.Env.db_url_config(os.environ["BENCH_DATABASE_URL"]), "CONN_MAX_AGE": None}}
+
+CELERY_BROKER_URL = os.environ["BENCH_BROKER_URL"]
+CELERY_TASK_IGNORE_RESULT = True
+CELERY_TASK_DEFAULT_QUEUE = "webhooks"
+CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
+# Without this setting, Celery closes the database connection after every task.
+CELERY_DB_REUSE_MAX = 1_000_000
+
+DJANGO_WEBHOOK = {
+    "MODELS": ["bench.Order"],
+    "SERIALIZER_CLASS": "bench.peer.emitter.serialize",
+    "ADMIN_SITE": None,
+}

@@ -15,7 +15,7 @@ from bench.processes import ROOT
 from bench.rows import ROWS, SOAK_SECONDS, Run
 from bench.runner import run_benchmark
 from bench.servers import PACKAGES, start_servers
-from scripts.services import absent
+from scripts.services import install_missing
 
 RESULTS = Path(__file__).with_name("results")
 MIN_SOAK_SECONDS = 20
@@ -62,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
     names = options.only or [
         name for name, row in ROWS.items() if row.by_default and (row.in_quick or not options.quick)
     ]
-    if absent([*PACKAGES, *(package for name in names for package in ROWS[name].packages)]):
+    if install_missing([*PACKAGES, *(package for name in names for package in ROWS[name].packages)]):
         return 1
     missed, failed = [], []
     with (_start_comparison if options.against else _start_run)(options) as measure:

@@ -29,13 +29,15 @@ def add_endpoints(owners: Sequence[tuple[str, str]], **values: Any) -> list[int]
     ]
     Endpoint.objects.bulk_create(endpoints, batch_size=BATCH_SIZE)
     EndpointState.objects.bulk_create(
-        [EndpointState(endpoint=each) for each in endpoints], batch_size=BATCH_SIZE
+        [EndpointState(endpoint=endpoint) for endpoint in endpoints], batch_size=BATCH_SIZE
     )
-    EndpointSecret.objects.bulk_create([_secret(each) for each in endpoints], batch_size=BATCH_SIZE)
+    EndpointSecret.objects.bulk_create(
+        [_build_secret(endpoint) for endpoint in endpoints], batch_size=BATCH_SIZE
+    )
     return [endpoint.pk for endpoint in endpoints]
 
 
-def _secret(endpoint: Endpoint) -> EndpointSecret:
+def _build_secret(endpoint: Endpoint) -> EndpointSecret:
     sealed = encrypt_secret(endpoint.public_id, 1, Secret(os.urandom(32)).text)
     return EndpointSecret(endpoint=endpoint, version=1, sealed=sealed, created_at=endpoint.created_at)
 

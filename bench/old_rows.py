@@ -7,15 +7,15 @@ from django.db import connection
 
 from bench import filling, sample
 
-PER_EVENT = 10
+DELIVERIES_PER_EVENT = 10
 _BODY_AND_TIME = """convert_to(%(body)s, 'UTF8') AS body,
-now() - %(oldest)s + n * (%(span)s / %(events)s) AS moment
+now() - %(oldest)s + n * (%(span)s / %(events)s) AS event_time
 FROM generate_series(1, %(events)s) n"""
 
 _OUTBOX = f"""INSERT INTO webhooks_app_outboxentry
 (event_id, type, tenant_id, environment, body, occurred_at, recorded_at, dispatched_at, failures)
-SELECT 'evt_old' || n, %(type)s, %(tenant)s, 'live', body, moment, moment, moment, 0
-FROM (SELECT n, {_BODY_AND_TIME}) AS made"""
+SELECT 'evt_old' || n, %(type)s, %(tenant)s, 'live', body, event_time, event_time, event_time, 0
+FROM (SELECT n, {_BODY_AND_TIME}) AS generated"""
 
 _EVENTS = """INSERT INTO webhooks_app_event
 (public_id, type, tenant_id, environment, occurred_at, recorded_at, outbox_alias, outbox_id, fanned_out_at,

@@ -36,13 +36,13 @@ class Receiver(PythonProcess):
         super().__init__()
         self.tls_port = free_port()
         self.ca = self.folder / "ca.pem"
-        authority = trustme.CA()
-        authority.cert_pem.write_to_path(self.ca)
+        ca = trustme.CA()
+        ca.cert_pem.write_to_path(self.ca)
         # TLS clients reject a wildcard directly below a top-level domain, such as *.bench.
-        pair = authority.issue_cert("receiver.bench", "*.receiver.bench")
+        certificate = ca.issue_cert("receiver.bench", "*.receiver.bench")
         self._files = [self.folder / "certificate.pem", self.folder / "key.pem"]
-        pair.cert_chain_pems[0].write_to_path(self._files[0])
-        pair.private_key_pem.write_to_path(self._files[1])
+        certificate.cert_chain_pems[0].write_to_path(self._files[0])
+        certificate.private_key_pem.write_to_path(self._files[1])
 
     def command(self) -> Sequence[str]:
         ports = [str(self.port), str(self.tls_port)]
@@ -58,20 +58,20 @@ class Receiver(PythonProcess):
 
     def count(self) -> int:
         """Return how many requests have arrived."""
-        return int(self._ask("count"))
+        return int(self._control("count"))
 
     def stats(self, group: str) -> dict[str, Any]:
         """Return the statistics of a group."""
-        return dict(self._ask("stats").get(group, {"count": 0, "timed": 0}))
+        return dict(self._control("stats").get(group, {"count": 0, "timed": 0}))
 
     def reset(self) -> None:
         """Reset the statistics."""
-        self._ask("reset")
+        self._control("reset")
 
-    def _ask(self, question: str) -> Any:
+    def _control(self, command: str) -> Any:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
-            connection.request("GET", f"/-/{question}")
+            connection.request("GET", f"/-/{command}")
             return json.loads(connection.getresponse().read())
         finally:
             connection.close()
@@ -121,14 +121,14 @@ class Worker(PythonProcess):
         self._ready = self.folder / "ready"
 
     def environment(self) -> Mapping[str, str]:
-        own = {"BENCH_DATABASE_URL": self._database_url, "BENCH_READY": str(self._ready)}
-        return {**super().environment(), **own}
+        variables = {"BENCH_DATABASE_URL": self._database_url, "BENCH_READY": str(self._ready)}
+        return {**super().environment(), **variables}
 
     def command(self) -> Sequence[str]:
         options = ["-P", "prefork", "-c", str(self.processes), "-Q", "webhooks", "-l", "WARNING"]
-        quiet = ["--without-gossip", "--without-mingle"]
+        quiet_options = ["--without-gossip", "--without-mingle"]
         options += ["-n", f"bench-{self.port}@%h"]
-        return [sys.executable, "-m", "celery", "-A", "bench.celeryapp", "worker", *options, *quiet]
+        return [sys.executable, "-m", "celery", "-A", "bench.celeryapp", "worker", *options, *quiet_options]
 
     def ready(self) -> bool:
         return self._ready.exists()
@@ -138,6 +138,6 @@ class Worker(PythonProcess):
         """The worker's pool processes."""
         return [pid for pid in descendants(self.pid) if pid != self.pid]
 
-    def are_warm(self) -> bool:
+    def is_warm(self) -> bool:
         """Return whether every pool process has started its sender threads, which it does on first use."""
         return all(usage.threads(pid) > 2 for pid in self.children)

@@ -18,14 +18,14 @@ from pathlib import Path
 
 from bench import usage
 
-RATE = 250
-SHOWN = 40
+SAMPLES_PER_SECOND = 250
+MAX_FRAMES = 40
 PROGRAM = Path(sys.executable).with_name("py-spy")
 _LINE = re.compile(r":[0-9]+\)")
 
 
 @contextlib.contextmanager
-def sampled(pids: Sequence[int]) -> Iterator[None]:
+def profiling(pids: Sequence[int]) -> Iterator[None]:
     """Sample the processes while the block runs, then print the profile to stderr."""
     if not PROGRAM.exists():
         print("--profile needs py-spy: pip install py-spy", file=sys.stderr)
@@ -44,39 +44,39 @@ def sampled(pids: Sequence[int]) -> Iterator[None]:
 
 
 def _sampler(file: Path) -> subprocess.Popen[bytes]:
-    options = ["record", "--gil", "--nonblocking", "-f", "raw", "-r", str(RATE), "-d", "3600"]
+    options = ["record", "--gil", "--nonblocking", "-f", "raw", "-r", str(SAMPLES_PER_SECOND), "-d", "3600"]
     command = [str(PROGRAM), *options, "-p", file.name, "-o", str(file)]
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 def _by_thread(pids: Sequence[int]) -> Counter[str]:
     """Return CPU milliseconds by thread name."""
-    found = Counter[str]()
+    cpu_ms = Counter[str]()
     for pid in pids:
         dump = subprocess.run(
             [str(PROGRAM), "dump", "--json", "--nonblocking", "-p", str(pid)], capture_output=True
         )
         for thread in json.loads(dump.stdout or "[]"):
             task = Path(f"/proc/{pid}/task/{thread['os_thread_id']}/stat")
-            found[thread["thread_name"]] += round(usage.cpu_of(task) * 1000)
-    return found
+            cpu_ms[thread["thread_name"]] += round(usage.read_cpu_seconds(task) * 1000)
+    return cpu_ms
 
 
-def _print_threads(spent: Counter[str]) -> None:
-    total = max(1, sum(spent.values()))
-    for name, used in spent.most_common():
+def _print_threads(cpu_ms: Counter[str]) -> None:
+    total = max(1, sum(cpu_ms.values()))
+    for name, used in cpu_ms.most_common():
         print(f"{100 * used / total:6.1f} % of {total} ms CPU: {name}", file=sys.stderr)
 
 
 def _print_stacks(lines: Iterable[str]) -> None:
-    own, within, total = Counter[str](), Counter[str](), 0
+    self_samples, cumulative_samples, total = Counter[str](), Counter[str](), 0
     for line in lines:
         stack, _, number = line.rpartition(" ")
-        frames, times = [_LINE.sub(")", frame) for frame in stack.split(";")], int(number)
-        total += times
-        own[frames[-1]] += times
-        within.update(dict.fromkeys(frames, times))
-    for title, counter in (("self", own), ("with callees", within)):
+        frames, count = [_LINE.sub(")", frame) for frame in stack.split(";")], int(number)
+        total += count
+        self_samples[frames[-1]] += count
+        cumulative_samples.update(dict.fromkeys(frames, count))
+    for title, counter in (("self", self_samples), ("with callees", cumulative_samples)):
         print(f"-- {title}, % of {total} samples", file=sys.stderr)
-        for frame, samples in counter.most_common(SHOWN):
+        for frame, samples in counter.most_common(MAX_FRAMES):
             print(f"{100 * samples / max(1, total):6.1f}  {frame}", file=sys.stderr)

@@ -36,26 +36,28 @@ class Group:
     def stats(self) -> dict[str, Any]:
         """Return the statistics, with latencies in milliseconds."""
         ordered = sorted(self.latencies)
-        metrics = {f"p{share}_ms": round(percentile(ordered, share) * 1000, 1) for share in (50, 95, 99, 100)}
+        metrics = {
+            f"p{percent}_ms": round(percentile(ordered, percent) * 1000, 1) for percent in (50, 95, 99, 100)
+        }
         counts = {"count": self.count, "timed": len(ordered), "open": self.open, "peak": self.peak}
         return {**counts, "last_at": self.last_at, **(metrics if ordered else {})}
 
 
-def percentile(ordered: list[float], share: float) -> float:
+def percentile(ordered: list[float], percent: float) -> float:
     """Return the value that `share` percent of the sorted values do not exceed (nearest rank)."""
     if not ordered:
         return 0.0
-    rank = -(-len(ordered) * share // 100)
+    rank = -(-len(ordered) * percent // 100)
     return ordered[max(0, min(len(ordered), int(rank)) - 1)]
 
 
-class Book:
+class Statistics:
     """The statistics of all groups."""
 
     def __init__(self) -> None:
         self.groups: dict[str, Group] = {}
 
-    def note(self, group_name: str, body: bytes, now: float) -> Group:
+    def record(self, group_name: str, body: bytes, now: float) -> Group:
         """Count one request."""
         group = self.groups.get(group_name)
         if group is None:
@@ -68,11 +70,11 @@ class Book:
             group.latencies.append(now - float(match[1]))
         return group
 
-    def answer(self, question: str) -> object:
+    def handle_control(self, command: str) -> object:
         """Respond to a control request under `/-/`."""
-        if question == "reset":
+        if command == "reset":
             self.groups = {}
-        if question == "count":
+        if command == "count":
             return sum(group.count for group in self.groups.values())
         return {name: group.stats() for name, group in self.groups.items()}
 
@@ -80,8 +82,8 @@ class Book:
 class Connection(asyncio.Protocol):
     """A keep-alive connection with a minimal HTTP/1.1 parser that relies on Content-Length."""
 
-    def __init__(self, book: Book) -> None:
-        self._book = book
+    def __init__(self, statistics: Statistics) -> None:
+        self._statistics = statistics
         self._buffer = b""
         self._transport: Any = None
 
@@ -90,10 +92,10 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
-        while self._take_request():
+        while self._parse_request():
             pass
 
-    def _take_request(self) -> bool:
+    def _parse_request(self) -> bool:
         end = self._buffer.find(b"\r\n\r\n")
         if end < 0:
             return False
@@ -106,18 +108,18 @@ class Connection(asyncio.Protocol):
         return bool(self._buffer)
 
     def _handle(self, path: str, body: bytes) -> None:
-        _, group_name, second, *_ = path.split("/")
+        _, group_name, argument, *_ = path.split("/")
         if group_name == "-":
-            text = json.dumps(self._book.answer(second)).encode()
+            text = json.dumps(self._statistics.handle_control(argument)).encode()
             self._transport.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(text), text))
             return
-        group = self._book.note(group_name, body, time.monotonic())
-        if second == "0":
-            self._reply(group)
+        group = self._statistics.record(group_name, body, time.monotonic())
+        if argument == "0":
+            self._respond(group)
         else:
-            asyncio.get_running_loop().call_later(int(second) / 1000, self._reply, group)
+            asyncio.get_running_loop().call_later(int(argument) / 1000, self._respond, group)
 
-    def _reply(self, group: Group) -> None:
+    def _respond(self, group: Group) -> None:
         group.open -= 1
         if not self._transport.is_closing():
             self._transport.write(_OK)
@@ -125,11 +127,13 @@ class Connection(asyncio.Protocol):
 
 async def serve(port: int, tls_port: int, certificate: str, key: str) -> None:
     """Serve both ports until the process is stopped."""
-    book, loop = Book(), asyncio.get_running_loop()
+    statistics, loop = Statistics(), asyncio.get_running_loop()
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate, key)
-    for each, tls in ((port, None), (tls_port, context)):
-        await loop.create_server(lambda: Connection(book), "127.0.0.1", each, ssl=tls, backlog=4096)
+    for listen_port, tls in ((port, None), (tls_port, context)):
+        await loop.create_server(
+            lambda: Connection(statistics), "127.0.0.1", listen_port, ssl=tls, backlog=4096
+        )
     await asyncio.Event().wait()
 
 

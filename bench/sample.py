@@ -6,7 +6,7 @@ from typing import Any
 from webhooks_app.core import envelope
 
 TYPE = "order.shipped"
-_LINES = [{"sku": f"article-{place}", "quantity": place, "price": "1.10"} for place in range(8)]
+_LINES = [{"sku": f"article-{index}", "quantity": index, "price": "1.10"} for index in range(8)]
 
 
 def data(**extra: Any) -> dict[str, Any]:

@@ -69,7 +69,7 @@ WEBHOOKS = {
     "DESTINATIONS": ["kafka", "nats", "rabbitmq", "redis"],
     "TOPIC_SOURCES": os.environ.get("BENCH_TOPICS", "").split(),
     "MAX_ENDPOINTS": 1_000_000,
-    "ACTOR_RESOLVER": "bench.urls.actor_of",
+    "ACTOR_RESOLVER": "bench.urls.resolve_actor",
     # This limit is checked as often as the default one, but is never reached.
     "HOST_RATE_LIMIT": {"per_second": 100_000, "burst": 1_000},
     "TENANT_RATE_LIMIT": {"per_second": 100_000, "burst": 1_000},

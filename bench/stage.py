@@ -95,7 +95,7 @@ class Stage:
             filling.commit_events(["warm-up"] * 20)
             self.wake()
             self.wait(self.is_idle)
-            if self.worker.are_warm():
+            if self.worker.is_warm():
                 break
         filling.analyze()
         self.servers.checkpoint()
@@ -129,9 +129,9 @@ class Stage:
             pids["relay"] = self._relay.pid
         return Meter(pids)
 
-    def sampled(self) -> contextlib.AbstractContextManager[None]:
+    def profiling(self) -> contextlib.AbstractContextManager[None]:
         """Profile the worker during the block, if the command line asks for it."""
-        return profile.sampled(self.worker.children) if self._profile else contextlib.nullcontext()
+        return profile.profiling(self.worker.children) if self._profile else contextlib.nullcontext()
 
     def measure(self, deliveries: int, *, arrived: Callable[[], int] | None = None) -> dict[str, Any]:
         """Wake the worker, wait until all deliveries are recorded, and return the metrics.
@@ -140,7 +140,7 @@ class Stage:
         """
         count = arrived or self.receiver.count
         before = count()
-        with self.sampled():
+        with self.profiling():
             meter, started = self.meter(), time.monotonic()
             self.wake()
             self.wait(lambda: count() - before >= deliveries, progress=count)
@@ -157,17 +157,17 @@ class Stage:
         Raises:
             BenchError: There was no progress for 40 seconds, or the worker died.
         """
-        moved_at = ticked_at = time.monotonic()
+        progressed_at = ticked_at = time.monotonic()
         last = -1
         while not done():
             now = time.monotonic()
             current = progress() if progress else last
             if current != last:
-                last, moved_at, ticked_at = current, now, now
+                last, progressed_at, ticked_at = current, now, now
             if now - ticked_at > TICK_AFTER_SECONDS:
                 self.ticks, ticked_at = self.ticks + 1, now
                 send_tick()
-            if now - moved_at > STALL_TIMEOUT_SECONDS or not self.worker.running:
+            if now - progressed_at > STALL_TIMEOUT_SECONDS or not self.worker.running:
                 raise BenchError(f"Progress stalled at {last}. Worker log:\n{self.worker.tail(40)}")
             time.sleep(POLL_SECONDS)
 
@@ -196,7 +196,7 @@ def per_delivery(meter: Meter, deliveries: int, seconds: float) -> dict[str, Any
     """Return the throughput and CPU metrics for a period of `seconds`."""
     used = meter.used()
     others = used.pop("others")
-    left = max(0.01, (os.cpu_count() or 1) * seconds - others)
+    available_seconds = max(0.01, (os.cpu_count() or 1) * seconds - others)
     return {
         "deliveries": deliveries,
         "seconds": round(seconds, 2),
@@ -207,5 +207,5 @@ def per_delivery(meter: Meter, deliveries: int, seconds: float) -> dict[str, Any
         "receiver_cpu_us_per_delivery": round(used["receiver"] / deliveries * 1e6),
         "other_cores": round(others / seconds, 2),
         # A value near 1 means that the run was CPU-bound. A much lower value indicates another bottleneck.
-        "share_of_free_cpu": round(sum(used.values()) / left, 2),
+        "share_of_free_cpu": round(sum(used.values()) / available_seconds, 2),
     }

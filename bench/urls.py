@@ -9,7 +9,7 @@ from webhooks_app import Actor
 CUSTOMER = "customer"
 
 
-def actor_of(request: HttpRequest) -> Actor | None:
+def resolve_actor(request: HttpRequest) -> Actor | None:
     """Identify the `customer` user. Other callers use the default session and API key authentication."""
     is_customer = getattr(request, "user", None) is not None and request.user.get_username() == CUSTOMER
     return (

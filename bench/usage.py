@@ -13,7 +13,7 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU seconds of a process and its descendants, including those that have exited."""
-    return sum(cpu_of(Path(f"/proc/{each}/stat")) for each in descendants(pid))
+    return sum(read_cpu_seconds(Path(f"/proc/{process_id}/stat")) for process_id in descendants(pid))
 
 
 def machine_seconds() -> float:
@@ -33,7 +33,7 @@ def threads(pid: int) -> int:
     return len(list(Path(f"/proc/{pid}/task").iterdir()))
 
 
-def cpu_of(stat: Path) -> float:
+def read_cpu_seconds(stat: Path) -> float:
     """Return the CPU seconds from a process's or thread's `stat` file, or 0 if it no longer exists."""
     with contextlib.suppress(OSError):
         fields = stat.read_text().rpartition(")")[2].split()
@@ -47,19 +47,19 @@ class Meter:
 
     def __init__(self, pids: dict[str, int]) -> None:
         self._pids = pids
-        self._begun = self._read()
+        self._initial = self._read()
         self._machine = machine_seconds()
 
     def used(self) -> dict[str, float]:
         """Return the CPU seconds of each process tree. The key `others` covers all other processes."""
         now = self._read()
-        used = {name: now[name] - self._begun[name] for name in now}
+        used = {name: now[name] - self._initial[name] for name in now}
         used["others"] = max(0.0, machine_seconds() - self._machine - sum(used.values()))
         return used
 
     def _read(self) -> dict[str, float]:
-        own = cpu_of(Path("/proc/self/stat"))
-        return {name: cpu_seconds(pid) for name, pid in self._pids.items()} | {"bench": own}
+        runner_seconds = read_cpu_seconds(Path("/proc/self/stat"))
+        return {name: cpu_seconds(pid) for name, pid in self._pids.items()} | {"bench": runner_seconds}
 
 
 def largest_mb(pids: Iterable[int]) -> float:

@@ -76,8 +76,8 @@ def run_step(step: Step) -> bool:
     process = subprocess.run(
         [str(program), *step.command[1:]], cwd=ROOT, env={**os.environ, **step.environment}, check=False
     )
-    verdict = "FAILED" if process.returncode else "ok"
-    print(f"   {verdict} ({time.monotonic() - started:.1f} s)", flush=True)
+    status = "FAILED" if process.returncode else "ok"
+    print(f"   {status} ({time.monotonic() - started:.1f} s)", flush=True)
     return not process.returncode
 
 

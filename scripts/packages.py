@@ -16,7 +16,7 @@ def install(packages: Sequence[str]) -> bool:
     # RUNLEVEL=1 prevents the packages from starting system services. The tests start their own servers.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "RUNLEVEL": "1"}
     for arguments in (["update"], ["install", "-y", "--no-install-recommends", *packages]):
-        done = subprocess.run(
+        result = subprocess.run(
             ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", *arguments],
             env=environment,
             stdin=subprocess.DEVNULL,
@@ -24,7 +24,7 @@ def install(packages: Sequence[str]) -> bool:
             stderr=subprocess.STDOUT,
             text=True,
         )
-        if done.returncode:
-            print(f"{command} failed:\n{done.stdout[-2000:]}", flush=True)
+        if result.returncode:
+            print(f"{command} failed:\n{result.stdout[-2000:]}", flush=True)
             return False
     return True

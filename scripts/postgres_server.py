@@ -8,9 +8,9 @@ from pathlib import Path
 from scripts.processes import Server, ServerError
 
 USER = "webhooks"
-UNSAFE = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
+NOT_DURABLE = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
 # Disable autovacuum so that statistics do not change while a test inspects query plans.
-STILL = {"autovacuum": "off"}
+NO_AUTOVACUUM = {"autovacuum": "off"}
 
 
 def find_bin() -> Path | None:
@@ -34,15 +34,17 @@ class Postgres(Server):
     stop_signal = signal.SIGINT  # Fast shutdown, which terminates open sessions.
 
     def __init__(self, *, durable: bool = True, settings: Mapping[str, str] | None = None) -> None:
-        found = find_bin()
-        if found is None:
+        bin_directory = find_bin()
+        if bin_directory is None:
             raise ServerError("PostgreSQL is not installed (package postgresql)")
-        self.bin = found
+        self.bin = bin_directory
         super().__init__()
         self.data = self.folder / "data"
-        self.settings = self._defaults() | ({} if durable else UNSAFE | STILL) | dict(settings or {})
+        self.settings = (
+            self._defaults() | ({} if durable else NOT_DURABLE | NO_AUTOVACUUM) | dict(settings or {})
+        )
         self.url = self.url_of(USER)
-        self._made = False
+        self._database_exists = False
 
     def _defaults(self) -> dict[str, str]:
         return {
@@ -62,8 +64,8 @@ class Postgres(Server):
     def replicate_from(self, primary: "Postgres") -> None:
         """Copy a running server, so that this server starts as its standby. Call this before `start()`."""
         options = ["-U", USER, "-D", str(self.data), "--write-recovery-conf", "--checkpoint=fast"]
-        self.run([str(self.bin / "pg_basebackup"), *primary._where(), *options])
-        self._made = True
+        self.run([str(self.bin / "pg_basebackup"), *primary._connection_options(), *options])
+        self._database_exists = True
 
     def prepare(self) -> None:
         if self.data.exists():
@@ -78,23 +80,25 @@ class Postgres(Server):
 
     def ready(self) -> bool:
         """Return whether the server accepts queries. Create the database on the first start."""
-        process = self.spawn([str(self.bin / "pg_isready"), "-q", *self._where()])
+        process = self.spawn([str(self.bin / "pg_isready"), "-q", *self._connection_options()])
         if process.wait():
             return False
-        if not self._made:
+        if not self._database_exists:
             self.create_database(USER)
-            self._made = True
+            self._database_exists = True
         return True
 
     def create_database(self, name: str) -> str:
         """Create an empty database and return its URL."""
-        self.run([str(self.bin / "createdb"), *self._where(), "-U", USER, name])
+        self.run([str(self.bin / "createdb"), *self._connection_options(), "-U", USER, name])
         return self.url_of(name)
 
     def sql(self, statement: str, *, database: str = USER) -> str:
         """Run one statement and return its unaligned output."""
         options = ["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-U", USER, "-d", database]
-        return self.run([str(self.bin / "psql"), *self._where(), *options, "-c", statement]).strip()
+        return self.run(
+            [str(self.bin / "psql"), *self._connection_options(), *options, "-c", statement]
+        ).strip()
 
-    def _where(self) -> list[str]:
+    def _connection_options(self) -> list[str]:
         return ["-h", "127.0.0.1", "-p", str(self.port)]

@@ -52,17 +52,17 @@ def descendants(pid: int) -> list[int]:
         with contextlib.suppress(OSError):
             parent = int(stat.read_text().rpartition(")")[2].split()[1])
             children.setdefault(parent, []).append(int(stat.parent.name))
-    found = [pid]
-    for each in found:
-        found.extend(children.get(each, ()))
-    return found
+    pids = [pid]
+    for process_id in pids:
+        pids.extend(children.get(process_id, ()))
+    return pids
 
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
     """Send a signal to a process and its descendants, parents first."""
-    for each in descendants(pid):
+    for process_id in descendants(pid):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(each, number)
+            os.kill(process_id, number)
 
 
 def wait_until(check: Callable[[], bool], *, seconds: float, every: float = 0.02) -> bool:
@@ -95,7 +95,7 @@ class Server:
         self.account = account()
         self._process: subprocess.Popen[bytes] | None = None
         self._guard: subprocess.Popen[bytes] | None = None
-        self._give(self.folder)
+        self._change_owner(self.folder)
 
     url: str
 
@@ -137,7 +137,7 @@ class Server:
         self.prepare()
         with self.log.open("ab") as out:
             self._process = self.spawn(self.command(), stdout=out, stderr=subprocess.STDOUT)
-        self._guard = self._watch(self._process.pid)
+        self._guard = self._start_guard(self._process.pid)
         if not wait_until(lambda: self.ready() or not self.running, seconds=self.start_seconds):
             self.kill()
         if not self.running:
@@ -162,7 +162,7 @@ class Server:
         signal_tree(self._process.pid, signal.SIGKILL)
         self._process.wait()
         self._process = None
-        self._dismiss()
+        self._stop_guard()
 
     def restart(self) -> Self:
         """Stop and start again, with the same folder and port."""
@@ -224,15 +224,15 @@ class Server:
             raise ServerError(f"{command[0]} failed:\n{output}")
         return output
 
-    def _give(self, path: Path) -> None:
+    def _change_owner(self, path: Path) -> None:
         if self.account is not None:
             os.chown(path, self.account.pw_uid, self.account.pw_gid)
 
-    def _watch(self, pid: int) -> subprocess.Popen[bytes]:
+    def _start_guard(self, pid: int) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-S", "-E", str(GUARD), str(pid), str(self.folder)]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
-    def _dismiss(self) -> None:
+    def _stop_guard(self) -> None:
         if self._guard is None:
             return
         with contextlib.suppress(OSError):
@@ -246,10 +246,10 @@ class Server:
         self.close()
 
 
-def ask(port: int, question: bytes, *, seconds: float = 1.0) -> bytes:
+def ask(port: int, request: bytes, *, seconds: float = 1.0) -> bytes:
     """Send bytes to a loopback port and return the first response, or empty bytes if there is none."""
     address = ("127.0.0.1", port)
     with contextlib.suppress(OSError), socket.create_connection(address, timeout=seconds) as connection:
-        connection.sendall(question)
+        connection.sendall(request)
         return connection.recv(512)
     return b""

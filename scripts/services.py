@@ -39,7 +39,7 @@ __all__ = [
     "Server",
     "ServerError",
     "Tansu",
-    "absent",
+    "install_missing",
     "missing",
 ]
 
@@ -56,7 +56,7 @@ PACKAGES = {
 
 def missing() -> list[str]:
     """Return the Debian packages of the servers that are not installed."""
-    found = {
+    programs = {
         "postgresql": postgres_server.find_bin(),
         "redis-server": redis_server.find_program(),
         "rabbitmq-server": rabbitmq_server.find_program(),
@@ -64,18 +64,18 @@ def missing() -> list[str]:
         "pgbouncer": pgbouncer_server.find_program(),
         "mariadb-server-core": mariadb_server.find_program(),
     }
-    return [package for package, program in found.items() if program is None]
+    return [package for package, program in programs.items() if program is None]
 
 
-def absent(wanted: Sequence[str]) -> list[str]:
-    """Install the missing servers in `wanted`, and return the packages that are still missing."""
-    lacking = [package for package in missing() if package in wanted]
-    if lacking:
-        packages.install(lacking)
-    return [package for package in missing() if package in wanted]
+def install_missing(required: Sequence[str]) -> list[str]:
+    """Install the missing servers in `required`, and return the packages that are still missing."""
+    missing_packages = [package for package in missing() if package in required]
+    if missing_packages:
+        packages.install(missing_packages)
+    return [package for package in missing() if package in required]
 
 
 if __name__ == "__main__":
-    lacking = missing()
+    missing_packages = missing()
     for package, title in PACKAGES.items():
-        print(f"{title:12} {'missing: apt-get install ' + package if package in lacking else 'ok'}")
+        print(f"{title:12} {'missing: apt-get install ' + package if package in missing_packages else 'ok'}")

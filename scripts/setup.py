@@ -34,17 +34,17 @@ PIP = ["-m", "pip", "--disable-pip-version-check", "--quiet"]
 
 def run(command: Sequence[str | Path], *, cwd: Path = ROOT) -> None:
     """Run a command silently. If it fails, print its output and exit."""
-    words = [str(part) for part in command]
-    done = subprocess.run(words, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    if done.returncode:
-        sys.exit(f"failed ({done.returncode}): {' '.join(words)}\n{done.stdout}")
+    arguments = [str(part) for part in command]
+    result = subprocess.run(arguments, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    if result.returncode:
+        sys.exit(f"failed ({result.returncode}): {' '.join(arguments)}\n{result.stdout}")
 
 
 def require_venv(python: str) -> None:
     """Install Debian's venv package if this interpreter needs it. Exit if the installation fails."""
     package = f"python{sys.version_info.major}.{sys.version_info.minor}-venv"
-    lacking = python == sys.executable and importlib.util.find_spec("ensurepip") is None
-    if lacking and not packages.install([package]):
+    is_missing = python == sys.executable and importlib.util.find_spec("ensurepip") is None
+    if is_missing and not packages.install([package]):
         sys.exit(1)
 
 
@@ -59,19 +59,19 @@ def make_venv(folder: Path, python: str = sys.executable) -> Path:
     return interpreter
 
 
-def install_project(interpreter: Path, *what: str, groups: Sequence[str]) -> None:
-    """Install the project and dependency groups. `what` holds requirements and constraints for pip."""
-    options = [word for group in groups for word in ("--group", group)]
-    run([interpreter, *PIP, "install", *options, *what])
+def install_project(interpreter: Path, *requirements: str, groups: Sequence[str]) -> None:
+    """Install the project and dependency groups. `requirements` can include pip options."""
+    options = [argument for group in groups for argument in ("--group", group)]
+    run([interpreter, *PIP, "install", *options, *requirements])
 
 
 def fetch_wheels(interpreter: Path) -> None:
     """Fetch the wheels that the wheel test installs offline: run-time dependencies and setuptools."""
     project: dict[str, Any] = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    requirements = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     shutil.rmtree(WHEELS, ignore_errors=True)
     options = ["--only-binary", ":all:", "--dest", str(WHEELS), *CONSTRAINTS]
-    run([interpreter, *PIP, "download", *options, *wanted])
+    run([interpreter, *PIP, "download", *options, *requirements])
 
 
 def install_verifiers() -> None:
@@ -79,8 +79,8 @@ def install_verifiers() -> None:
     if not (shutil.which("node") and shutil.which("npm")):
         print("node or npm is missing: tests that use the npm verifiers will not run")
         return
-    verb = "ci" if (NODE / "package-lock.json").exists() else "install"
-    run(["npm", verb, "--silent", "--no-audit", "--no-fund", "--ignore-scripts"], cwd=NODE)
+    subcommand = "ci" if (NODE / "package-lock.json").exists() else "install"
+    run(["npm", subcommand, "--silent", "--no-audit", "--no-fund", "--ignore-scripts"], cwd=NODE)
 
 
 def digest() -> str:

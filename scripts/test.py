@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO
 
 from scripts import packages
-from scripts.services import PACKAGES, Postgres, Redis, Server, absent
+from scripts.services import PACKAGES, Postgres, Redis, Server, install_missing
 
 ROOT = Path(__file__).resolve().parent.parent
 NO_TESTS = 5  # pytest's exit code when it collects no tests.
@@ -29,9 +29,9 @@ NO_TESTS = 5  # pytest's exit code when it collects no tests.
 REQUIRED, OPTIONAL = "not run: ", "not run, optional: "
 WORKERS = str(min(3, (os.cpu_count() or 1) + 1))
 # Always cache bytecode, because hundreds of processes import the same modules.
-UNWANTED = "PYTHONDONTWRITEBYTECODE"
+NO_BYTECODE_VARIABLE = "PYTHONDONTWRITEBYTECODE"
 # All test processes in a run share one hash seed, which changes between runs.
-HASHING = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
+HASH_SEED = {"PYTHONHASHSEED": os.environ.get("PYTHONHASHSEED", str(random.randrange(1, 2**32)))}
 SQLITE_MARKS = "not pg and not e2e and not chaos and not wheel and not hosts and not once"
 # The tests of the layers that contain SQL. Higher layers behave the same on every database.
 SQLITE_TESTS = (
@@ -62,18 +62,18 @@ SERVERS: dict[str, tuple[str, Callable[[], Server]]] = {
 def servers(names: Sequence[str]) -> Iterator[dict[str, str]]:
     """Start the servers concurrently, and yield the environment variables that contain their URLs."""
     with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
-        chosen = [(SERVERS[name][0], SERVERS[name][1]()) for name in names]
-        for _, server in chosen:
+        selected = [(SERVERS[name][0], SERVERS[name][1]()) for name in names]
+        for _, server in selected:
             stack.callback(server.close)
-        list(pool.map(lambda pair: pair[1].start(), chosen))
-        yield {variable: server.url for variable, server in chosen}
+        list(pool.map(lambda pair: pair[1].start(), selected))
+        yield {variable: server.url for variable, server in selected}
 
 
 def pytest(arguments: Sequence[str], environment: Mapping[str, str], out: IO[bytes] | None = None) -> int:
     """Run pytest, write its output to `out`, and return its exit code."""
     command = [sys.executable, "-m", "pytest", *arguments]
     variables = {**os.environ, **environment}
-    variables.pop(UNWANTED, None)
+    variables.pop(NO_BYTECODE_VARIABLE, None)
     return subprocess.run(command, cwd=ROOT, env=variables, stdout=out, stderr=out, check=False).returncode
 
 
@@ -85,7 +85,7 @@ def expand_paths(patterns: Sequence[str]) -> list[str]:
 def run_fast(arguments: Sequence[str]) -> int:
     """Run the everyday subset on SQLite, and return the exit code."""
     options = ["-q", "-n", "auto", "--maxprocesses", "4", "-m", FAST_MARKS]
-    return pytest([*options, *expand_paths(FAST_TESTS), *arguments], {**HASHING, "TEST_DATABASE_URL": ""})
+    return pytest([*options, *expand_paths(FAST_TESTS), *arguments], {**HASH_SEED, "TEST_DATABASE_URL": ""})
 
 
 def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
@@ -96,10 +96,12 @@ def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
     parallel = ["-q", "-n", WORKERS, "--dist", "loadgroup"]
     if "postgresql" not in names:
         print("== all tests on SQLite, because PostgreSQL is not installed ==", flush=True)
-        return run_some(parallel, names, {**variables, "TEST_DATABASE_URL": ""})
+        return run_selected(parallel, names, {**variables, "TEST_DATABASE_URL": ""})
     with tempfile.TemporaryFile() as out, ThreadPoolExecutor() as pool, servers(names) as urls:
-        without = {**variables, **urls, "TEST_DATABASE_URL": ""}
-        on_sqlite = pool.submit(pytest, ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS)], without, out)
+        sqlite_env = {**variables, **urls, "TEST_DATABASE_URL": ""}
+        on_sqlite = pool.submit(
+            pytest, ["-q", "-m", SQLITE_MARKS, *expand_paths(SQLITE_TESTS)], sqlite_env, out
+        )
         print("== all tests on PostgreSQL ==", flush=True)
         codes = [pytest(parallel, {**variables, **urls}), on_sqlite.result()]
         print("== database tests on SQLite ==", flush=True)
@@ -108,7 +110,7 @@ def run_all(names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
     return codes
 
 
-def run_some(arguments: Sequence[str], names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
+def run_selected(arguments: Sequence[str], names: Sequence[str], variables: Mapping[str, str]) -> list[int]:
     """Run pytest once, on PostgreSQL; return its exit code."""
     with servers(names) as urls:
         return [pytest(arguments, {**variables, **urls})]
@@ -137,20 +139,20 @@ def main(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] == "--fast":
         return run_fast(arguments[1:])
     # A partial run needs only the database. Fixtures start the other servers on demand.
-    wanted = list(PACKAGES)[:1] if arguments else list(PACKAGES)
-    lacking = absent(wanted)
+    required = list(PACKAGES)[:1] if arguments else list(PACKAGES)
+    missing = install_missing(required)
     languages = [package for package, program in LANGUAGES.items() if shutil.which(program) is None]
     if arguments or (languages and packages.install(languages)):
         languages = []
-    present = [name for name in SERVERS if name in wanted and name not in lacking]
+    present = [name for name in SERVERS if name in required and name not in missing]
     with tempfile.TemporaryDirectory() as folder:
-        notes = Path(folder) / "not-run"
-        variables = {**HASHING, "WEBHOOKS_NOT_RUN": str(notes)}
-        codes = run_some(arguments, present, variables) if arguments else run_all(present, variables)
-        skipped = set(notes.read_text().splitlines()) if notes.exists() else set()
-    without = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in lacking]
-    without += [f"{OPTIONAL}samples for {LANGUAGES[name]} (package {name})" for name in languages]
-    return report(sorted({*without, *skipped}), codes)
+        skip_log = Path(folder) / "not-run"
+        variables = {**HASH_SEED, "WEBHOOKS_NOT_RUN": str(skip_log)}
+        codes = run_selected(arguments, present, variables) if arguments else run_all(present, variables)
+        skipped = set(skip_log.read_text().splitlines()) if skip_log.exists() else set()
+    reasons = [f"{REQUIRED}{PACKAGES[package]} is not installed (package {package})" for package in missing]
+    reasons += [f"{OPTIONAL}samples for {LANGUAGES[name]} (package {name})" for name in languages]
+    return report(sorted({*reasons, *skipped}), codes)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ import amqp
 import redis
 from django.conf import settings
 from django.test import override_settings
+from webhooks_app.actions.authentication.actor import operator
 
 from bench import filling
 from bench.compat import load_internal
@@ -20,7 +21,6 @@ from bench.rows import Run
 from bench.rows.throughput import TENANT
 from scripts.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
-from webhooks_app.actions.access.actor import operator
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
 
 encrypt_credential = load_internal(
@@ -35,7 +35,7 @@ GUEST = "guest"
 CLOUDEVENTS = [{"format": "cloudevents", "source": "/bench", "since": 0.0}]
 
 
-def beside_https(run: Run) -> Iterator[Result]:
+def compare_with_https(run: Run) -> Iterator[Result]:
     """Send all events to one endpoint of each kind from two processes. HTTPS uses each client in turn."""
     count, url = run.size(10_000, 3_000), run.servers.receiver.endpoint("fast", tls=True)
     https = {}
@@ -43,9 +43,9 @@ def beside_https(run: Run) -> Iterator[Result]:
         with patch.dict(os.environ, BENCH_TRANSPORT=client):
             https[client] = _rate(run, url, count)
         yield Result(f"brokers_https_{client}", https[client])
-    for name, place in PLACES.items():
+    for name, start_broker in BROKERS.items():
         with ExitStack() as stack:
-            metrics = _rate(run, place(stack), count)
+            metrics = _rate(run, start_broker(stack), count)
         for client, other in https.items():
             metrics[f"times_{client}"] = round(metrics["deliveries_per_s"] / other["deliveries_per_s"], 2)
         yield Result(f"brokers_{name}", metrics, tuple(at_least(f"times_{client}", 2.3) for client in https))
@@ -54,9 +54,9 @@ def beside_https(run: Run) -> Iterator[Result]:
 def topics(run: Run) -> Iterator[Result]:
     """Consume the events that an endpoint published to a topic. The same worker fans them out."""
     count = run.size(10_000, 3_000)
-    for name, place in PLACES.items():
+    for name, start_broker in BROKERS.items():
         with ExitStack() as stack:
-            url = place(stack)
+            url = start_broker(stack)
             _rate(run, url, count)
             with patch.dict(os.environ, BENCH_TOPICS=name):
                 metrics = _reading_rate(run, name, url, count)
@@ -80,8 +80,8 @@ def _rabbitmq(stack: ExitStack) -> str:
 
 def _nats(stack: ExitStack) -> str:
     server = stack.enter_context(Nats())
-    wanted = json.dumps({"name": STREAM, "subjects": [STREAM]})
-    command = f"PUB $JS.API.STREAM.CREATE.{STREAM} {len(wanted)}\r\n{wanted}\r\n"
+    config = json.dumps({"name": STREAM, "subjects": [STREAM]})
+    command = f"PUB $JS.API.STREAM.CREATE.{STREAM} {len(config)}\r\n{config}\r\n"
     ask(server.port, f'CONNECT {{"verbose":false}}\r\n{command}'.encode())
     return _url(server, f"nats://nats.bench:{{}}/{STREAM}")
 
@@ -94,7 +94,7 @@ def _kafka(stack: ExitStack) -> str:
     return _url(server, f"kafka://kafka.bench:{{}}/{STREAM}")
 
 
-PLACES = {"redis": _redis, "rabbitmq": _rabbitmq, "nats": _nats, "kafka": _kafka}
+BROKERS = {"redis": _redis, "rabbitmq": _rabbitmq, "nats": _nats, "kafka": _kafka}
 
 
 def _url(server: Server, pattern: str) -> str:
@@ -106,32 +106,34 @@ def _url(server: Server, pattern: str) -> str:
 def _rate(run: Run, url: str, count: int) -> dict[str, float]:
     """Measure a worker sending events to one endpoint."""
     with run.stage() as stage:
-        (key,) = filling.add_endpoints([(TENANT, url)], formats=CLOUDEVENTS)
+        (endpoint_id,) = filling.add_endpoints([(TENANT, url)], formats=CLOUDEVENTS)
         if url.startswith("amqp"):
-            endpoint = Endpoint.objects.get(pk=key)
-            sealed = encrypt_credential(endpoint.public_id, "password", GUEST)
-            endpoint.authentication = {"login": {"username": GUEST, "sealed": sealed}}
+            endpoint = Endpoint.objects.get(pk=endpoint_id)
+            encrypted = encrypt_credential(endpoint.public_id, "password", GUEST)
+            endpoint.authentication = {"login": {"username": GUEST, "sealed": encrypted}}
             endpoint.save()
         stage.start_worker()
         filling.commit_events([TENANT] * count)
-        return stage.measure(count, arrived=lambda: _delivered(key))
+        return stage.measure(count, arrived=lambda: _delivered(endpoint_id))
 
 
-def _delivered(key: int) -> int:
-    return int(EndpointState.objects.values_list("delivered", flat=True).get(pk=key))
+def _delivered(endpoint_id: int) -> int:
+    return int(EndpointState.objects.values_list("delivered", flat=True).get(pk=endpoint_id))
 
 
 def _reading_rate(run: Run, kind: str, url: str, count: int) -> dict[str, float]:
     """Measure a worker consuming records. The timer starts when it claims the subscription."""
     allowed = {"TOPIC_SOURCES": [kind], "EXTRA_PORTS": [urlsplit(url).port]}
-    access = {"login": {"username": GUEST, "password": GUEST}} if kind == "rabbitmq" else None
+    authentication = {"login": {"username": GUEST, "password": GUEST}} if kind == "rabbitmq" else None
     with run.stage() as stage:
         stage.start_worker()
         with override_settings(WEBHOOKS={**settings.WEBHOOKS, **allowed}):
             actor = operator("command", "bench")
-            create_subscription(actor, url=url, start="earliest", tenant_id=TENANT, authentication=access)
+            create_subscription(
+                actor, url=url, start="earliest", tenant_id=TENANT, authentication=authentication
+            )
         stage.wait(TopicSubscription.objects.exclude(claim=None).exists)
-        with stage.sampled():
+        with stage.profiling():
             started = time.monotonic()
             stage.wait(lambda: _written() >= count, progress=_written)
             seconds = time.monotonic() - started

@@ -33,7 +33,7 @@ def measure_steady(run: Run, per_second: int, seconds: int) -> dict[str, Any]:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
         stage.start_worker()
         emit_steadily(stage, per_second, per_second)
-        with stage.sampled():
+        with stage.profiling():
             meter, started = stage.meter(), time.process_time()
             stats = emit_steadily(stage, events, per_second)
             emitter_seconds = time.process_time() - started

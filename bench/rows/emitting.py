@@ -18,10 +18,10 @@ WARM_UP = 50
 OWNERS = 1_000
 
 
-def emit_beside_insert(run: Run) -> Iterator[Result]:
+def emit_overhead(run: Run) -> Iterator[Result]:
     """Alternate between an INSERT, an INSERT with `emit()`, and `emit()` only, each in a transaction."""
     with run.stage():
-        metrics = _alternate(run.size(1_500, 400)) | _many(run.size(80, 25))
+        metrics = _alternate(run.size(1_500, 400)) | _measure_emit_many(run.size(80, 25))
     targets = (
         at_most("insert_and_emit_ratio", 2.0),
         at_most("emit_ratio", 2.0),
@@ -41,14 +41,14 @@ def _alternate(rounds: int) -> dict[str, Any]:
     cpu: dict[str, list[float]] = {kind: [] for kind in kinds}
     for number in range(rounds + WARM_UP):
         for kind, work in kinds.items():
-            spent, used = _timed(work, number)
+            elapsed, used = _timed(work, number)
             if number >= WARM_UP:
-                wall[kind].append(spent)
+                wall[kind].append(elapsed)
                 cpu[kind].append(used)
     times = {f"{kind}_us": round(median(values) * 1e6) for kind, values in wall.items()}
-    used_up = {f"{kind}_cpu_us": round(sum(values) / rounds * 1e6) for kind, values in cpu.items()}
+    cpu_times = {f"{kind}_cpu_us": round(sum(values) / rounds * 1e6) for kind, values in cpu.items()}
     ratios = {f"{kind}_ratio": round(median(wall[kind]) / median(wall["insert"]), 2) for kind in kinds}
-    return {"rounds": rounds, **times, **used_up, **ratios}
+    return {"rounds": rounds, **times, **cpu_times, **ratios}
 
 
 def _timed(work: Callable[[int], None], number: int) -> tuple[float, float]:
@@ -76,15 +76,15 @@ def _insert_and_emit_owned(number: int) -> None:
     emit(sample.TYPE, sample.data(), tenant="tenant", owner=("order", str(number % OWNERS)))
 
 
-def _many(rounds: int, size: int = 100) -> dict[str, Any]:
+def _measure_emit_many(rounds: int, size: int = 100) -> dict[str, Any]:
     items = [{"type": sample.TYPE, "data": sample.data(), "tenant": "tenant"} for _ in range(size)]
     for number in range(rounds + 3):
         if number == 3:
             started, wall = time.process_time(), time.perf_counter()
         with transaction.atomic():
             emit_many(items)
-    each = rounds * size
+    events = rounds * size
     return {
-        "emit_many_cpu_us": round((time.process_time() - started) / each * 1e6, 1),
-        "emit_many_us": round((time.perf_counter() - wall) / each * 1e6, 1),
+        "emit_many_cpu_us": round((time.process_time() - started) / events * 1e6, 1),
+        "emit_many_us": round((time.perf_counter() - wall) / events * 1e6, 1),
     }

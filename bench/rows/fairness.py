@@ -11,34 +11,36 @@ from bench.rows.latency import emit_now
 from bench.stage import Stage
 from webhooks_app.models import OutboxEntry
 
-MANY, FEW = "many", "few"
-EVERY = 0.1
+BUSY_TENANT, QUIET_TENANT = "many", "few"
+INTERVAL_SECONDS = 0.1
 
 
-def beside_a_backlog(run: Run) -> Iterator[Result]:
+def latency_during_backlog(run: Run) -> Iterator[Result]:
     """Emit one event every 100 ms, first on an idle system and then during another tenant's backlog."""
-    backlog, span = run.size(200_000, 20_000), run.size(20, 3)
-    without, beside = _arm(run, 0, span), _arm(run, backlog, span)
+    backlog, duration = run.size(200_000, 20_000), run.size(20, 3)
+    baseline, loaded = _run_scenario(run, 0, duration), _run_scenario(run, backlog, duration)
     metrics: dict[str, Any] = {"backlog": backlog}
-    for name, arm in (("without", without), ("beside", beside)):
-        metrics |= {f"{name}_{key}": arm[key] for key in ("count", "p50_ms", "p95_ms", "max_ms")}
+    for name, scenario in (("baseline", baseline), ("loaded", loaded)):
+        metrics |= {f"{name}_{key}": scenario[key] for key in ("count", "p50_ms", "p95_ms", "max_ms")}
     # How much of the backlog was fanned out and delivered when the small tenant's last event arrived.
-    metrics |= {key: beside[key] for key in ("backlog_fanned_out", "backlog_delivered_per_s", "ticks_needed")}
-    yield Result("fairness", metrics, (at_most("beside_p95_ms", 500),))
+    metrics |= {key: loaded[key] for key in ("backlog_fanned_out", "backlog_delivered_per_s", "ticks_needed")}
+    yield Result("fairness", metrics, (at_most("loaded_p95_ms", 500),))
 
 
-def _arm(run: Run, backlog: int, span: float) -> dict[str, Any]:
+def _run_scenario(run: Run, backlog: int, duration: float) -> dict[str, Any]:
     with run.stage() as stage:
         endpoint = stage.receiver.endpoint
-        filling.add_endpoints([(MANY, endpoint(MANY)), (FEW, endpoint(FEW))])
+        filling.add_endpoints([(BUSY_TENANT, endpoint(BUSY_TENANT)), (QUIET_TENANT, endpoint(QUIET_TENANT))])
         stage.start_worker()
-        filling.commit_events([MANY] * backlog)
+        filling.commit_events([BUSY_TENANT] * backlog)
         stage.receiver.reset()
         started = time.monotonic()
         stage.wake()
-        stats = _stream(stage, int(span / EVERY))
-        waiting = OutboxEntry.objects.filter(tenant_id=MANY, dispatched_at=None, set_aside_at=None).count()
-        delivered = stage.receiver.stats(MANY)["count"]
+        stats = _emit_steadily(stage, int(duration / INTERVAL_SECONDS))
+        waiting = OutboxEntry.objects.filter(
+            tenant_id=BUSY_TENANT, dispatched_at=None, set_aside_at=None
+        ).count()
+        delivered = stage.receiver.stats(BUSY_TENANT)["count"]
         return {
             **stats,
             "max_ms": stats["p100_ms"],
@@ -48,10 +50,10 @@ def _arm(run: Run, backlog: int, span: float) -> dict[str, Any]:
         }
 
 
-def _stream(stage: Stage, count: int) -> dict[str, Any]:
+def _emit_steadily(stage: Stage, count: int) -> dict[str, Any]:
     started = time.monotonic()
     for number in range(count):
-        time.sleep(max(0.0, started + number * EVERY - time.monotonic()))
-        emit_now(FEW)
-    stage.wait(lambda: stage.receiver.stats(FEW)["count"] >= count)
-    return stage.receiver.stats(FEW)
+        time.sleep(max(0.0, started + number * INTERVAL_SECONDS - time.monotonic()))
+        emit_now(QUIET_TENANT)
+    stage.wait(lambda: stage.receiver.stats(QUIET_TENANT)["count"] >= count)
+    return stage.receiver.stats(QUIET_TENANT)

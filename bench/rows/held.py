@@ -29,40 +29,42 @@ ROUNDS = 30
 # With ordering, the first ten rows head ten ordering groups and await a retry. The others are descheduled.
 _HELD = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, state, priority, lane, due_at, attempts,
 step, deferrals, lapses, position, occurred_at, last_error, created_at, started_at)
-SELECT endpoint, n, 'pending', CASE WHEN %(lane)s THEN 3 ELSE n %% 3 END,
-CASE WHEN %(lane)s THEN 'lane ' || n %% 10 END,
-CASE WHEN NOT %(lane)s THEN now() - n * interval '1 ms' WHEN n < 10 THEN now() + interval '1 h' END,
+SELECT endpoint, n, 'pending', CASE WHEN %(ordered)s THEN 3 ELSE n %% 3 END,
+CASE WHEN %(ordered)s THEN 'lane ' || n %% 10 END,
+CASE WHEN NOT %(ordered)s THEN now() - n * interval '1 ms' WHEN n < 10 THEN now() + interval '1 h' END,
 0, 0, 0, 0, n, now(), '', now(), now()
-FROM unnest(%(endpoints)s::bigint[]) endpoint, generate_series(0, %(each)s - 1) n"""
+FROM unnest(%(endpoints)s::bigint[]) endpoint, generate_series(0, %(per_endpoint)s - 1) n"""
 
 
-def a_million_held(run: Run) -> Iterator[Result]:
+def held_deliveries(run: Run) -> Iterator[Result]:
     """Time polls, sweeps and leases with an equal number of held deliveries of each kind."""
-    each = run.size(1_000_000, 60_000) // (3 * ENDPOINTS)
+    per_endpoint = run.size(1_000_000, 60_000) // (3 * ENDPOINTS)
     with run.stage() as stage:
         url = stage.receiver.endpoint("fast")
-        held = {name: _held(name, url, each) for name in ("paused", "broken", "blocked")}
+        held = {
+            name: _add_held_endpoints(name, url, per_endpoint) for name in ("paused", "broken", "blocked")
+        }
         filling.add_endpoints([("idle", url)] * IDLE)
         live = filling.add_endpoints([("live", url)] * LIVE)
-        _fill(live, 100, lane=False)
+        _fill(live, 100, ordered=False)
         EndpointState.objects.update(window=100)
         with connection.cursor() as cursor:
             cursor.execute("VACUUM ANALYZE")
-        metrics: dict[str, Any] = {"held": 3 * ENDPOINTS * each}
-        metrics |= _times("look", _look) | _times("tick", _tick)
+        metrics: dict[str, Any] = {"held": 3 * ENDPOINTS * per_endpoint}
+        metrics |= _time_rounds("poll", _poll) | _time_rounds("tick", _tick)
         for name, ids in held.items():
-            metrics |= _times(f"lease_{name}", partial(_lease, ids[:20]))
+            metrics |= _time_rounds(f"lease_{name}", partial(_lease, ids[:20]))
         mixed = [*held["paused"][:10], *held["broken"][:10], *held["blocked"][:10], *live]
-        metrics |= _times("lease_live", partial(_lease, mixed))
+        metrics |= _time_rounds("lease_live", partial(_lease, mixed))
     targets = [
-        at_most(f"{name}_ms", 50) for name in ("look", "tick", "lease_live", *(f"lease_{n}" for n in held))
+        at_most(f"{name}_ms", 50) for name in ("poll", "tick", "lease_live", *(f"lease_{n}" for n in held))
     ]
     yield Result("held", metrics, tuple(targets))
 
 
-def _held(name: str, url: str, each: int) -> list[int]:
+def _add_held_endpoints(name: str, url: str, per_endpoint: int) -> list[int]:
     ids = filling.add_endpoints([(name, url)] * ENDPOINTS, policy="strict")
-    _fill(ids, each, lane=name == "blocked")
+    _fill(ids, per_endpoint, ordered=name == "blocked")
     now = timezone.now()
     states: dict[str, dict[str, Any]] = {
         "paused": {"paused_at": now},
@@ -73,18 +75,18 @@ def _held(name: str, url: str, each: int) -> list[int]:
     return ids
 
 
-def _fill(ids: list[int], each: int, *, lane: bool) -> None:
+def _fill(ids: list[int], per_endpoint: int, *, ordered: bool) -> None:
     with connection.cursor() as cursor:
-        cursor.execute(_HELD, {"endpoints": ids, "each": each, "lane": lane})
+        cursor.execute(_HELD, {"endpoints": ids, "per_endpoint": per_endpoint, "ordered": ordered})
 
 
-def _times(name: str, work: Callable[[], float]) -> dict[str, float]:
+def _time_rounds(name: str, work: Callable[[], float]) -> dict[str, float]:
     """Return the median and maximum time of several rounds in milliseconds, excluding the first round."""
     times = [work() for _ in range(ROUNDS + 1)][1:]
     return {f"{name}_ms": round(median(times) * 1000, 2), f"{name}_max_ms": round(max(times) * 1000, 2)}
 
 
-def _look() -> float:
+def _poll() -> float:
     started = time.perf_counter()
     poll_database("default")
     return time.perf_counter() - started
@@ -99,7 +101,7 @@ def _tick() -> float:
 def _lease(ids: list[int]) -> float:
     now, started = db_now("default"), time.perf_counter()
     held = claim_deliveries("default", Capacity(1_000, 1_000), now, ids)
-    spent = time.perf_counter() - started
+    elapsed = time.perf_counter() - started
     if get_renamed(held, "groups", "units"):
         release_lease("default", held)
-    return spent
+    return elapsed

@@ -30,7 +30,7 @@ def emit_to_received(run: Run) -> Iterator[Result]:
         stage.start_worker()
         _idle(stage, 20)
         yield Result("latency_idle", _idle(stage, run.size(200, 40)), (at_most("simple_ratio", 1.3),))
-        with stage.sampled():
+        with stage.profiling():
             busy = _steady(stage, PER_SECOND * run.size(15, 3))
         yield Result("latency_200_per_s", busy, (at_most("p50_ms", 12), at_most("p95_ms", 30)))
 
@@ -63,17 +63,17 @@ def _call_simple(stage: Stage) -> None:
 def _steady(stage: Stage, count: int) -> dict[str, Any]:
     stage.receiver.reset()
     meter, started = stage.meter(), time.monotonic()
-    spent = []
+    durations = []
     for number in range(count):
         time.sleep(max(0.0, started + number / PER_SECOND - time.monotonic()))
-        spent.append(emit_now())
+        durations.append(emit_now())
     waiting = stage.messages()
     stage.wait(lambda: stage.receiver.count() >= count)
     metrics = per_delivery(meter, count, time.monotonic() - started)
     return {
         **metrics,
         **stage.receiver.stats("fast"),
-        "emit_ms": round(median(spent) * 1000, 2),
+        "emit_ms": round(median(durations) * 1000, 2),
         "messages_left": waiting,
     }
 

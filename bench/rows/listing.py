@@ -21,7 +21,7 @@ from webhooks_app.models import Endpoint
 DEPTHS = (1, 10, 100, 1_000)
 ENDPOINTS, RARE = 10, "order.cancelled"
 # One delivery in 1,000 is dead, and one event in 500 has a different type.
-_RARITIES = (
+_ADD_RARE_ROWS = (
     """UPDATE webhooks_app_delivery SET state = 'exhausted', last_error = 'status_5xx',
     first_delivered_at = NULL WHERE event_id % 1000 = 0""",
     "UPDATE webhooks_app_event SET type = 'order.cancelled' WHERE id % 500 = 1",
@@ -29,7 +29,7 @@ _RARITIES = (
 )
 
 
-def deliveries_of_one(run: Run) -> Iterator[Result]:
+def list_deliveries(run: Run) -> Iterator[Result]:
     """Measure pages at several depths, and the first page for each filter, including one with no matches."""
     deliveries, times = run.size(5_000_000, 100_000), run.size(100, 10)
     with run.stage() as stage:
@@ -37,13 +37,15 @@ def deliveries_of_one(run: Run) -> Iterator[Result]:
         ids = filling.add_endpoints([(TENANT, url)] * ENDPOINTS)
         old_rows.fill(TENANT, ids, deliveries, attempts=False)
         with connection.cursor() as cursor:
-            for statement in _RARITIES:
+            for statement in _ADD_RARE_ROWS:
                 cursor.execute(statement)
         pages = Pages(Endpoint.objects.get(pk=ids[ENDPOINTS // 2]).public_id)
         pages.p95(10, {})
         metrics: dict[str, Any] = {"deliveries": deliveries, "requests_each": times}
-        metrics |= {f"page_{depth}_p95_ms": pages.p95(times, at) for depth, at in pages.walk(max(DEPTHS))}
-        metrics |= {f"{name}_p95_ms": pages.p95(times, given) for name, given in _filters().items()}
+        metrics |= {
+            f"page_{depth}_p95_ms": pages.p95(times, query) for depth, query in pages.walk(max(DEPTHS))
+        }
+        metrics |= {f"{name}_p95_ms": pages.p95(times, query) for name, query in _filters().items()}
     p95s = {name: value for name, value in metrics.items() if name.endswith("_p95_ms")}
     metrics["slowest"] = max(p95s, key=lambda name: p95s[name])
     metrics["slowest_p95_ms"] = p95s[metrics["slowest"]]
@@ -51,7 +53,7 @@ def deliveries_of_one(run: Run) -> Iterator[Result]:
 
 
 def _filters() -> dict[str, dict[str, str]]:
-    half, week = (timezone.now() - timedelta(days=days) for days in (15, 22))
+    middle, earlier = (timezone.now() - timedelta(days=days) for days in (15, 22))
     return {
         "state_delivered": {"state": "delivered"},
         "state_exhausted": {"state": "exhausted"},
@@ -63,10 +65,10 @@ def _filters() -> dict[str, dict[str, str]]:
         "error_none": {"error": "timeout"},
         "type_common": {"event_type": old_rows.sample.TYPE},
         "type_rare": {"event_type": RARE},
-        "type_none": {"event_type": "nobody.sends"},
-        "since": {"since": half.isoformat()},
-        "until": {"until": half.isoformat()},
-        "since_until": {"since": week.isoformat(), "until": half.isoformat()},
+        "type_none": {"event_type": "never.emitted"},
+        "since": {"since": middle.isoformat()},
+        "until": {"until": middle.isoformat()},
+        "since_until": {"since": earlier.isoformat(), "until": middle.isoformat()},
         "dead_of_type": {"status": "dead", "event_type": RARE},
     }
 
@@ -82,20 +84,20 @@ class Pages:
 
     def get(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Fetch a page. Raise RuntimeError if the request fails."""
-        answer = self._client.get(self._path, query)
-        if answer.status_code != 200:
-            raise RuntimeError(f"{query}: {answer.status_code} {answer.content.decode()}")
-        page: dict[str, Any] = answer.json()
+        response = self._client.get(self._path, query)
+        if response.status_code != 200:
+            raise RuntimeError(f"{query}: {response.status_code} {response.content.decode()}")
+        page: dict[str, Any] = response.json()
         return page
 
     def p95(self, times: int, query: Mapping[str, str]) -> float:
         """Repeat a request and return the 95th percentile latency in milliseconds."""
-        spent = []
+        durations = []
         for _ in range(times):
             started = time.perf_counter()
             self.get(query)
-            spent.append(time.perf_counter() - started)
-        return round(percentile(sorted(spent), 95) * 1000, 1)
+            durations.append(time.perf_counter() - started)
+        return round(percentile(sorted(durations), 95) * 1000, 1)
 
     def walk(self, depth: int) -> Iterator[tuple[int, dict[str, str]]]:
         """Follow the pagination, and yield the depth and query of each page in DEPTHS."""

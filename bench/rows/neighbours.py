@@ -12,7 +12,7 @@ from bench.rows.latency import emit_now
 from bench.stage import BenchError, Stage
 from webhooks_app.models import EndpointState
 
-EVERY = 0.1
+INTERVAL_SECONDS = 0.1
 HEALTHY, HANGING = 80, 20
 
 
@@ -42,26 +42,26 @@ def four_hanging(run: Run) -> Iterator[Result]:
     yield Result("four_hanging", metrics, (at_most("healthy_done_s", 1.0),))
 
 
-def beside_hanging(run: Run) -> Iterator[Result]:
+def latency_with_hanging_endpoints(run: Run) -> Iterator[Result]:
     """Measure the latency of healthy endpoints while a fifth of all endpoints hang.
 
     Measure before and after the hanging endpoints are classified as slow, and without them.
     """
-    hang, span = run.size(15, 2), run.size(10, 2)
-    without = _arm(run, hanging=0, hang=0, span=span)
-    beside = _arm(run, hanging=HANGING, hang=hang, span=span)
+    hang, duration = run.size(15, 2), run.size(10, 2)
+    baseline = _run_scenario(run, hanging=0, hang=0, duration=duration)
+    loaded = _run_scenario(run, hanging=HANGING, hang=hang, duration=duration)
     metrics: dict[str, Any] = {}
-    for name, arm in (("without", without), ("beside", beside)):
-        for phase, stats in arm.items():
+    for name, scenario in (("baseline", baseline), ("loaded", loaded)):
+        for phase, stats in scenario.items():
             metrics |= {f"{name}_{phase}_{key}": stats[key] for key in ("count", "p50_ms", "p99_ms")}
-    metrics["p99_ratio"] = round(beside["warm"]["p99_ms"] / without["warm"]["p99_ms"], 2)
-    targets = (at_most("p99_ratio", 2.0), at_most("beside_cold_p99_ms", 1000))
+    metrics["p99_ratio"] = round(loaded["warm"]["p99_ms"] / baseline["warm"]["p99_ms"], 2)
+    targets = (at_most("p99_ratio", 2.0), at_most("loaded_cold_p99_ms", 1000))
     yield Result("neighbours", metrics, targets)
 
 
-def beside_thousands(run: Run) -> Iterator[Result]:
+def thousands_of_hanging_requests(run: Run) -> Iterator[Result]:
     """Measure memory use and a healthy endpoint's latency while 5,000 requests hang in one process."""
-    owners, each, hang_ms = 250, 20, 14_000
+    owners, per_endpoint, hang_ms = 250, 20, 14_000
     os.environ["BENCH_OPEN"] = "16384"
     with run.stage() as stage:
         filling.add_endpoints([("tenant", stage.receiver.endpoint("healthy"))] * HEALTHY)
@@ -70,27 +70,27 @@ def beside_thousands(run: Run) -> Iterator[Result]:
             for number in range(owners)
         ]
         keys = filling.add_endpoints([(f"bad-{number}", url) for number, url in enumerate(hanging)])
-        EndpointState.objects.filter(endpoint__in=keys).update(window=each)
+        EndpointState.objects.filter(endpoint__in=keys).update(window=per_endpoint)
         stage.start_worker(processes=1)
-        _stream(stage, 6)
-        before, memory = _stream(stage, 5), _memory(stage)
-        filling.commit_events([f"bad-{number}" for number in range(owners)] * each)
+        _emit_steadily(stage, 6)
+        before, memory = _emit_steadily(stage, 5), _memory(stage)
+        filling.commit_events([f"bad-{number}" for number in range(owners)] * per_endpoint)
         started = time.monotonic()
         stage.wake()
-        stage.wait(lambda: stage.receiver.stats("hanging")["count"] >= owners * each)
-        hanging_open, more = stage.receiver.stats("hanging")["open"], _memory(stage) - memory
-        _stream(stage, 1)
-        beside = _stream(stage, 5)
+        stage.wait(lambda: stage.receiver.stats("hanging")["count"] >= owners * per_endpoint)
+        hanging_open, added_memory = stage.receiver.stats("hanging")["open"], _memory(stage) - memory
+        _emit_steadily(stage, 1)
+        loaded = _emit_steadily(stage, 5)
         if time.monotonic() - started > hang_ms / 1000:
             raise BenchError("The hanging requests finished before the measurement did.")
     metrics = {
         "hanging_open": hanging_open,
-        "more_memory_mb": round(more, 1),
+        "more_memory_mb": round(added_memory, 1),
         "p50_ms": before["p50_ms"],
-        "beside_p50_ms": beside["p50_ms"],
+        "loaded_p50_ms": loaded["p50_ms"],
         "p95_ms": before["p95_ms"],
-        "beside_p95_ms": beside["p95_ms"],
-        "p95_ratio": round(beside["p95_ms"] / before["p95_ms"], 2),
+        "loaded_p95_ms": loaded["p95_ms"],
+        "p95_ratio": round(loaded["p95_ms"] / before["p95_ms"], 2),
     }
     yield Result("crowd", metrics, (at_most("more_memory_mb", 160), at_most("p95_ratio", 1.5)))
 
@@ -99,26 +99,26 @@ def _memory(stage: Stage) -> float:
     return max(usage.resident_mb(pid) for pid in stage.worker.children)
 
 
-def _arm(run: Run, *, hanging: int, hang: int, span: int) -> dict[str, dict[str, Any]]:
-    """Send to all endpoints for `span` seconds while they are new, and again once their speed is known."""
+def _run_scenario(run: Run, *, hanging: int, hang: int, duration: int) -> dict[str, dict[str, Any]]:
+    """Send to all endpoints for `duration` while they are new, and again once their speed is known."""
     with run.stage() as stage:
         good = stage.receiver.endpoint("healthy")
         bad = stage.receiver.endpoint("hanging", wait_ms=hang * 1000)
         filling.add_endpoints([("tenant", good)] * HEALTHY + [("tenant", bad)] * hanging)
         stage.start_worker()
-        cold = _stream(stage, span)
+        cold = _emit_steadily(stage, duration)
         if hang:
             # Wait until the first hanging requests have finished and been recorded.
-            _stream(stage, max(0, hang - span) + 2)
-        return {"cold": cold, "warm": _stream(stage, span)}
+            _emit_steadily(stage, max(0, hang - duration) + 2)
+        return {"cold": cold, "warm": _emit_steadily(stage, duration)}
 
 
-def _stream(stage: Stage, seconds: float) -> dict[str, Any]:
+def _emit_steadily(stage: Stage, seconds: float) -> dict[str, Any]:
     stage.receiver.reset()
-    started, count = time.monotonic(), int(seconds / EVERY)
+    started, count = time.monotonic(), int(seconds / INTERVAL_SECONDS)
     for number in range(count):
-        time.sleep(max(0.0, started + number * EVERY - time.monotonic()))
+        time.sleep(max(0.0, started + number * INTERVAL_SECONDS - time.monotonic()))
         emit_now("tenant")
-    wanted = count * HEALTHY
-    stage.wait(lambda: stage.receiver.stats("healthy")["count"] >= wanted)
+    expected = count * HEALTHY
+    stage.wait(lambda: stage.receiver.stats("healthy")["count"] >= expected)
     return stage.receiver.stats("healthy")

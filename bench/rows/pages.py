@@ -36,7 +36,7 @@ _STATEMENTS = (
 )
 
 
-def of_the_admin(run: Run) -> Iterator[Result]:
+def page_latency(run: Run) -> Iterator[Result]:
     """Measure the latency and query count of the most frequently used pages."""
     attempts, endpoints, times = run.size(10_000_000, 50_000), run.size(5_000, 500), run.size(50, 10)
     with run.stage() as stage:
@@ -48,7 +48,7 @@ def of_the_admin(run: Run) -> Iterator[Result]:
                 cursor.execute(statement)
         prune()
         metrics: dict[str, Any] = {"attempts": attempts, "webhooks": endpoints}
-        for name, page in _pages(next(each for each in ids if each % 100 == 0)).items():
+        for name, page in _pages(next(pk for pk in ids if pk % 100 == 0)).items():
             metrics |= {f"{name}_{key}": value for key, value in _measure(page, times).items()}
     names = [name for name in metrics if name.endswith(("_p95_ms", "_queries"))]
     yield Result("pages", metrics, tuple(at_most(name, 150 if "ms" in name else 17) for name in names))
@@ -77,19 +77,19 @@ def _pages(failing: int) -> dict[str, str]:
 
 def _measure(page: str, times: int) -> dict[str, float]:
     """Return a page's latency and query count, which includes two queries for the session and the user."""
-    client, spent = Client(headers={"host": "localhost"}), []
+    client, durations = Client(headers={"host": "localhost"}), []
     is_staff = page.startswith("/admin/")
     values = {"is_superuser": is_staff, "is_staff": is_staff}
     name = "staff" if is_staff else CUSTOMER
     client.force_login(User.objects.get_or_create(username=name, defaults=values)[0])
     client.get(page)
     queries: list[str] = []
-    with connection.execute_wrapper(lambda execute, sql, *rest: queries.append(sql) or execute(sql, *rest)):
-        answer = client.get(page)
-    if answer.status_code != 200:
-        raise RuntimeError(f"{page}: {answer.status_code}")
+    with connection.execute_wrapper(lambda execute, sql, *args: queries.append(sql) or execute(sql, *args)):
+        response = client.get(page)
+    if response.status_code != 200:
+        raise RuntimeError(f"{page}: {response.status_code}")
     for _ in range(times):
         started = time.perf_counter()
         client.get(page)
-        spent.append(time.perf_counter() - started)
-    return {"p95_ms": round(percentile(sorted(spent), 95) * 1000, 1), "queries": len(queries)}
+        durations.append(time.perf_counter() - started)
+    return {"p95_ms": round(percentile(sorted(durations), 95) * 1000, 1), "queries": len(queries)}

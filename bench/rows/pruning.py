@@ -20,58 +20,58 @@ from bench.stage import Stage
 from webhooks_app.models import Attempt, Delivery, Event, OutboxEntry
 
 PER_SECOND = 100
-LOOK_EVERY = 0.01
+SAMPLE_INTERVAL_SECONDS = 0.01
 _TABLES = (Delivery, Attempt, Event, OutboxEntry)
 _WAITS = """SELECT COALESCE(max(EXTRACT(EPOCH FROM clock_timestamp() - waitstart)), 0)
 FROM pg_locks WHERE NOT granted"""
 
 
-def beside_emits(run: Run) -> Iterator[Result]:
+def prune_during_traffic(run: Run) -> Iterator[Result]:
     """Measure the slowest `emit()` and the longest lock wait, with and without pruning a million rows."""
-    deliveries, span = run.size(455_000, 20_000), run.size(20, 3)
+    deliveries, duration = run.size(455_000, 20_000), run.size(20, 3)
     with run.stage() as stage:
         filling.add_endpoints([(TENANT, stage.receiver.endpoint("fast"))])
-        old = filling.add_endpoints([("old", stage.receiver.endpoint("old"))] * old_rows.PER_EVENT)
+        old = filling.add_endpoints([("old", stage.receiver.endpoint("old"))] * old_rows.DELIVERIES_PER_EVENT)
         old_rows.fill("old", old, deliveries, days=(60, 31))
         stage.start_worker()
         before = _count()
-        without = _emit_while(stage, span, lambda: False)
+        baseline = _emit_while(stage, duration, lambda: False)
         started = time.monotonic()
         with _pruning(stage) as process:
-            beside = _emit_while(stage, 0.0, lambda: process.poll() is None)
+            loaded = _emit_while(stage, 0.0, lambda: process.poll() is None)
             output = process.communicate()[1]
         seconds = time.monotonic() - started
         if process.returncode:
             raise RuntimeError(f"webhooks_prune exited with status {process.returncode}:\n{output}")
-        emitted = without["emits"] + beside["emits"]
+        emitted = baseline["emits"] + loaded["emits"]
         # Each emitted event adds four rows: an outbox entry, an event, a delivery and an attempt.
         pruned = before + emitted * len(_TABLES) - _count()
     metrics: dict[str, Any] = {"pruned_rows": pruned, "prune_s": round(seconds, 1)}
-    for name, arm in (("without", without), ("beside", beside)):
-        metrics |= {f"{name}_{key}": value for key, value in arm.items()}
-    targets = (at_most("beside_slowest_emit_ms", 100), at_most("beside_longest_lock_wait_ms", 100))
+    for name, scenario in (("baseline", baseline), ("loaded", loaded)):
+        metrics |= {f"{name}_{key}": value for key, value in scenario.items()}
+    targets = (at_most("loaded_slowest_emit_ms", 100), at_most("loaded_longest_lock_wait_ms", 100))
     yield Result("prune", metrics, targets)
 
 
-def _emit_while(stage: Stage, seconds: float, goes_on: Callable[[], bool]) -> dict[str, Any]:
-    """Emit at a steady rate for a minimum time and while `goes_on()` is true, then wait for delivery."""
-    spent: list[float] = []
+def _emit_while(stage: Stage, seconds: float, should_continue: Callable[[], bool]) -> dict[str, Any]:
+    """Emit steadily for a minimum time and while `should_continue()` is true, then wait for delivery."""
+    durations: list[float] = []
     stage.receiver.reset()
     started = time.monotonic()
     with LockWaits() as waits:
-        while len(spent) < seconds * PER_SECOND or goes_on():
-            time.sleep(max(0.0, started + len(spent) / PER_SECOND - time.monotonic()))
-            spent.append(emit_now())
-    stage.wait(lambda: stage.receiver.stats("fast")["count"] >= len(spent))
+        while len(durations) < seconds * PER_SECOND or should_continue():
+            time.sleep(max(0.0, started + len(durations) / PER_SECOND - time.monotonic()))
+            durations.append(emit_now())
+    stage.wait(lambda: stage.receiver.stats("fast")["count"] >= len(durations))
     stage.wait(lambda: not Delivery.objects.filter(state="pending").exists())
-    spent.sort()
+    durations.sort()
     return {
-        "emits": len(spent),
-        "p50_emit_ms": round(percentile(spent, 50) * 1000, 1),
-        "p99_emit_ms": round(percentile(spent, 99) * 1000, 1),
-        "slowest_emit_ms": round(spent[-1] * 1000, 1),
+        "emits": len(durations),
+        "p50_emit_ms": round(percentile(durations, 50) * 1000, 1),
+        "p99_emit_ms": round(percentile(durations, 99) * 1000, 1),
+        "slowest_emit_ms": round(durations[-1] * 1000, 1),
         "longest_lock_wait_ms": round(waits.longest * 1000, 1),
-        "looks_for_locks": waits.looks,
+        "lock_samples": waits.samples,
     }
 
 
@@ -93,16 +93,16 @@ class LockWaits:
 
     def __init__(self) -> None:
         self.longest = 0.0
-        self.looks = 0
-        self._over = threading.Event()
+        self.samples = 0
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
     def _watch(self) -> None:
         with connection.cursor() as cursor:
-            while not self._over.wait(LOOK_EVERY):
+            while not self._stopped.wait(SAMPLE_INTERVAL_SECONDS):
                 cursor.execute(_WAITS)
                 self.longest = max(self.longest, float(cursor.fetchone()[0]))
-                self.looks += 1
+                self.samples += 1
         connection.close()
 
     def __enter__(self) -> Self:
@@ -110,5 +110,5 @@ class LockWaits:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()

@@ -34,31 +34,31 @@ inbound_patterns = load_internal("inbound.urls:urlpatterns", "sources.urls:urlpa
 urlpatterns = [path("insert/", insert), path("in/", include(inbound_patterns))]
 
 
-def beside_an_insert(run: Run) -> Iterator[Result]:
+def receiving_overhead(run: Run) -> Iterator[Result]:
     """Call the two views alternately with Django's test client."""
     rounds = run.size(2_000, 500)
     with run.stage(), override_settings(ROOT_URLCONF=__name__, WEBHOOKS=SETTINGS):
         client = Client(SERVER_NAME="localhost")
-        spent: dict[str, list[float]] = {"/insert/": [], "/in/stripe/": []}
+        durations: dict[str, list[float]] = {"/insert/": [], "/in/stripe/": []}
         for number in range(rounds + WARM_UP):
-            for url, times in spent.items():
-                took = _timed(lambda url=url, number=number: _send(client, url, number))
+            for url, times in durations.items():
+                elapsed = _timed(lambda url=url, number=number: _send(client, url, number))
                 if number >= WARM_UP:
-                    times.append(took)
-    bare, taken = (median(times) for times in spent.values())
+                    times.append(elapsed)
+    insert_seconds, receive_seconds = (median(times) for times in durations.values())
     metrics: dict[str, Any] = {
         "rounds": rounds,
-        "insert_us": round(bare * 1e6),
-        "receive_us": round(taken * 1e6),
-        "receive_ratio": round(taken / bare, 2),
+        "insert_us": round(insert_seconds * 1e6),
+        "receive_us": round(receive_seconds * 1e6),
+        "receive_ratio": round(receive_seconds / insert_seconds, 2),
     }
     yield Result("receiving", metrics, (at_most("receive_ratio", 1.5),))
 
 
 def _timed(work: Callable[[], None]) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     work()
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
 def _send(client: Client, url: str, number: int) -> None:

@@ -17,7 +17,7 @@ from bench.rows import Run
 EVENT_ID = "evt_01JZ8QK3T7V9X2B4D6F8H0J2M4"
 
 
-def beside_cryptography(run: Run) -> Iterator[Result]:
+def signing_overhead(run: Run) -> Iterator[Result]:
     """Time signing and rendering, alternating with a minimal implementation. This needs no server."""
     from webhooks_app.core.formats import Event, render
     from webhooks_app.core.signing import SigningKey, sign_request
@@ -33,44 +33,46 @@ def beside_cryptography(run: Run) -> Iterator[Result]:
         for kind in ("secret", "ed25519")
     )
 
-    def product(scheme: str, key: object, options: Any) -> Callable[[], None]:
+    def app_signer(scheme: str, key: object, options: Any) -> Callable[[], None]:
         keys = [SigningKey((scheme,), key)]  # type: ignore[arg-type]
 
-        def one() -> None:
+        def operation() -> None:
             content = render(Event(body, "orders/7", "live"), options)
             sign_request(unsigned_request(EVENT_ID, next(seconds), content.body), keys)
 
-        return one
+        return operation
 
-    def bare(sign: Callable[[bytes], bytes]) -> Callable[[], None]:
+    def minimal_signer(sign: Callable[[bytes], bytes]) -> Callable[[], None]:
         return lambda: base64.b64encode(sign(b"%b.%d.%b" % (EVENT_ID.encode(), next(seconds), body)))  # type: ignore[func-returns-value]
 
     schema = {"type": "object", "required": ["order"], "properties": {"order": {"type": "object"}}}
-    checked = EventType("order.shipped", validator=compile_schema("order.shipped", schema))
-    find_schema_error = get_renamed(checked, "find_schema_error", "fault_in")
+    event_type = EventType("order.shipped", validator=compile_schema("order.shipped", schema))
+    find_schema_error = get_renamed(event_type, "find_schema_error", "fault_in")
     data = sample.data()
     work = {
-        "bare_hmac": bare(lambda content: hmac.digest(secret.raw, content, "sha256")),
-        "v1_envelope": product("v1", secret, format_options()),
-        "bare_ed25519": bare(pair.sign),
-        "v1a_cloudevents": product("v1a", pair, format_options("cloudevents", "/orders")),
+        "bare_hmac": minimal_signer(lambda content: hmac.digest(secret.raw, content, "sha256")),
+        "v1_envelope": app_signer("v1", secret, format_options()),
+        "bare_ed25519": minimal_signer(pair.sign),
+        "v1a_cloudevents": app_signer("v1a", pair, format_options("cloudevents", "/orders")),
         "schema": lambda: find_schema_error(data),
         "schema_with_parsing": lambda: find_schema_error(loads(body)["data"]),
     }
     times = _alternate(work, run.size(100, 30))
-    metrics = {f"{name}_us": round(spent, 2) for name, spent in times.items()}
+    metrics = {f"{name}_us": round(microseconds, 2) for name, microseconds in times.items()}
     metrics["v1_ratio"] = round(times["v1_envelope"] / times["bare_hmac"], 2)
     metrics["v1a_ratio"] = round(times["v1a_cloudevents"] / times["bare_ed25519"], 2)
     yield Result("signing", metrics, (at_most("v1_ratio", 5), at_most("v1a_ratio", 1.5)))
 
 
-def _alternate(work: dict[str, Callable[[], object]], rounds: int, each: int = 200) -> dict[str, float]:
+def _alternate(
+    work: dict[str, Callable[[], object]], rounds: int, calls_per_round: int = 200
+) -> dict[str, float]:
     """Return each function's CPU time in microseconds, as the minimum over many rounds."""
-    least = dict.fromkeys(work, float("inf"))
+    minimum = dict.fromkeys(work, float("inf"))
     for _ in range(rounds):
-        for name, one in work.items():
+        for name, operation in work.items():
             started = time.process_time()
-            for _ in range(each):
-                one()
-            least[name] = min(least[name], (time.process_time() - started) / each * 1e6)
-    return least
+            for _ in range(calls_per_round):
+                operation()
+            minimum[name] = min(minimum[name], (time.process_time() - started) / calls_per_round * 1e6)
+    return minimum

@@ -15,29 +15,29 @@ CPU_TARGETS = (at_most("cpu_ratio", 2.5), at_most("cpu_s_per_1000", 0.6))
 def one_endpoint(run: Run) -> Iterator[Result]:
     """Send all events to one endpoint."""
     events = run.size(10_000, 3_000)
-    metrics = fan(run, endpoints=1, events=events)
+    metrics = measure_throughput(run, endpoints=1, events=events)
     yield Result("throughput_1", metrics, (at_least("deliveries_per_s", 2500), *CPU_TARGETS))
 
 
 def ten_endpoints(run: Run) -> Iterator[Result]:
     """Send every event to ten endpoints."""
-    metrics = fan(run, endpoints=10, events=run.size(2_000, 400))
+    metrics = measure_throughput(run, endpoints=10, events=run.size(2_000, 400))
     yield Result("throughput_10", metrics, (at_least("deliveries_per_s", 2500), *CPU_TARGETS))
 
 
 def https(run: Run) -> Iterator[Result]:
     """Send all events to one endpoint over TLS."""
-    metrics = fan(run, endpoints=1, events=run.size(10_000, 2_000), tls=True)
+    metrics = measure_throughput(run, endpoints=1, events=run.size(10_000, 2_000), tls=True)
     yield Result("https", metrics, (at_most("cpu_ratio", 2.0),))
 
 
 def slow_receivers(run: Run) -> Iterator[Result]:
     """Send to twenty endpoints that each take 100 ms to respond."""
-    metrics = fan(run, endpoints=20, events=run.size(500, 150), wait_ms=100)
+    metrics = measure_throughput(run, endpoints=20, events=run.size(500, 150), wait_ms=100)
     yield Result("slow_receivers", metrics, (at_least("deliveries_per_s", 1200),))
 
 
-def fan(
+def measure_throughput(
     run: Run,
     *,
     endpoints: int,
@@ -54,26 +54,30 @@ def fan(
         filling.commit_events([TENANT] * events)
         metrics = stage.measure(events * endpoints)
     after = before if run.quick else _baseline(run, tls=tls)
-    return compared(metrics, (before + after) / 2)
+    return add_baseline(metrics, (before + after) / 2)
 
 
 def many_endpoints(run: Run) -> Iterator[Result]:
     """Send one event to each of many endpoints, first on a shared host and then on separate hosts."""
     count = run.size(10_000, 2_500)
-    yield Result("many_endpoints", _scattered(run, count, "receiver"), (at_least("deliveries_per_s", 2000),))
+    yield Result(
+        "many_endpoints",
+        _measure_many_endpoints(run, count, "receiver"),
+        (at_least("deliveries_per_s", 2000),),
+    )
     if not run.quick:
-        yield Result("many_hosts", _scattered(run, count, "host-{}"))
+        yield Result("many_hosts", _measure_many_endpoints(run, count, "host-{}"))
 
 
 def https_hosts(run: Run) -> Iterator[Result]:
     """Send one event to each of 2,000 TLS endpoints on 500 hosts. Most requests open a new connection."""
-    metrics = _scattered(run, run.size(2_000, 500), "host-{}.receiver", hosts=500, tls=True)
+    metrics = _measure_many_endpoints(run, run.size(2_000, 500), "host-{}.receiver", hosts=500, tls=True)
     url = run.servers.receiver.endpoint("baseline", tls=True)
-    bare = baseline.measured(url, run.size(1_000, 300), new=True)
-    yield Result("https_hosts", compared(metrics, bare), (at_most("cpu_ratio", 1.3),))
+    baseline_us = baseline.measure_cpu(url, run.size(1_000, 300), new=True)
+    yield Result("https_hosts", add_baseline(metrics, baseline_us), (at_most("cpu_ratio", 1.3),))
 
 
-def _scattered(
+def _measure_many_endpoints(
     run: Run, count: int, host: str, *, hosts: int = 1_000_000, tls: bool = False
 ) -> dict[str, Any]:
     receiver = run.servers.receiver
@@ -92,10 +96,10 @@ def _scattered(
 
 def _baseline(run: Run, *, tls: bool) -> int:
     url = run.servers.receiver.endpoint("baseline", tls=tls)
-    return baseline.measured(url, run.size(BASELINE_ROUNDS, 800))
+    return baseline.measure_cpu(url, run.size(BASELINE_ROUNDS, 800))
 
 
-def compared(metrics: dict[str, Any], baseline_us: float) -> dict[str, Any]:
+def add_baseline(metrics: dict[str, Any], baseline_us: float) -> dict[str, Any]:
     """Add the baseline and the metrics derived from it."""
     product, postgres = metrics["cpu_us_per_delivery"], metrics["pg_cpu_us_per_delivery"]
     return {

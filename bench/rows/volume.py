@@ -18,67 +18,70 @@ OLD_DATABASE = "bench_old"
 HOSTS, PER_TENANT = 500, 10
 
 
-def old_rows_beside_none(run: Run) -> Iterator[Result]:
+def large_table_overhead(run: Run) -> Iterator[Result]:
     """Alternate twice between an empty database and one with a million finished deliveries."""
     old = run.size(1_000_000, 100_000)
-    _make_old(run, old)
+    _create_history_template(run, old)
     try:
-        arms: dict[str, list[dict[str, Any]]] = {"empty": [], "old": []}
+        scenarios: dict[str, list[dict[str, Any]]] = {"empty": [], "old": []}
         for _ in range(2):
-            arms["empty"].append(_ten(run, None))
-            arms["old"].append(_ten(run, OLD_DATABASE))
+            scenarios["empty"].append(_measure_ten_endpoints(run, None))
+            scenarios["old"].append(_measure_ten_endpoints(run, OLD_DATABASE))
     finally:
         run.servers.drop_database(OLD_DATABASE)
     metrics: dict[str, Any] = {"old_deliveries": old}
     for key in ("deliveries_per_s", "cpu_us_per_delivery", "pg_cpu_us_per_delivery"):
-        metrics[key] = round(mean(each[key] for each in arms["old"]))
-        metrics[f"empty_{key}"] = round(mean(each[key] for each in arms["empty"]))
+        metrics[key] = round(mean(result[key] for result in scenarios["old"]))
+        metrics[f"empty_{key}"] = round(mean(result[key] for result in scenarios["empty"]))
     metrics["runs_per_s"] = {
-        name: [each["deliveries_per_s"] for each in each_arm] for name, each_arm in arms.items()
+        name: [result["deliveries_per_s"] for result in results] for name, results in scenarios.items()
     }
     metrics["speed_ratio"] = round(metrics["deliveries_per_s"] / metrics["empty_deliveries_per_s"], 2)
     yield Result("old_rows", metrics, (at_least("speed_ratio", 0.8),))
 
 
-def _make_old(run: Run, deliveries: int) -> None:
+def _create_history_template(run: Run, deliveries: int) -> None:
     with run.stage() as stage:
-        old_rows.fill(TENANT, _add_ten(stage), deliveries)
+        old_rows.fill(TENANT, _add_ten_endpoints(stage), deliveries)
         stage.save_as_template(OLD_DATABASE)
 
 
-def _ten(run: Run, template: str | None) -> dict[str, Any]:
+def _measure_ten_endpoints(run: Run, template: str | None) -> dict[str, Any]:
     events = run.size(1_000, 300)
     with run.stage(*([template] if template else [])) as stage:
         if template is None:
-            _add_ten(stage)
+            _add_ten_endpoints(stage)
         stage.start_worker()
         filling.commit_events([TENANT] * events)
-        return stage.measure(events * old_rows.PER_EVENT)
+        return stage.measure(events * old_rows.DELIVERIES_PER_EVENT)
 
 
-def _add_ten(stage: Stage) -> list[int]:
+def _add_ten_endpoints(stage: Stage) -> list[int]:
     url = stage.receiver.endpoint("fast")
-    return filling.add_endpoints([(TENANT, url)] * old_rows.PER_EVENT)
+    return filling.add_endpoints([(TENANT, url)] * old_rows.DELIVERIES_PER_EVENT)
 
 
-def old_snapshot_beside_none(run: Run) -> Iterator[Result]:
+def open_transaction_overhead(run: Run) -> Iterator[Result]:
     """Measure a long run to five endpoints, with and without a long-running open transaction.
 
     The open transaction prevents vacuuming, so queue queries have to scan past dead rows.
     """
-    alone, beside = _five(run, forgotten=False), _five(run, forgotten=True)
-    metrics = {**alone, **{f"old_{key}": beside[key] for key in alone if "_per_" in key}}
-    metrics["speed_ratio"] = round(beside["deliveries_per_s"] / alone["deliveries_per_s"], 2)
+    baseline, loaded = (
+        _measure_five_endpoints(run, open_transaction=False),
+        _measure_five_endpoints(run, open_transaction=True),
+    )
+    metrics = {**baseline, **{f"old_{key}": loaded[key] for key in baseline if "_per_" in key}}
+    metrics["speed_ratio"] = round(loaded["deliveries_per_s"] / baseline["deliveries_per_s"], 2)
     yield Result("old_snapshot", metrics, (at_least("speed_ratio", 0.8),))
 
 
-def _five(run: Run, *, forgotten: bool) -> dict[str, Any]:
+def _measure_five_endpoints(run: Run, *, open_transaction: bool) -> dict[str, Any]:
     events = run.size(20_000, 2_000)
-    with run.stage() as stage, contextlib.ExitStack() as held:
+    with run.stage() as stage, contextlib.ExitStack() as stack:
         filling.add_endpoints([(TENANT, f"{stage.receiver.endpoint('fast')}{n}") for n in range(5)])
         stage.start_worker()
-        if forgotten:
-            other = held.enter_context(psycopg.connect(stage.url))
+        if open_transaction:
+            other = stack.enter_context(psycopg.connect(stage.url))
             other.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
             other.execute("SELECT 1")
         filling.commit_events([TENANT] * events)
@@ -108,11 +111,11 @@ def endurance(run: Run) -> Iterator[Result]:
     metrics = {
         "deliveries": events * HOSTS * parts,
         "deliveries_per_s": metrics["deliveries_per_s"],
-        "rss_mb": [each["rss_mb"] for each in samples],
+        "rss_mb": [result["rss_mb"] for result in samples],
         "rss_growth": round(last["rss_mb"] / first["rss_mb"] - 1, 3),
-        "sessions": [each["sessions"] for each in samples],
+        "sessions": [result["sessions"] for result in samples],
         "new_sessions": last["sessions"] - first["sessions"],
-        "connected": [each["connected"] for each in samples],
+        "connected": [result["connected"] for result in samples],
         "ticks_needed": stage.ticks,
     }
     yield Result("endurance", metrics, (at_most("rss_growth", 0.1), at_most("new_sessions", 0)))

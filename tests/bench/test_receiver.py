@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench.receiver import Book, Connection, Group, percentile
+from bench.receiver import Connection, Group, Statistics, percentile
 
 REQUEST = b"POST /fast/0/ HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n" + b'{"t":1.25}'
 
@@ -21,47 +21,47 @@ class Transport:
 
 
 @pytest.fixture
-def book() -> Book:
-    return Book()
+def statistics() -> Statistics:
+    return Statistics()
 
 
-def _connected(book: Book) -> tuple[Connection, Transport]:
-    connection, transport = Connection(book), Transport()
+def _connected(statistics: Statistics) -> tuple[Connection, Transport]:
+    connection, transport = Connection(statistics), Transport()
     connection.connection_made(transport)  # type: ignore[arg-type]
     return connection, transport
 
 
 @pytest.mark.parametrize("cut", [1, 20, len(REQUEST) - 11, len(REQUEST) - 1])
-def test_request_split_across_two_chunks_counts_once(book: Book, cut: int):
-    connection, transport = _connected(book)
+def test_request_split_across_two_chunks_counts_once(statistics: Statistics, cut: int):
+    connection, transport = _connected(statistics)
     connection.data_received(REQUEST[:cut])
-    assert book.answer("count") == 0
+    assert statistics.handle_control("count") == 0
     connection.data_received(REQUEST[cut:])
-    assert book.answer("count") == 1
+    assert statistics.handle_control("count") == 1
     assert transport.written.count(b"200 OK") == 1
 
 
-def test_two_requests_in_one_chunk_count_twice(book: Book):
-    connection, transport = _connected(book)
+def test_two_requests_in_one_chunk_count_twice(statistics: Statistics):
+    connection, transport = _connected(statistics)
     connection.data_received(REQUEST * 2)
-    assert book.groups["fast"].count == 2
-    assert book.groups["fast"].open == 0
+    assert statistics.groups["fast"].count == 2
+    assert statistics.groups["fast"].open == 0
     assert transport.written.count(b"200 OK") == 2
 
 
-def test_the_latency_is_taken_from_the_body(book: Book):
-    book.note("fast", b'{"data":{"t":7.5,"x":1}}', 7.75)
-    book.note("fast", b'{"data":{}}', 9.0)
-    stats = book.groups["fast"].stats()
+def test_the_latency_is_taken_from_the_body(statistics: Statistics):
+    statistics.record("fast", b'{"data":{"t":7.5,"x":1}}', 7.75)
+    statistics.record("fast", b'{"data":{}}', 9.0)
+    stats = statistics.groups["fast"].stats()
     assert (stats["count"], stats["timed"], stats["p50_ms"], stats["last_at"]) == (2, 1, 250.0, 9.0)
 
 
-def test_reset_clears_statistics(book: Book):
-    book.note("fast", b"", 1.0)
-    connection, transport = _connected(book)
+def test_reset_clears_statistics(statistics: Statistics):
+    statistics.record("fast", b"", 1.0)
+    connection, transport = _connected(statistics)
     connection.data_received(b"GET /-/reset HTTP/1.1\r\n\r\n")
     assert transport.written.endswith(b"\r\n\r\n{}")
-    assert book.answer("count") == 0
+    assert statistics.handle_control("count") == 0
 
 
 @pytest.mark.parametrize(

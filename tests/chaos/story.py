@@ -25,10 +25,9 @@ class Emitter(Process):
     """A web process that emits."""
 
     name = "emitter"
-    pause_seconds = 0.1
 
     def command(self) -> list[str]:
-        return [sys.executable, "-m", "tests.e2e.emitter", str(self.pause_seconds)]
+        return [sys.executable, "-m", "tests.e2e.emitter", "0.1"]
 
     def confirmed(self) -> set[str]:
         """Return the IDs of events with a confirmed commit. A killed process can leave a partial line."""

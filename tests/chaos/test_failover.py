@@ -21,12 +21,14 @@ from tests.e2e.settings import ALIAS
 from tests.servers import requires
 
 PROMOTION = "promote_standby"
+EVENTS_PER_TRANSACTION = 50
 
 
 class FastEmitter(Emitter):
     """A web process that emits several hundred events per second."""
 
-    pause_seconds = 0.001
+    def command(self) -> list[str]:
+        return [*super().command(), str(EVENTS_PER_TRANSACTION)]
 
 
 @pytest.fixture

@@ -44,16 +44,16 @@ def test_missing_servers_are_listed_but_do_not_fail_a_local_run(monkeypatch, cap
 
 
 def test_missing_servers_are_installed_once(monkeypatch: pytest.MonkeyPatch):
-    lacking, installed = ["redis-server", "rabbitmq-server"], []
+    missing, installed = ["redis-server", "rabbitmq-server"], []
 
     def install(names: Sequence[str]) -> bool:
         installed.append(list(names))
-        lacking.remove("redis-server")
+        missing.remove("redis-server")
         return False
 
-    monkeypatch.setattr(services, "missing", lambda: list(lacking))
+    monkeypatch.setattr(services, "missing", lambda: list(missing))
     monkeypatch.setattr(packages, "install", install)
-    assert services.absent(["postgresql", "redis-server", "rabbitmq-server"]) == ["rabbitmq-server"]
+    assert services.install_missing(["postgresql", "redis-server", "rabbitmq-server"]) == ["rabbitmq-server"]
     assert installed == [["redis-server", "rabbitmq-server"]]
 
 

@@ -1,0 +1,46 @@
+"""The comparison of benchmark results with those of a git revision."""
+
+import pytest
+
+from bench.__main__ import parse_arguments
+from bench.comparison import compare, summarize
+
+
+def test_sides_alternate_and_ratios_use_medians():
+    order = []
+
+    def runner(side, rates):
+        def run(name):
+            order.append(side)
+            return [{"name": name, "rate": rates.pop()}]
+
+        return run
+
+    current, previous = runner("new", [30, 900, 20]), runner("old", [10, 20, 15])
+    (summary,) = compare("row", current, previous, revision="main", repeat=3)
+    assert order == ["old", "new", "new", "old", "old", "new"]
+    assert summary["ratios"] == {"rate": 2.0}
+
+
+def test_zero_missing_and_non_numeric_metrics_have_no_ratio():
+    summary = summarize([{"ticks": 1, "added": 2, "runs": [1]}], [{"ticks": 0, "runs": [1]}])
+    assert (summary["current"], summary["ratios"]) == ({"ticks": 1, "added": 2}, {})
+
+
+def test_target_missed_in_a_minority_of_runs_is_not_reported():
+    runs = [{"missed": ["a", "b"]}, {"missed": ["b"]}, {"missed": []}]
+    assert summarize(runs, runs)["missed"] == ["b"]
+
+
+@pytest.mark.parametrize(
+    ("argument", "message"),
+    [
+        ("--against=no-such-revision", "no-such-revision is not a revision"),
+        ("--repeat=0", "--repeat must be at least 1"),
+        ("--duration=5", "--duration must be at least 20 seconds"),
+    ],
+)
+def test_invalid_option_is_rejected(argument, message, capsys):
+    with pytest.raises(SystemExit):
+        parse_arguments([argument])
+    assert message in capsys.readouterr().err

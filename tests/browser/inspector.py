@@ -93,7 +93,7 @@ class Inspector:
             self._record(f"console message: {message.text}")
 
     def _on_request(self, request: Request) -> None:
-        if not request.url.startswith(self._home):
+        if not request.url.removeprefix("blob:").startswith(self._home):
             self._record(f"request to another host: {request.url}")
 
     def _record(self, problem: str) -> None:

@@ -4,19 +4,20 @@ from playwright.sync_api import expect
 
 from tests.api.client import ROOT
 from tests.browser.inspector import AXE, MEASURE_OVERFLOW, PICTURES, RUN_AXE, SCHEMES, WIDTHS
+from tests.patience import PATIENCE
 
 
 def test_operation_has_a_curl_example(inspector):
     page = inspector.page
     page.goto(f"{ROOT}/docs/#createWebhook")
     operation = page.locator('[id="operation/createWebhook"]')
-    expect(operation).to_be_in_viewport()
+    expect(operation).to_be_in_viewport(timeout=PATIENCE * 1000)
     operation.get_by_role("tab", name="curl").click()
     expect(operation).to_contain_text('curl -X POST "$API_URL/v1/webhooks"')
     for width in WIDTHS:
         page.set_viewport_size({"width": width, "height": 900})
         operation.evaluate("element => element.scrollIntoView()")
-        page.screenshot(path=PICTURES / f"api-reference_{width}.png")
+        (PICTURES / f"api-reference_{width}.png").write_bytes(page.screenshot())
         assert page.evaluate(MEASURE_OVERFLOW) == 0
     if AXE.exists():
         inspector.problems += page.evaluate(RUN_AXE, [SCHEMES["light"], []])
@@ -24,4 +25,4 @@ def test_operation_has_a_curl_example(inspector):
 
 def test_error_response_links_to_its_description(inspector, client):
     inspector.page.goto(client.get(f"{ROOT}/missing").json()["type"])
-    expect(inspector.page.locator("#route_not_found")).to_be_in_viewport()
+    expect(inspector.page.locator("#route_not_found")).to_be_in_viewport(timeout=PATIENCE * 1000)

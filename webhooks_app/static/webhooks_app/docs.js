@@ -4,6 +4,7 @@
   const options = {
     sanitize: true,
     hideDownloadButton: true,
+    hideSchemaPattern: true,
     nativeScrollbars: true,
     theme: {
       colors: {
@@ -16,7 +17,7 @@
       typography: {
         ...font,
         headings: font,
-        code: { color: "#a32a2a", fontFamily: "ui-monospace, monospace" },
+        code: { color: "#a32a2a", fontFamily: "ui-monospace, monospace", wrap: true },
         links: { textDecoration: "underline" },
       },
     },

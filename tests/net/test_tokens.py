@@ -128,7 +128,8 @@ def test_invalid_token_response(issuer, post, answer, detail):
     result = post()
     assert (result.error, result.detail, result.http_status) == ("token_unavailable", detail, None)
     assert post() == result, "the answer holds for a moment"
-    assert len(issuer.server.requests) == len(issuer.asked) == 1
+    methods_tried = 2 if detail in ("invalid_client", "status_400") else 1
+    assert len(issuer.server.requests) == len(issuer.asked) == methods_tried
 
 
 def test_request_is_retried_with_the_newest_token(issuer, post):
@@ -144,7 +145,7 @@ def test_request_is_retried_with_the_newest_token(issuer, post):
     assert len(issuer.asked) == 1
 
 
-@pytest.mark.parametrize("life", [-5, None, True, "3600", 10**400])
+@pytest.mark.parametrize("life", [-5, None, True, "soon", 10**400])
 def test_invalid_lifetime_falls_back_to_the_default(issuer, post, life):
     issuer.life = life
     assert post().ok

@@ -7,16 +7,22 @@ import re
 from base64 import b64encode
 from dataclasses import dataclass, field, replace
 from time import monotonic
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote_plus, urlencode
 
 from ..core.states import AttemptResult
 from ..core.strict_json import PayloadError, loads
-from ..net.request import USER_AGENT, Request
+from ..net.request import USER_AGENT, Certificates, Request
 from .base import Steps
 
 T = TypeVar("T")
 
+# The ways to send the client secret, as named in RFC 7591.
+BASIC, POST = "client_secret_basic", "client_secret_post"
+AUTH_METHODS: Final = (BASIC, POST)
+# Servers have many names for bearer tokens, so only the types that are known to differ are rejected.
+_UNSUPPORTED_TOKEN_TYPES: Final = frozenset({"mac", "dpop", "pop", "n_a"})
+_NUMBER: Final = re.compile(r"[0-9]{1,15}(?:\.[0-9]+)?")
 _TOKEN: Final = re.compile(r"[!-~]{1,16000}")  # RFC 6749, appendix A.12
 # RFC 6749, section 5.2.
 _OAUTH_ERRORS: Final = frozenset(
@@ -48,6 +54,17 @@ class Client:
     client_secret: str = field(repr=False)
     scope: str = ""
     audience: str = ""
+    # An empty string means that both methods are tried.
+    auth_method: str = ""
+    # A token can be bound to the client certificate (RFC 8705), so this field is part of the cache key.
+    certificates: Certificates | None = None
+
+
+class _Variant(NamedTuple):
+    """One way to request a token."""
+
+    auth_method: str
+    certificates: Certificates | None
 
 
 @dataclass(slots=True)
@@ -60,6 +77,8 @@ class Token:
 
 
 _tokens: dict[Client, Token] = {}
+# The variant that last produced a token, which is tried first.
+_variants: dict[Client, _Variant] = {}
 # The retry time and result of failed token requests. The delay avoids flooding a third-party host.
 _failures: dict[Client, tuple[float, AttemptResult]] = {}
 
@@ -70,6 +89,8 @@ def send_with_token(request: Request, client: Client) -> Steps[AttemptResult]:
     If the last response is 401, the delivery is retried later under any policy, because issuing a newer
     token may have revoked this one.
     """
+    if request.certificates is not None:
+        client = replace(client, certificates=request.certificates)
     deadline, cached = monotonic() + request.total_timeout, _tokens.get(client)
     token = yield from _get_token(request, client, deadline)
     if isinstance(token, AttemptResult):
@@ -103,13 +124,51 @@ def _get_token(request: Request, client: Client, deadline: float) -> Steps[str |
         return failure
     if cached is not None:
         cached.renew_at = cached.expires_at
-    result = yield _build_token_request(request, client, (deadline - now) / 2)
-    outcome = _parse_token(result)
+    outcome = yield from _request_token(request, client, now + (deadline - now) / 2)
     if isinstance(outcome, Token):
         _add_to_cache(_tokens, client, outcome)
         return outcome.value
     _add_to_cache(_failures, client, (monotonic() + _RETRY_DELAY_SECONDS, outcome))
     return cached.value if cached is not None and is_valid else outcome
+
+
+def _request_token(request: Request, client: Client, deadline: float) -> Steps[Token | AttemptResult]:
+    """Request a token, and try other variants if the server rejects the connection or the credentials."""
+    remaining, rejection = _list_variants(client), None
+    while True:
+        variant = remaining[0]
+        result = yield _build_token_request(request, client, variant, deadline - monotonic())
+        outcome = _parse_token(result)
+        if isinstance(outcome, Token):
+            _add_to_cache(_variants, client, variant)
+            return outcome
+        if result.error in ("tls", "reset"):
+            remaining = [each for each in remaining if each.certificates != variant.certificates]
+        elif outcome.detail == "invalid_scope":  # The server has accepted the credentials.
+            return outcome
+        elif result.http_status in (400, 401, 403, 422) or outcome.detail == "invalid_client":
+            remaining = [each for each in remaining if each.auth_method != variant.auth_method]
+            if rejection is None or outcome.detail == "invalid_client":
+                rejection = outcome
+        else:
+            return outcome
+        if not remaining or monotonic() >= deadline:
+            return rejection or outcome
+
+
+def _list_variants(client: Client) -> list[_Variant]:
+    """Return the variants in the order in which they are tried.
+
+    A receiver with a private CA often uses a public token server, which may also reject the client
+    certificate. Each of the two TLS settings is therefore optional. The server is always verified.
+    """
+    options = [client.certificates]
+    if (full := client.certificates) is not None:
+        reduced = replace(full, trusted=""), Certificates(trusted=full.trusted)
+        options += [*(each for each in reduced if each.own or each.trusted), None]
+    methods = (client.auth_method,) if client.auth_method else AUTH_METHODS
+    variants = [_Variant(method, certificates) for method in methods for certificates in options]
+    return list(dict.fromkeys([_variants.get(client, variants[0]), *variants]))
 
 
 def _add_to_cache(cache: dict[Client, T], client: Client, outcome: T) -> None:
@@ -130,44 +189,39 @@ def _add_token(request: Request, token: str, deadline: float) -> Request:
     )
 
 
-def _build_token_request(request: Request, client: Client, seconds: float) -> Request:
-    """Return the request for a token."""
-    credentials = (
-        f"{quote_plus(client.client_id)}:{quote_plus(client.client_secret)}"  # RFC 6749, section 2.3.1
-    )
+def _build_token_request(request: Request, client: Client, variant: _Variant, seconds: float) -> Request:
+    """Return the request for a token, authenticated as in RFC 6749, section 2.3.1."""
     optional = {"scope": client.scope, "audience": client.audience}
     form = {"grant_type": "client_credentials", **{name: value for name, value in optional.items() if value}}
+    headers = [
+        ("Content-Type", "application/x-www-form-urlencoded"),
+        ("Accept", "application/json"),
+        ("User-Agent", USER_AGENT),
+    ]
+    if variant.auth_method == POST:
+        form |= {"client_id": client.client_id, "client_secret": client.client_secret}
+    else:
+        credentials = f"{quote_plus(client.client_id)}:{quote_plus(client.client_secret)}"
+        headers.append(("Authorization", f"Basic {b64encode(credentials.encode()).decode()}"))
     return Request(
         url=client.token_url,
-        headers=(
-            ("Content-Type", "application/x-www-form-urlencoded"),
-            ("Accept", "application/json"),
-            ("User-Agent", USER_AGENT),
-            ("Authorization", f"Basic {b64encode(credentials.encode()).decode()}"),
-        ),
+        headers=tuple(headers),
         body=urlencode(form).encode(),
         connect_timeout=request.connect_timeout,
         total_timeout=max(0.001, seconds),
         reply_bytes=32_768,
         owner=request.owner,
+        certificates=variant.certificates,
     )
 
 
 def _parse_token(result: AttemptResult) -> Token | AttemptResult:
     """Return the token from a response, or a failed result if the response has no valid token."""
     data = _parse_json_object(result)
-    value, token_type, seconds = (
-        data.get("access_token"),
-        data.get("token_type"),
-        data.get("expires_in", _DEFAULT_LIFETIME_SECONDS),
-    )
-    is_bearer = isinstance(token_type, str) and token_type.lower() == "bearer"
+    value = data.get("access_token")
+    is_bearer = str(data.get("token_type")).lower() not in _UNSUPPORTED_TOKEN_TYPES
     if result.ok and is_bearer and isinstance(value, str) and _TOKEN.fullmatch(value):
-        is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool) and seconds > 0
-        lifetime, now = (
-            min(seconds if is_number else _DEFAULT_LIFETIME_SECONDS, _MAX_LIFETIME_SECONDS),
-            monotonic(),
-        )
+        lifetime, now = _parse_lifetime(data.get("expires_in")), monotonic()
         # Renew the token after 80% of its lifetime, and stop using it shortly before it expires.
         return Token(value, now + lifetime * 0.8, now + lifetime * 0.95)
     failure = data.get("error")
@@ -178,6 +232,15 @@ def _parse_token(result: AttemptResult) -> Token | AttemptResult:
     else:
         detail = result.error if result.http_status is None else f"status_{result.http_status}"
     return AttemptResult(error="token_unavailable", detail=detail, duration_ms=result.duration_ms)
+
+
+def _parse_lifetime(seconds: object) -> float:
+    """Return a token's lifetime from `expires_in`, which some servers send as a string."""
+    if isinstance(seconds, str) and _NUMBER.fullmatch(seconds.strip()):
+        seconds = float(seconds)
+    if isinstance(seconds, int | float) and not isinstance(seconds, bool) and seconds > 0:
+        return min(seconds, _MAX_LIFETIME_SECONDS)
+    return _DEFAULT_LIFETIME_SECONDS
 
 
 def _parse_json_object(result: AttemptResult) -> dict[str, Any]:

@@ -8,6 +8,7 @@ __all__ = [
     "Actor",
     "EventRef",
     "FannedOut",
+    "SecretReference",
     "__version__",
     "aemit",
     "aemit_many",
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from .actions.access.actor import Actor
     from .beat import beat_schedule
     from .connect import connect_model
+    from .core.secret_references import SecretReference
     from .endpoints import create_endpoint
     from .event_types import event_type
     from .events import EventRef, aemit, aemit_many, emit, emit_many
@@ -38,6 +40,7 @@ _LAZY = {
     "Actor": "actions.access.actor",
     "EventRef": "events",
     "FannedOut": "pipeline.listeners",
+    "SecretReference": "core.secret_references",
     "aemit": "events",
     "aemit_many": "events",
     "beat_schedule": "beat",

@@ -23,6 +23,7 @@ from .actions.endpoints import advice, fields, keys, lifecycle
 from .actions.endpoints.pasted import trim_value
 from .actions.endpoints.register import register_endpoint
 from .actions.endpoints.secrets import rotate_secret
+from .actions.endpoints.trust_policy import TrustPolicy, get_trust_policy
 from .actions.endpoints.update import update_endpoint
 from .actions.jobs import recover as recovery
 from .actions.python_caller import PYTHON, Reference, argument_names, owner_id, plain_value, reference_id
@@ -33,7 +34,9 @@ __all__ = [
     "CreateOptions",
     "EndpointWithSecret",
     "Replayed",
+    "TrustPolicy",
     "UpdateOptions",
+    "aws_trust_policy",
     "create",
     "create_endpoint",
     "delete",
@@ -147,6 +150,17 @@ def create_endpoint(
 
 
 create = create_endpoint
+
+
+def aws_trust_policy(
+    tenant: Reference | EllipsisType = ..., *, partner: Reference | EllipsisType = ..., actor: Actor = PYTHON
+) -> TrustPolicy:
+    """Return the trust policy, with the external ID, that the IAM roles of a tenant or partner must have.
+
+    The owner is given as in `create_endpoint()`. All fields are None unless AWS_PRINCIPAL_ARN is set.
+    """
+    with argument_names():
+        return get_trust_policy(actor, owner_id("tenant", tenant), owner_id("partner", partner))
 
 
 def get(endpoint: EndpointRef, *, tenant: Reference | EllipsisType = ..., actor: Actor = PYTHON) -> Endpoint:

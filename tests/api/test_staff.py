@@ -49,6 +49,7 @@ NEEDS = {
     "getWebhookStatus": {"view_endpoint"},
     "listWebhookSecrets": {"view_endpoint"},
     "getEventEvidence": {"view_event"},
+    "getAwsTrustPolicy": {"view_endpoint"},
     "getStats": {"view_endpoint"},
     "rotateWebhookSecret": {"change_endpoint", "view_event"},
     "testWebhook": {"change_endpoint"},

@@ -17,6 +17,7 @@ from ..actions.endpoints.fields import MAX_ID_LENGTH, ErrorCollector, clean_text
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.update import EXPIRED, update_endpoint
 from ..core.matching import FIFO
+from ..core.secret_references import contains_reference
 from ..core.states import PENDING
 from ..db import transactions
 from ..destinations.config import load_configs
@@ -194,6 +195,10 @@ def _build_headers(params: Json) -> dict[str, dict[str, Any]]:
             raise InvalidRequest([("authentication", "must have a scheme and credentials")])
         value = f"{scheme} {credentials}"
         result["authentication"] = {"name": "Authorization", "value": value, "secret": True}
+    for name, header in result.items():
+        # A client must not be able to send its tenant's stored secrets to its own URL.
+        if contains_reference(header["value"]):
+            raise InvalidRequest([(name, "cannot be a secret reference")])
     return result
 
 

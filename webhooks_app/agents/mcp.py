@@ -32,6 +32,7 @@ from ..core.formats import MCP, Content
 from ..core.formats.mcp import CURSOR_PREFIX
 from ..core.ids import format_id
 from ..core.matching import ATTEMPT_EXHAUSTED, NONE
+from ..core.secret_references import contains_reference
 from ..core.states import UNDELIVERED_STATES, AttemptResult
 from ..db import transactions
 from ..destinations import https
@@ -325,6 +326,8 @@ def _parse_secret(delivery: Json) -> str:
         raise Refusal("the delivery mode is not supported", UNSUPPORTED, feature="deliveryMode", value=mode)
     if not isinstance(delivery.get("secret"), str):
         raise InvalidRequest([("delivery/secret", "is required")])
+    if contains_reference(delivery["secret"]):
+        raise InvalidRequest([("delivery/secret", "cannot be a secret reference")])
     return str(delivery["secret"])
 
 

@@ -21,6 +21,7 @@ from .views.portal import PortalLinkViewSet
 from .views.receipts import Receipts
 from .views.stats import StatsViewSet
 from .views.subscriptions import SubscriptionViewSet
+from .views.trust_policy import TrustPolicyView
 from .views.webhooks import WebhookViewSet
 
 router = SimpleRouter(trailing_slash=False, use_regex_path=False)
@@ -51,6 +52,7 @@ app_name = "webhooks_app"
 # Add each new route to `webhooks_app/urls.py` too.
 urlpatterns = [
     *router.urls,
+    path("v1/aws-trust-policy", TrustPolicyView.as_view({"post": "create"}), name="aws-trust-policy"),
     path("v1/metrics", Metrics.as_view({"get": "list"}), name="metrics"),
     path("v1/webhooks/<str:id>/public-key", PublicKeys.as_view(), name="public-key"),
     path("v1/webhooks/<str:id>/jwks.json", Jwks.as_view(), name="jwks"),

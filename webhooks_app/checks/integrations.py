@@ -15,6 +15,7 @@ _REQUIRED_METHODS = {
     "TENANCY": ("partner_of", "is_suspended", "retention_days"),
     "ACTOR_RESOLVER": ("__call__",),
     "OWNER_EMAILS": ("__call__",),
+    "SECRET_RESOLVER": ("__call__",),
     "KEY_SERVICE": ("create_key", "sign"),
     "INBOUND_SECRETS": ("__call__",),
 }

@@ -6,6 +6,7 @@ from typing import Any
 
 from django.conf import settings as django_settings
 
+from ..core.iam import parse_principal_arn
 from ..core.inbound import Account, parse_accounts
 from ..core.overrides import BOUND_LIMITS, Bounds, parse_bounds
 from ..core.policies import Policy
@@ -199,6 +200,13 @@ class Settings:
     )
     MCP_EVENTS: bool = field(default=False, metadata=_read(parse.boolean))
     KEY_SERVICE: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
+    SECRET_RESOLVER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
+    AWS_PRINCIPAL_ARN: str | None = field(
+        default=None,
+        metadata=_read(
+            parse.optional(parse_principal_arn), 'Write "arn:aws:iam::123456789012:role/webhooks".'
+        ),
+    )
     TRACING: bool = field(default=False, metadata=_read(parse.boolean))
     TESTING: bool = field(default=False, metadata=_read(parse.boolean))
     # The minimum is enough for the largest recovery job.

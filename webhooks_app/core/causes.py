@@ -10,6 +10,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import Final
 
+from .credential_errors import OWNER_ERRORS, SENDER_ERRORS
 from .states import AttemptResult
 from .texts import Text, say
 
@@ -122,6 +123,10 @@ def explain_failure(result: AttemptResult, *, whose: str = "The receiver's", hos
     """
     if result.ok:
         return None
+    if result.error == "unauthorized" and result.detail in OWNER_ERRORS:
+        return Cause(result.detail, *OWNER_ERRORS[result.detail])
+    if result.error == "secret_unavailable" and result.detail in SENDER_ERRORS:
+        return Cause(result.detail, *SENDER_ERRORS[result.detail], FixedBy.SENDER)
     explain = _EXPLAINERS.get(result.error, _explain_unknown)
     return explain(result, whose, host)
 
@@ -223,6 +228,10 @@ def _explain_token(result: AttemptResult, whose: str, host: str) -> Cause:
     if result.detail == "invalid_client":
         message = say("{whose} OAuth server rejected the webhook's client ID or secret.", whose=whose)
         return Cause("token_client", message, say("Update the OAuth credentials."))
+    if result.detail == "tls":
+        message = say("{whose} OAuth server has a TLS or certificate error.", whose=whose)
+        fix = say("Check the server's certificate, and the webhook's CA certificates and client certificate.")
+        return Cause("token", message, fix)
     if result.detail == "token_refused":
         message = say("{whose} server rejected the webhook's access token.", whose=whose)
         fix = say("Check the webhook's scope and audience, and the server logs.")

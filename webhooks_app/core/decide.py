@@ -19,7 +19,7 @@
 - ``webhook-delivery: disable`` on a failure disables the endpoint and schedules the retry as usual.
   The delivery is dead-lettered only if the endpoint is still disabled when the retry is due.
 - Internal errors do not affect health. They use a step like any failure, except for an
-  outage of the key service, which is retried with backoff until the deadline.
+  outage of the key service, the secret resolver or AWS STS, which is retried with backoff until the deadline.
 """
 
 from dataclasses import dataclass, replace
@@ -27,6 +27,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Literal
 
+from .credential_errors import OUTAGES
 from .health import TOO_MANY_REQUESTS, Health
 from .policies import Policy
 from .retry import (
@@ -207,9 +208,8 @@ def _decide_delivery(
         return _keep_schedule(facts, _get_final_state(facts, result, now), "dead")
     if facts.trigger != "schedule":
         return _keep_schedule(facts, facts.state, "failed")
-    if result.error == "internal_error" or (result.error, result.detail) == (
-        "secret_unavailable",
-        "no_answer",
+    if result.error == "internal_error" or (
+        result.error == "secret_unavailable" and result.detail in OUTAGES
     ):
         # No request was sent, so the receiver keeps all of its attempts.
         age = (now - facts.recorded_at).total_seconds() - facts.held

@@ -40,8 +40,12 @@ def read_authentication(value: object) -> dict[str, Any] | None:
         for name in ("client_certificate", "oauth", "login")
         if read_object(parsed.get(name))
     }
-    text = parsed.get("ca_certificates")
-    return {**objects, **({"ca_certificates": text} if isinstance(text, str) else {})} or None
+    strings = {
+        name: parsed[name]
+        for name in ("ca_certificates", "role_arn", "external_id")
+        if isinstance(parsed.get(name), str)
+    }
+    return {**objects, **strings} or None
 
 
 def read_pairs(value: object) -> list[list[Any]]:

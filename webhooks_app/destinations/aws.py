@@ -19,7 +19,6 @@ from botocore.config import Config
 from botocore.configprovider import BOTOCORE_DEFAUT_SESSION_VARIABLES
 from botocore.credentials import Credentials, ReadOnlyCredentials
 from botocore.exceptions import ClientError
-from botocore.loaders import Loader
 from botocore.session import Session
 
 from ..core.formats.cloudevents import STRUCTURED
@@ -31,7 +30,9 @@ from ..net.request import Request
 from ..net.responses import Failure
 from ..net.sockets import Budget
 from . import https
+from .aws_roles import get_role_credentials, is_assuming_role, loader
 from .broker import Broker, Place, Record, refused
+from .lookups import CredentialError
 
 # The largest expected response lists the positions of 200 records.
 MAX_RESPONSE_BYTES: Final = 120_000
@@ -111,6 +112,7 @@ class AWS(Broker):
     path: ClassVar[re.Pattern[str]]
     example: ClassVar[str]
     options: ClassVar[Collection[str]] = ("region",)
+    supports_roles: ClassVar = True
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
         """Validate the resource path and the region. Raises InvalidValue."""
@@ -123,10 +125,9 @@ class AWS(Broker):
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
         """Send the records in one request. If one record fails the whole request, retry in halves."""
-        if not (place.login.username and place.login.password):
-            raise NoResponseError(refused("unauthorized", "no login"))
+        credentials = self._get_credentials(place, budget)
         client = _get_client(self.service, _get_region(place), self.endpoint(place))
-        token = _current_request.set((place, budget))
+        token = _current_request.set((place, budget, credentials))
         try:
             self._send(client, place, dict(enumerate(records)), results)
         finally:
@@ -145,7 +146,18 @@ class AWS(Broker):
         """Classify an error that affects the whole request."""
         if isinstance(error, NoResponseError):
             return error.failure
+        if isinstance(error, CredentialError):
+            return Failure(error.result.error, error.detail)
         return _classify_client_error(error) if isinstance(error, ClientError) else None
+
+    def _get_credentials(self, place: Place, budget: Budget) -> Credentials:
+        if place.login.role_arn:
+            # Schemes without TLS are allowed only in development.
+            is_emulated = not self.is_encrypted(place)
+            return get_role_credentials(place, seconds=budget.seconds_left() / 2, is_emulated=is_emulated)
+        if not (place.login.username and place.login.password):
+            raise NoResponseError(refused("unauthorized", "no login"))
+        return Credentials(place.login.username, place.login.password)
 
     def _send(
         self, client: Any, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult]
@@ -182,13 +194,13 @@ def _get_region(place: Place) -> str:
     return place.options.get("region") or next(regions, _DEFAULT_REGION)
 
 
-# The destination and the budget of this thread's current request.
-_current_request: ContextVar[tuple[Place, Budget]] = ContextVar("webhooks_aws_call")
+# The destination, budget and credentials of this thread's current request.
+_current_request: ContextVar[tuple[Place, Budget, Credentials]] = ContextVar("webhooks_aws_call")
 
 
 def _send_request(request: Any, **_: object) -> AWSResponse:
     """Send a request that botocore has signed, and return the response. Raises NoResponseError."""
-    place, budget = _current_request.get()
+    place, budget, _credentials = _current_request.get()
     headers = ((name, _to_text(value)) for name, value in request.headers.items())
     result = https.transport().post(
         Request(
@@ -242,23 +254,21 @@ class _EndpointCredentials(Credentials):
 
     def get_frozen_credentials(self) -> ReadOnlyCredentials:
         """Return the current endpoint's access key."""
-        place, _ = _current_request.get()
-        return Credentials(place.login.username, place.login.password).get_frozen_credentials()
+        _, _, credentials = _current_request.get()
+        return credentials.get_frozen_credentials()
 
 
 class _AttemptLogFilter(logging.Filter):
     """Suppress botocore's logs during attempts, because they contain events, signatures and responses."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        return _current_request.get(None) is None
+        return _current_request.get(None) is None and not is_assuming_role.get()
 
 
 _log_filter = _AttemptLogFilter()
 for _name in ("botocore.auth", "botocore.endpoint", "botocore.parsers"):
     logging.getLogger(_name).addFilter(_log_filter)
 
-# The service models are large, so all clients share one loader.
-_loader: Final = Loader()
 # This server's AWS environment variables and configuration files must not affect endpoints.
 _SETTINGS: Final = {
     **{
@@ -274,7 +284,7 @@ _SETTINGS: Final = {
 def _get_client(service: str, region: str, url: str) -> Any:
     """Return a cached, thread-safe client."""
     session = Session(session_vars=_SETTINGS)
-    session.register_component("data_loader", _loader)
+    session.register_component("data_loader", loader)
     session.register_component("credential_provider", _EndpointCredentials())
     client = session.create_client(
         service,

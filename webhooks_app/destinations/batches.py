@@ -26,7 +26,9 @@ from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .broker import Broker, Place, Record, query_of, refused
 from .config import EndpointConfig
 from .kinds import get_broker
+from .lookups import CredentialError
 from .network import get_url_options
+from .references import resolve_config
 
 logger = logging.getLogger("webhooks_app.destinations")
 
@@ -40,7 +42,7 @@ def build_place(config: EndpointConfig, broker: Broker) -> Place:
     target = validate_url(config.url, options)
     path, query = query_of(target, broker.options)
     return Place(
-        name=f"{config.public_id}:{config.revision}",
+        name=f"{config.public_id}:{config.revision}{config.login.version}",
         target=target,
         path=path,
         options=query,
@@ -82,10 +84,13 @@ def exchange(
     try:
         if broker is None:
             raise InvalidValue("url", "its destination type is no longer in DESTINATIONS")
+        config = yield from resolve_config(config, messages[0].timestamp if messages else 0)
         place = build_place(config, broker)
         records = yield from _build_records(config, messages)
     except ExtensionError as error:
         return [SentRequest(error.result), *(None for _ in messages[1:])]
+    except CredentialError as error:
+        return [SentRequest(error.result) for _ in messages]
     except (SigningError, Refused, InvalidValue) as error:
         return [SentRequest(_describe_error(error)) for _ in messages]
     results, seconds = list[AttemptResult](), config.policy.total_timeout

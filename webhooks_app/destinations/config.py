@@ -13,6 +13,7 @@ from ..core.extensions import NO_ENDPOINT, EndpointInfo
 from ..core.formats import ENVELOPE, FormatOptions
 from ..core.headers import is_secret
 from ..core.policies import Policy
+from ..core.secret_references import SecretScope, is_stored_reference
 from ..core.signing import KEY_CLASSES, SigningError, SigningKey
 from ..core.signing.keys import RANDOM_BYTES, SecretError
 from ..models import Endpoint, EndpointSecret
@@ -36,10 +37,15 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """The credentials for a broker. Either field can be empty, because some brokers need only a token."""
+    """The credentials for a broker. Any field can be empty, because some brokers need only a token."""
 
     username: str = ""
     password: str = field(default="", repr=False)
+    # AWS destinations can assume an IAM role instead.
+    role_arn: str = ""
+    external_id: str = ""
+    # Changes with the value of a referenced password, so that connections with the old one are not reused.
+    version: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +74,8 @@ class EndpointConfig:
     certificate_expires_at: float = math.inf
     oauth: Client | None = None
     login: Login = field(default_factory=Login)
+    # Set only if some secrets are references, which `references.resolve_config()` must replace.
+    secret_scope: SecretScope | None = None
     info: EndpointInfo = NO_ENDPOINT
 
     @property
@@ -105,7 +113,7 @@ class EndpointConfig:
 # Rows are read as named tuples. With 10,000 endpoints, model instances add a third to a delivery's cost.
 _ENDPOINT_FIELDS = (
     *("id", "public_id", "revision", "url", "method", "policy", "policy_overrides", "headers"),
-    *("tenant_id", "partner_id", "formats", "authentication", "external_id", "metadata"),
+    *("tenant_id", "partner_id", "environment", "formats", "authentication", "external_id", "metadata"),
 )
 _SECRET_FIELDS = ("endpoint_id", "version", "scheme", "sealed", "expires_at")
 
@@ -161,10 +169,26 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         sealed=sealed,
         fault=fault or ("" if keys else "secret_unavailable"),
         format_history=tuple(_parse_format_history(endpoint)),
-        owner=_format_owner(endpoint.tenant_id, endpoint.partner_id),
+        owner=format_owner(endpoint.tenant_id, endpoint.partner_id),
         info=_build_info(endpoint),
+        secret_scope=_get_secret_scope(endpoint, keys, sealed, credentials),
         **credentials,
     )
+
+
+def _get_secret_scope(
+    endpoint: Any, keys: Iterable[Key], secret_headers: Iterable[str], credentials: dict[str, Any]
+) -> SecretScope | None:
+    """Return the scope of an endpoint's secret references, or None if it has none."""
+    values = [key.signing.key.text for key in keys]
+    values += secret_headers
+    if "login" in credentials:
+        values.append(credentials["login"].password)
+    if "oauth" in credentials:
+        values.append(credentials["oauth"].client_secret)
+    if not any(map(is_stored_reference, values)):
+        return None
+    return SecretScope(endpoint.tenant_id, endpoint.partner_id, endpoint.environment)
 
 
 def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, Any]:
@@ -182,11 +206,13 @@ def decrypt_authentication(public_id: str, stored: dict[str, Any]) -> dict[str, 
         credentials["certificate_expires_at"] = datetime.fromisoformat(certificate["expires_at"]).timestamp()
     if client:
         secret = decrypt_credential(public_id, "client_secret", client["sealed"])
-        scope_and_audience = client.get("scope", ""), client.get("audience", "")
-        credentials["oauth"] = Client(client["token_url"], client["client_id"], secret, *scope_and_audience)
+        options = {name: client.get(name, "") for name in ("scope", "audience", "auth_method")}
+        credentials["oauth"] = Client(client["token_url"], client["client_id"], secret, **options)
     if login := stored.get("login"):
         password = decrypt_credential(public_id, "password", login["sealed"])
         credentials["login"] = Login(login["username"] or "", password)
+    elif role_arn := stored.get("role_arn"):
+        credentials["login"] = Login(role_arn=role_arn, external_id=stored["external_id"])
     return credentials
 
 
@@ -223,7 +249,8 @@ def _build_info(endpoint: Any) -> EndpointInfo:
     return EndpointInfo(endpoint.public_id, endpoint.external_id, stored_json.read_object(endpoint.metadata))
 
 
-def _format_owner(tenant_id: str | None, partner_id: str | None) -> str:
+def format_owner(tenant_id: str | None, partner_id: str | None) -> str:
+    """Return the scope and ID of an endpoint's owner. Stored external IDs depend on this format."""
     if tenant_id is not None:
         return f"tenant:{tenant_id}"
     return "platform" if partner_id is None else f"partner:{partner_id}"

@@ -24,7 +24,9 @@ from .base import BlockingCall, Message, SentRequest, Steps, run_steps
 from .config import EndpointConfig
 from .extensions import fail, load_schemes
 from .key_service import ServiceKey
+from .lookups import CredentialError
 from .network import get_net_options
+from .references import resolve_config
 
 T = TypeVar("T")
 # This is well below the margin that a lease has beyond the request timeout.
@@ -49,12 +51,14 @@ def exchange(config: EndpointConfig, message: Message) -> Steps[SentRequest]:
     if config.fault:
         return SentRequest(AttemptResult(error=config.fault))
     try:
+        if config.secret_scope is not None:
+            config = yield from resolve_config(config, message.timestamp)
         if uses_key_service(config):
             signed = yield from sign_in_thread(config, lambda: sign_message(config, message))
         else:
             signed = sign_message(config, message)
         headers = build_request_headers(config, message, signed)
-    except ExtensionError as error:
+    except (CredentialError, ExtensionError) as error:
         return SentRequest(error.result)
     except SigningError as error:
         return SentRequest(AttemptResult(error="secret_unavailable", detail=error.code))
@@ -146,6 +150,10 @@ def get_origin() -> str:
 
 def send_handshake(config: EndpointConfig) -> AttemptResult:
     """Send the OPTIONS request of the CloudEvents validation handshake."""
+    try:
+        config = run_steps(resolve_config(config, time.time()), transport().post)
+    except CredentialError as error:
+        return error.result
     headers = (("User-Agent", USER_AGENT), (names.ORIGIN, get_origin()), *config.headers)
     return run_steps(_send_request(config, "OPTIONS", headers, b""), transport().post)
 

@@ -8,6 +8,7 @@ from typing import ClassVar, Final, Protocol
 from django.utils.module_loading import import_string
 
 from ..conf import current
+from ..core.secret_references import ReferencedKey, is_stored_reference
 from ..core.signing import Key, SigningError
 from ..core.signing.keys import decode_stored_key, format_public_key, to_raw_es256
 from ..db.reconnect import close_broken_connections
@@ -82,4 +83,6 @@ def create_key(endpoint_id: str) -> tuple[str, str]:
 
 def load_key(text: str) -> Key:
     """Return the key or key reference for a decrypted secret. Raises SecretError."""
+    if is_stored_reference(text):
+        return ReferencedKey(text)
     return ServiceKey(text.removeprefix(PREFIX)) if text.startswith(PREFIX) else decode_stored_key(text)

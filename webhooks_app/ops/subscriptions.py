@@ -5,6 +5,7 @@ from datetime import datetime
 
 from django.db.models import Q
 
+from ..core.credential_errors import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
 from ..core.untrusted import escape_unprintable
 from ..models import TopicSubscription
 from .doctor.flow import DELAY_WARNING_THRESHOLD
@@ -29,6 +30,8 @@ def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription
         if row.error:
             message = f"The topic cannot be read: {escape_unprintable(row.error).rstrip('.')}."
             fix = "Check that the broker is running and that the URL and credentials are correct."
+            if row.error.endswith((RESOLVER_UNAVAILABLE, SECRET_NOT_FOUND, SECRET_INVALID)):
+                fix = "Check the password's secret reference, the secret store and SECRET_RESOLVER."
         else:
             message = "No worker is reading the topic."
             fix = "Check that a worker is running and that TOPIC_SOURCES includes this kind of broker."

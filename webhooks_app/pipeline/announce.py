@@ -10,6 +10,7 @@ from django.db import DatabaseError, InterfaceError
 from django.dispatch import Signal
 
 from ..conf import current
+from ..core.credential_errors import OUTAGES
 from ..models import Attempt, Delivery, Endpoint, Event
 from ..signals import (
     attempt_recorded,
@@ -67,7 +68,9 @@ def _log_undecryptable_secrets(attempts: Iterable[EvaluatedAttempt]) -> None:
     """
     global _next_log_at
     endpoint_ids = {
-        each.delivery.endpoint_id for each in attempts if each.outcome.error == "secret_unavailable"
+        each.delivery.endpoint_id
+        for each in attempts
+        if each.outcome.error == "secret_unavailable" and each.result.detail not in OUTAGES
     }
     now = time.monotonic()
     if endpoint_ids and now >= _next_log_at:

@@ -5,19 +5,25 @@ Built-in sources are listed in KINDS. Custom sources are listed by dotted path i
 
 from collections.abc import Mapping
 from functools import lru_cache
+from time import monotonic
 from typing import Final
 
 from ..conf import current
+from ..core.secret_references import SecretScope
 from ..core.ssrf import Refused
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place, query_of
 from ..destinations.config import Login, decrypt_authentication
 from ..destinations.kinds import get_broker_options, instantiate_classes
 from ..destinations.network import get_net_options
+from ..destinations.references import resolve_login
+from ..destinations.secret_resolver import Resolver
 from ..models import TopicSubscription
 from ..net.guard import ResolutionError, check_registration, validate_url
 from .base import Source
 
+# The reader must also connect and check its lag before its claim expires.
+RESOLVER_TIMEOUT_SECONDS: Final = 3.0
 _PACKAGE: Final = "webhooks_app.topics"
 KINDS: Final[Mapping[str, str]] = {
     "kafka": f"{_PACKAGE}.kafka.KafkaTopics",
@@ -66,18 +72,21 @@ def check_topic(url: str, start: str) -> None:
 def build_place(subscription: TopicSubscription, source: Source) -> Place:
     """Return a subscription's broker address and credentials.
 
-    Raises InvalidValue, Refused or EncryptionError.
+    Raises InvalidValue, Refused, EncryptionError or CredentialError.
     """
     options = get_broker_options(source.broker, get_net_options())
     target = validate_url(subscription.url, options)
     path, query = query_of(target, source.options)
     credentials = decrypt_authentication(subscription.public_id, subscription.authentication or {})
+    # The platform owns every subscription, whichever tenant receives its events.
+    scope = SecretScope(tenant_id=None, partner_id=None, environment=subscription.environment)
+    resolver = Resolver(scope, subscription.url, monotonic() + RESOLVER_TIMEOUT_SECONDS)
     return Place(
         name=subscription.public_id,
         target=target,
         path=path,
         options=query,
-        login=credentials.get("login") or Login(),
+        login=resolve_login(credentials.get("login") or Login(), resolver),
         certificates=credentials.get("certificates"),
         owner="platform",
         net=options,

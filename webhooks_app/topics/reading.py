@@ -18,6 +18,7 @@ from ..core.validation import InvalidValue
 from ..db.transactions import close_if_broken
 from ..destinations.batches import classify_broker_error
 from ..destinations.broker import Place
+from ..destinations.lookups import CredentialError
 from ..models import OutboxEntry, TopicSubscription
 from ..net.sockets import Budget
 from ..net.streams import budget_for
@@ -67,6 +68,8 @@ def read_topic(
     except (DatabaseError, InterfaceError) as exception:
         close_if_broken(alias, exception)
         error = "database"
+    except CredentialError as exception:
+        error = f"{exception.result.error} {exception.detail}"
     except EncryptionError:
         error = "secret_unavailable"
     except (InvalidValue, Refused):

@@ -235,6 +235,8 @@ def _validate_enabled(value: object) -> bool:
 
 def _validate_authentication(subscription: TopicSubscription, value: object) -> dict[str, Any] | None:
     result = clean_authentication(subscription.public_id, value, subscription.authentication)
+    if result and "role_arn" in result:
+        raise InvalidValue("authentication/role_arn", "is not supported for topics; use login instead")
     if result and "oauth" in result:
         raise InvalidValue("authentication/oauth", "is not supported for brokers; use login instead")
     return result

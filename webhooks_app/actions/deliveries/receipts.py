@@ -10,7 +10,7 @@ from ...core.receipts import Receipt, is_signed
 from ...core.signing.keys import Secret
 from ...db import transactions
 from ...db.transactions import open_cursor
-from ...destinations.config import load_keys
+from ...destinations.references import load_resolved_keys
 from ...exceptions import Conflict, NotFound, PermissionDenied
 from ...models import Delivery, Endpoint
 from ...models import Receipt as ReceiptRow
@@ -68,7 +68,7 @@ def accept_receipt(receipt: Receipt, signature: str) -> str:
 
 
 def _check_signature(alias: str, endpoint: Endpoint, receipt: Receipt, signature: str) -> None:
-    keys = [each.key for each in load_keys(alias, endpoint, transactions.db_now(alias))]
+    keys = [each.key for each in load_resolved_keys(alias, endpoint, transactions.db_now(alias))]
     if not is_signed(receipt, signature, [key for key in keys if isinstance(key, Secret)]):
         raise PermissionDenied(
             "the receipt is not signed with a secret of this webhook", code="invalid_receipt"

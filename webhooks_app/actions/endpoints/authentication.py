@@ -1,4 +1,4 @@
-"""Validate an endpoint's client certificate, CA certificates, OAuth client and broker login.
+"""Validate an endpoint's client certificate, CA certificates, OAuth client, broker login and IAM role.
 
 Private keys, client secrets and passwords are stored encrypted and are never returned to users.
 """
@@ -8,23 +8,29 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ... import conf
 from ...core.encryption import EncryptionError
+from ...core.secret_references import contains_reference
 from ...core.ssrf import CREDENTIALS_IN_URL
 from ...core.untrusted import format_field_name
-from ...core.validation import InvalidValue
+from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import CREDENTIAL_FIELDS, decrypt_credential, encrypt_credential
 from ...destinations.kinds import get_broker
+from ...destinations.oauth import AUTH_METHODS
+from ...destinations.secret_resolver import MAX_CREDENTIAL_LENGTH
 from ...exceptions import InvalidRequest
 from ..access.actor import Actor
 from ..access.quotas import validate_url
+from .references import clean_secret
+from .roles import ROLE_PATH, clean_role_arn
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 FIELD: Final = "authentication"
 PARTS: Final = ("client_certificate", "ca_certificates", "oauth", "login")
+ROLE_FIELDS: Final = ("role_arn", "external_id")
 MAX_PEM_LENGTH: Final = 16_384
-MAX_TEXT_LENGTH: Final = 1_000
+MAX_TEXT_LENGTH: Final = 4_096
 # Larger keys make every TLS handshake expensive. A 4,096-bit key has about 3,300 characters in PEM format.
 MIN_RSA_BITS, MAX_RSA_BITS, MAX_KEY_LENGTH = 2_048, 4_096, 3_500
 _HOST_CHANGED_MESSAGE: Final = "the stored {} is not used for another host"
@@ -44,7 +50,7 @@ def clean_authentication(
     """
     if data is None:
         return None
-    parts, existing = _clean_object(FIELD, data, optional=PARTS), stored or {}
+    parts, existing = _clean_object(FIELD, data, optional=(*PARTS, *ROLE_FIELDS)), stored or {}
     result: dict[str, Any] = {}
     if parts.get("client_certificate") is not None:
         previous = existing.get("client_certificate", {})
@@ -59,6 +65,11 @@ def clean_authentication(
         result["oauth"] = _clean_oauth(public_id, parts["oauth"], existing.get("oauth", {}))
     if parts.get("login") is not None:
         result["login"] = _clean_login(public_id, parts["login"], existing.get("login", {}))
+    if parts.get("role_arn") is not None:
+        if "login" in result:
+            raise InvalidValue(ROLE_PATH, "cannot be combined with login; remove one of them")
+        # `roles.attach_external_id()` checks and replaces the external ID.
+        result |= {"role_arn": clean_role_arn(parts["role_arn"]), "external_id": parts.get("external_id")}
     return result or None
 
 
@@ -70,7 +81,7 @@ def redact_authentication(stored: StoredCredentials | None) -> dict[str, Any] | 
         part: {name: value for name, value in stored[part].items() if name != "sealed"}
         if isinstance(stored.get(part), Mapping)
         else stored.get(part)
-        for part in PARTS
+        for part in (*PARTS, *(ROLE_FIELDS if "role_arn" in stored else ()))
     }
 
 
@@ -108,7 +119,9 @@ def check_token_url(actor: Actor, data: object) -> None:
 
 
 def check_login_supported(url: str, stored: StoredCredentials | None) -> None:
-    """Raise InvalidValue if an HTTP endpoint has a broker login."""
+    """Raise InvalidValue if an HTTP endpoint has a broker login, or an endpoint outside AWS has a role."""
+    if (stored or {}).get("role_arn") and not getattr(get_broker(url), "supports_roles", False):
+        raise InvalidValue(ROLE_PATH, "is only for SQS, SNS, EventBridge, Kinesis and S3")
     if (stored or {}).get("login") and get_broker(url) is None:
         raise InvalidValue(
             f"{FIELD}/login", "is only for brokers; for HTTP, use a secret Authorization header"
@@ -222,15 +235,17 @@ def _serialize_certificates(certificates: Collection["Certificate"]) -> str:
 
 def _clean_oauth(public_id: str, data: object, existing: StoredCredentials) -> dict[str, Any]:
     path = f"{FIELD}/oauth"
-    optional = ("client_secret", "scope", "audience")
+    optional = ("client_secret", "scope", "audience", "auth_method")
     data = _clean_object(path, data, required=("token_url", "client_id"), optional=optional)
     url = _clean_text(f"{path}/token_url", data["token_url"], max_length=2_048)
     result = {"token_url": url, "client_id": _clean_text(f"{path}/client_id", data["client_id"])}
     for name in ("scope", "audience"):
         if data.get(name) is not None:
             result[name] = _clean_text(f"{path}/{name}", data[name])
+    if data.get("auth_method") is not None:
+        result["auth_method"] = check_choice(f"{path}/auth_method", data["auth_method"], AUTH_METHODS)
     if "client_secret" in data:
-        secret = _clean_text(f"{path}/client_secret", data["client_secret"])
+        secret = _clean_credential(f"{path}/client_secret", data["client_secret"])
         result["sealed"] = encrypt_credential(public_id, "client_secret", secret)
     elif "sealed" not in existing:
         raise InvalidValue(f"{path}/client_secret", "is required: none is stored")
@@ -247,13 +262,12 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
     path = f"{FIELD}/login"
     data = _clean_object(path, data, optional=("username", "password"))
     username = data.get("username")
-    result = {"username": None if username is None else _clean_text(f"{path}/username", username)}
+    if username is not None:
+        username = _clean_text(f"{path}/username", username, max_length=MAX_CREDENTIAL_LENGTH)
+    result = {"username": username}
     if "password" in data:
-        result["sealed"] = encrypt_credential(
-            public_id,
-            "password",
-            _clean_text(f"{path}/password", data["password"], max_length=MAX_KEY_LENGTH),
-        )
+        password = _clean_credential(f"{path}/password", data["password"])
+        result["sealed"] = encrypt_credential(public_id, "password", password)
     elif "sealed" not in existing:
         raise InvalidValue(f"{path}/password", "is required: none is stored")
     else:
@@ -261,7 +275,17 @@ def _clean_login(public_id: str, data: object, existing: StoredCredentials) -> d
     return result
 
 
+def _clean_credential(path: str, value: object) -> str:
+    return clean_secret(path, _clean_ascii(path, value, MAX_CREDENTIAL_LENGTH))
+
+
 def _clean_text(path: str, value: object, *, max_length: int = MAX_TEXT_LENGTH) -> str:
+    if contains_reference(value):
+        raise InvalidValue(path, "cannot be a secret reference; enter the value itself")
+    return _clean_ascii(path, value, max_length)
+
+
+def _clean_ascii(path: str, value: object, max_length: int) -> str:
     if not isinstance(value, str) or not 1 <= len(value) <= max_length:
         raise InvalidValue(path, f"must be text of 1 to {max_length} characters")
     if not (value.isascii() and value.isprintable()):

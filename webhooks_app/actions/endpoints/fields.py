@@ -11,6 +11,7 @@ from ...core.matching import FIFO, NONE, ORDERINGS, check_patterns
 from ...core.overrides import MAX_IN_FLIGHT, apply_overrides
 from ...core.policies import Policy
 from ...core.rate import parse_rate
+from ...core.secret_references import contains_reference
 from ...core.validation import InvalidValue, check_choice
 from ...db import transactions
 from ...destinations.encryption import encrypt_header
@@ -18,6 +19,8 @@ from ...exceptions import InvalidRequest
 from ...models import Endpoint
 from . import formats
 from .authentication import clean_authentication
+from .references import clean_secret
+from .roles import attach_external_id
 
 T = TypeVar("T")
 
@@ -69,9 +72,19 @@ def clean_headers(
     checked = check_custom_headers(_add_placeholders(data, stored_secrets), get_header_names(stored))
     items: Sequence[StoredHeader] = data  # type: ignore[assignment]
     return [
-        _build_header_entry(endpoint_public_id, item, header, stored_secrets)
-        for item, header in zip(items, checked, strict=True)
+        _build_header_entry(endpoint_public_id, item, _accept_reference(index, item, header), stored_secrets)
+        for index, (item, header) in enumerate(zip(items, checked, strict=True))
     ]
+
+
+def _accept_reference(index: int, item: StoredHeader, header: CustomHeader) -> CustomHeader:
+    """Make a header with a secret reference secret. With `"secret": false`, its value is literal text."""
+    if not contains_reference(header.value):
+        return header
+    if not header.secret and ("secret" in item or conf.current().SECRET_RESOLVER is None):
+        return header
+    value = clean_secret(f"headers/{index}/value", header.value, allow_prefix=True)
+    return CustomHeader(header.name, value, secret=True)
 
 
 def check_headers_resubmitted(
@@ -364,4 +377,6 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorColle
     for name, rule in SECRET_FIELD_VALIDATORS.items():
         if name in data:
             cleaned[name] = errors.check(rule, endpoint.public_id, data[name], getattr(endpoint, name))
+    if "authentication" in cleaned:
+        cleaned["authentication"] = errors.check(attach_external_id, endpoint, cleaned["authentication"])
     return cleaned

@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from ... import conf
 from ...core.encryption import EncryptionError
+from ...core.secret_references import ReferencedKey, contains_reference, is_stored_reference
 from ...core.signing import KEY_CLASSES
 from ...core.signing.keys import (
     ES256,
@@ -30,6 +31,7 @@ from ...destinations.extensions import get_schemes, group_by_key_type
 from ...destinations.key_service import create_key, get_key_service
 from ...models import Endpoint, EndpointSecret
 from .pasted import trim_value
+from .references import clean_secret
 
 # Every key adds a signature to each request.
 MAX_KEYS = 10
@@ -73,8 +75,10 @@ def parse_supplied_key(value: object, schemes: object = ()) -> Key | None:
     if value is None:
         return None
     text = trim_value(value)
+    if contains_reference(text):
+        return ReferencedKey(clean_secret("secret", text))
     if isinstance(text, str) and text.startswith("${"):
-        raise InvalidValue("secret", "is not a valid secret reference")
+        raise InvalidValue("secret", "must be a secret reference such as ${vault://billing/api-key}")
     return _parse_key("secret", text, schemes, TextSecret.MIN_LENGTH)
 
 
@@ -124,6 +128,10 @@ def _parse_key(path: str, text: object, schemes: object, min_length: int) -> Key
 
 def check_key_compatible(key: Key | None, schemes: Sequence[str]) -> None:
     """Raise InvalidValue if none of the schemes can use the supplied key."""
+    if isinstance(key, ReferencedKey):
+        if SECRET not in group_by_key_type(schemes):
+            raise InvalidValue("secret", "can be a reference only for schemes that use a shared secret")
+        return
     if isinstance(key, TextSecret):  # It was checked against the schemes when it was parsed.
         return
     kinds = group_by_key_type(schemes).items()
@@ -142,7 +150,7 @@ def choose_default_schemes(key: Key | None, default: Sequence[str]) -> Sequence[
     try:
         check_key_compatible(key, default)
     except InvalidValue:
-        return ("v1",) if isinstance(key, Secret) else ("v1a",)
+        return ("v1",) if isinstance(key, Secret | ReferencedKey) else ("v1a",)
     return default
 
 
@@ -170,7 +178,7 @@ def add_keys(
     kinds = list(group_by_key_type(schemes).items())
     for version, (kind, names) in enumerate(reversed(kinds), after + 1):
         text, public = generated[kind]
-        if kind == SECRET:
+        if kind == SECRET and not is_stored_reference(text):
             secret = None if text == NO_KEY.text else text.removeprefix(TextSecret.STORAGE_PREFIX)
         if public is not None:
             public_keys.insert(0, public)
@@ -213,7 +221,7 @@ def _prepare_key(
 ) -> tuple[str, str | None]:
     if _uses_key_service(kind, names):
         return create_key(public_id)
-    if supplied is not None and (supplied is NO_KEY or isinstance(supplied, TextSecret)):
+    if supplied is not None and (supplied is NO_KEY or isinstance(supplied, TextSecret | ReferencedKey)):
         if kind == SECRET:
             return encode_stored_key(supplied), None
         supplied = None

@@ -14,6 +14,7 @@ from ... import conf
 from ...core import verification
 from ...core.encryption import EncryptionError
 from ...core.headers import ENDPOINT_ID
+from ...core.secret_references import is_stored_reference
 from ...core.signing.keys import SecretError
 from ...core.trimming import trim
 from ...core.untrusted import escape_unprintable
@@ -101,6 +102,8 @@ def _load_keys(endpoint_id: str) -> list[str]:
         keys = [row.public_key or decrypt_secret(endpoint_id, row.version, row.sealed) for row in rows]
     finally:
         connections.close_all()  # Each request has its own thread and therefore its own connection.
+    if any(map(is_stored_reference, keys)):
+        raise SecretError("the endpoint uses a secret reference; pass its value with --secret")
     if not keys:
         raise SecretError("the request is not for an endpoint in this database; pass --secret")
     return keys

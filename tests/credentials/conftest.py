@@ -1,0 +1,19 @@
+"""Fixtures for tests that register endpoints through the API and deliver to loopback servers."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.api.conftest import api, mine, tenants
+from webhooks_app.destinations import https
+
+__all__ = ["api", "mine", "tenants"]
+
+
+@pytest.fixture(autouse=True)
+def _loopback(settings: Any) -> Iterator[None]:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, "DEV_RECEIVERS": True}
+    https.reset()
+    yield
+    https.reset()

@@ -1,0 +1,86 @@
+"""A loopback HTTP server and shortcuts for delivering events."""
+
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any, NamedTuple
+
+from django.db import transaction
+from django.utils import timezone
+
+from tests.api.client import Api
+from webhooks_app import emit
+from webhooks_app.core.causes import explain_failure
+from webhooks_app.core.states import AttemptResult
+from webhooks_app.models import Attempt, Delivery, EndpointState
+from webhooks_app.worker import inline
+
+
+class Received(NamedTuple):
+    headers: dict[str, str]
+    body: bytes
+
+
+class Site(NamedTuple):
+    url: str
+    requests: list[Received]
+
+
+@contextmanager
+def http_server(
+    respond: Callable[[Received], tuple[int, bytes]] = lambda _: (200, b""), tls: ssl.SSLContext | None = None
+) -> Iterator[Site]:
+    requests: list[Received] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            headers = {name.lower(): value for name, value in self.headers.items()}
+            requests.append(Received(headers, self.rfile.read(int(headers["content-length"]))))
+            status, body = respond(requests[-1])
+            self.send_response_only(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield Site(f"{'https' if tls else 'http'}://localhost:{server.server_port}/", requests)
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+def register(client: Api, url: str, **fields: Any) -> dict[str, Any]:
+    response = client.post("/webhooks", {"url": url, "events": ["order.*"], **fields})
+    assert response.status_code == 201, response.json()
+    return response.json()
+
+
+def deliver(tenant: str = "a") -> Attempt:
+    """Emit and send an event, and return its attempt."""
+    with transaction.atomic():
+        emit("order.paid", {"total": 7}, tenant=tenant)
+    inline.run()
+    return Attempt.objects.latest("pk")
+
+
+def retry() -> Delivery:
+    """Send the only delivery without waiting for its backoff."""
+    now = timezone.now()
+    Delivery.objects.update(due_at=now)
+    EndpointState.objects.update(due_at=now, next_at=now)
+    inline.run()
+    return Delivery.objects.get()
+
+
+def get_cause(attempt: Attempt) -> tuple[str, str]:
+    """Return the code of an attempt's explanation and the party that must fix it."""
+    cause = explain_failure(AttemptResult(error=attempt.error, detail=attempt.detail))
+    assert cause is not None
+    return cause.code, cause.fixed_by

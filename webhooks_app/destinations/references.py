@@ -1,0 +1,90 @@
+"""Replace the secret references in an endpoint's configuration just before it is used."""
+
+import hmac
+import math
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import datetime
+from functools import partial
+from time import monotonic
+from typing import Final
+
+from ..core.credential_errors import OUTAGES
+from ..core.secret_references import ReferencedKey, is_stored_reference
+from ..core.signing import SigningKey
+from ..models import Endpoint
+from .base import BlockingCall, Steps
+from .config import EndpointConfig, Key, Login, load_configs, load_keys
+from .lookups import TIMEOUT_SECONDS, CredentialError, NotCachedError
+from .secret_resolver import Resolver
+
+_VERSION_KEY: Final = os.urandom(32)
+
+
+def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
+    """Return the configuration with its secrets as of a Unix time. Raise CredentialError if one is missing.
+
+    Secrets that are not cached are awaited outside the worker's loop.
+    """
+    if config.secret_scope is None:
+        return config
+    try:
+        return _substitute(config, Resolver(config.secret_scope, config.url, None), now)
+    except NotCachedError:
+        resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
+    # All calls share one owner, so that a stalled secret store leaves most threads to the brokers.
+    resolved: EndpointConfig = yield BlockingCall(
+        "secret-resolver", partial(_substitute, config, resolver, now)
+    )
+    return resolved
+
+
+def load_resolved_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[SigningKey]:
+    """Load an endpoint's valid signing keys, and wait for any referenced ones. Raise CredentialError."""
+    keys = load_keys(alias, endpoint, now)
+    if not any(isinstance(each.key, ReferencedKey) for each in keys):
+        return keys
+    config = load_configs(alias, [endpoint.pk]).get(endpoint.pk)
+    if config is None or config.secret_scope is None:  # The endpoint was changed concurrently.
+        return load_keys(alias, endpoint, now)
+    resolver = Resolver(config.secret_scope, config.url, monotonic() + TIMEOUT_SECONDS)
+    return [key.signing for key in _resolve_active_keys(config, resolver, now.timestamp())]
+
+
+def resolve_login(login: Login, resolver: Resolver) -> Login:
+    """Return a broker login with its password resolved. Raise CredentialError."""
+    if not is_stored_reference(login.password):
+        return login
+    password = resolver.resolve(login.password, "password")
+    digest = hmac.digest(_VERSION_KEY, password.encode(), "sha256")
+    return replace(login, password=password, version=f".{digest[:8].hex()}")
+
+
+def _substitute(config: EndpointConfig, resolver: Resolver, now: float) -> EndpointConfig:
+    client = config.oauth
+    if client is not None:
+        secret = replace(resolver, url=client.token_url).resolve(client.client_secret, "client_secret")
+        client = replace(client, client_secret=secret)
+    secret_headers = {value: resolver.resolve(value, "header") for value in config.sealed}
+    return replace(
+        config,
+        keys=tuple(_resolve_active_keys(config, resolver, now)),
+        headers=tuple((name, secret_headers.get(value, value)) for name, value in config.headers),
+        sealed=tuple(secret_headers.values()),
+        oauth=client,
+        login=resolve_login(config.login, resolver),
+        secret_scope=None,
+    )
+
+
+def _resolve_active_keys(config: EndpointConfig, resolver: Resolver, now: float) -> Iterator[Key]:
+    """Resolve the signing keys. A replaced key that is missing is skipped, so that a rotation fixes it."""
+    for key in config.keys:
+        if key.until <= now:
+            continue
+        try:
+            yield Key(resolver.resolve_key(key.signing), key.until)
+        except CredentialError as error:
+            if key.until == math.inf or error.detail in OUTAGES:
+                raise

@@ -91,7 +91,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Endpoint secrets are unavailable
-          description: Check that every worker has all MASTER_KEYS and can reach the KEY_SERVICE, if you use one.
+          description: Check that every worker has all MASTER_KEYS and can reach the key service, the secret store and AWS STS, if you use them.
 
       - alert: WebhookFailing
         expr: webhook_endpoints{state="failing"} > 0

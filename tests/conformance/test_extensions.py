@@ -5,13 +5,15 @@ from typing import Any
 
 import pytest
 from django.core.checks import run_checks
+from django.test import Client
 
-from tests.api.client import Api
-from tests.api.conftest import api, mine, tenants  # noqa: F401
+from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
 from tests.conformance.driving import attempts, delivery, let_due
 from tests.pipeline.conftest import Clock
 from webhooks_app import endpoints
+from webhooks_app.actions.access.actor import PERMISSIONS
+from webhooks_app.actions.access.api_keys import create_api_key
 from webhooks_app.destinations import extensions
 from webhooks_app.extensions import (
     BodyFormat,
@@ -48,11 +50,17 @@ SETTINGS = {"SIGNATURE_SCHEMES": [f"{__name__}.Token"], "BODY_FORMATS": [f"{__na
 
 
 @pytest.fixture
-def custom(product: Any, mine: Api, consumer: Consumer) -> str:  # noqa: F811
+def custom(product: Any, client: Client, consumer: Consumer) -> str:
     product(**SETTINGS)
     extensions._next_log_at.clear()
     options = {"signing": ["token", "v1"], "format": "lines", "secret": SECRET, "metadata": {"shop": "north"}}
-    response = mine.post("/webhooks", {"url": consumer.url, "events": ["*"], **options})
+    key = create_api_key(OPERATOR, scope="tenant", scope_id="a", permissions=PERMISSIONS).key
+    response = client.post(
+        "/webhooks/v1/webhooks",
+        {"url": consumer.url, "events": ["*"], **options},
+        "application/json",
+        headers={"Authorization": f"Bearer {key}"},
+    )
     assert (response.json()["signing"], response.json()["format"]) == (["token", "v1"], "lines")
     return response.json()["id"]
 

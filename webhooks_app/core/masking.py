@@ -7,6 +7,8 @@ FILTERED: Final = "[Filtered]"
 
 # In each pattern, the first group is kept and the rest of the match is masked.
 _TOKENS: Final = (
+    re.compile(r"(hooks\.slack(?:-gov)?\.com/|discord(?:app)?\.com/api/|\.office\.com/webhook)[^\s'\"]+"),
+    re.compile(r"(/paths/invoke/?\?)[^\s'\"]+"),
     re.compile(r"(key_[0-9A-Z]{26}_)[\w-]+"),
     re.compile(r"(whsec_|whsk_)[\w+/=%-]{8,}"),
     re.compile(r"(/enter/|%2Fenter%2F|webhooks_portal=)[\w-]{43}"),
@@ -21,7 +23,7 @@ _CREDENTIALS: Final = (
 
 
 def mask_tokens(text: str) -> str:
-    """Mask API keys, signing secrets and portal tokens, which can be recognized by their format."""
+    """Mask API keys, signing secrets, portal tokens and chat URLs, which have recognizable formats."""
     for pattern in _TOKENS:
         text = pattern.sub(rf"\1{FILTERED}", text)
     return text

@@ -8,9 +8,11 @@ from datetime import datetime
 from typing import Any, Final
 
 from ..core import stored_json
+from ..core.chat_urls import find_url_tokens, is_masked
 from ..core.encryption import EncryptionError
 from ..core.extensions import NO_ENDPOINT, EndpointInfo
 from ..core.formats import ENVELOPE, FormatOptions
+from ..core.formats.chat import CHAT_FORMATS
 from ..core.headers import is_secret
 from ..core.policies import Policy
 from ..core.secret_references import SecretScope, is_stored_reference
@@ -77,6 +79,8 @@ class EndpointConfig:
     # Set only if some secrets are references, which `references.resolve_config()` must replace.
     secret_scope: SecretScope | None = None
     info: EndpointInfo = NO_ENDPOINT
+    # The URL to send to, if `url` is masked.
+    secret_url: str = field(default="", repr=False)
 
     @property
     def is_http(self) -> bool:
@@ -113,7 +117,16 @@ class EndpointConfig:
 # Rows are read as named tuples. With 10,000 endpoints, model instances add a third to a delivery's cost.
 _ENDPOINT_FIELDS = (
     *("id", "public_id", "revision", "url", "method", "policy", "policy_overrides", "headers"),
-    *("tenant_id", "partner_id", "environment", "formats", "authentication", "external_id", "metadata"),
+    *(
+        "tenant_id",
+        "partner_id",
+        "environment",
+        "formats",
+        "authentication",
+        "external_id",
+        "metadata",
+        "sealed_url",
+    ),
 )
 _SECRET_FIELDS = ("endpoint_id", "version", "scheme", "sealed", "expires_at")
 
@@ -154,6 +167,10 @@ def _build_config(endpoint: Any, secrets: list[Any]) -> EndpointConfig:
         )
         if endpoint.authentication:
             credentials = decrypt_authentication(endpoint.public_id, endpoint.authentication)
+        # An earlier release can change the URL without clearing the encrypted one.
+        if endpoint.sealed_url and is_masked(endpoint.url):
+            credentials["secret_url"] = decrypt_credential(endpoint.public_id, "url", endpoint.sealed_url)
+            sealed += find_url_tokens(credentials["secret_url"])
     except (EncryptionError, SecretError, SigningError):
         fault = "secret_unavailable"
     except (AttributeError, KeyError, TypeError, ValueError):
@@ -232,7 +249,8 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
     """Yield the formats, newest first. The latest acknowledgment of personal fields applies to all."""
     history = stored_json.read_formats(endpoint.formats)
     for entry in history:
-        name = entry["format"]
+        # A chat service rejects other formats, so its format also applies to earlier deliveries.
+        name = history[0]["format"] if history[0]["format"] in CHAT_FORMATS else entry["format"]
         body_format = get_formats().get(name)
         options = FormatOptions(
             format=name,

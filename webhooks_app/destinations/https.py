@@ -105,7 +105,7 @@ def sign_message(config: EndpointConfig, message: Message) -> Headers:
         timestamp=message.timestamp,
         body=message.content.body,
         method=config.method,
-        url=config.url,
+        url=config.secret_url or config.url,
         content_type=message.content.media_type,
         hash_header=settings.SHA256_HEADER,
         endpoint=config.info,
@@ -126,7 +126,7 @@ def sign_message(config: EndpointConfig, message: Message) -> Headers:
 def _send_request(config: EndpointConfig, method: str, headers: Headers, body: bytes) -> Steps[AttemptResult]:
     """Yield a request to the endpoint's URL, with an OAuth token if the endpoint needs one."""
     request = Request(
-        url=config.url,
+        url=config.secret_url or config.url,
         method=method,
         headers=headers,
         body=body,

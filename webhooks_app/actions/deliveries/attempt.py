@@ -6,6 +6,7 @@ from typing import Any
 from django.db import transaction
 
 from ... import conf
+from ...core.chat_urls import detect_chat_format
 from ...core.extensions import ExtensionError
 from ...core.formats import Content, Event
 from ...db import transactions
@@ -153,7 +154,8 @@ def send_test(
     attempt = Attempt(id=new_token(), endpoint=current, number=1, trigger=trigger, created_at=now)
     is_plain = example is None and not forged
     # A broker URL is verified when the broker accepts the event with the owner's credentials.
-    can_challenge = is_plain and config.is_http
+    # Chat services cannot respond to a challenge, and their URLs are credentials too.
+    can_challenge = is_plain and config.is_http and not detect_chat_format(config.secret_url)
     challenge = (
         proof.new_challenge()
         if can_challenge and proof.needs_verification(current.state, "challenge")
@@ -167,7 +169,7 @@ def send_test(
     with limit_waiting(actor, LONGEST_WAIT):
         stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
         config = proof.build_challenge_config(config) if challenge else config
-        needs_handshake = is_plain and config.is_http and proof.needs_verification(current.state, "handshake")
+        needs_handshake = can_challenge and proof.needs_verification(current.state, "handshake")
         consent = proof.perform_handshake(config) if needs_handshake else None
         is_rejected = consent is not None and not consent.result.ok
         sent = (

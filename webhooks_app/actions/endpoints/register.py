@@ -25,7 +25,7 @@ from ..access.audit import lock_endpoint_limit
 from ..access.quotas import limit_search, validate_url
 from ..access.visible import require_event_access
 from ..jobs.recover import count_from_earliest, replay_from_earliest
-from . import advice, keys
+from . import advice, chat, keys
 from . import fields as checks
 from . import owner as owners
 from .authentication import check_login_supported, check_token_url
@@ -102,7 +102,7 @@ def register_endpoint(
         rate_limit: `{"per_second": n, "burst": n}`, or None for no limit.
         environment: Defaults to the actor's environment, or to `live`.
         signing: Signature schemes, such as `["v1"]`. Defaults to the policy's, or one that can use `secret`.
-        format: The payload format. Defaults to the policy's format, or to `cloudevents` for brokers.
+        format: The payload format. The default depends on the URL and the policy.
         source: The CloudEvents `source` attribute. Defaults to the project's event source.
         payload_mode: `thin` sends everything except personal fields. `snapshot` sends only `fields`.
         expires_at: When the endpoint is disabled, or None for never.
@@ -152,7 +152,7 @@ def register_endpoint(
     endpoint = Endpoint(public_id=new_id("whk"), environment=environment, **(owner or {}))
     endpoint.dead_letter_to = errors.check(owners.clean_dead_letter_to, endpoint, owner and dead_letter_to)
     kind = get_destination_type(url) if isinstance(url, str) else HTTPS
-    data = apply_defaults(data, is_broker=kind != HTTPS)
+    data = apply_defaults(chat.apply_chat_defaults(url, data), is_broker=kind != HTTPS)
     columns = checks.clean_fields(data, endpoint, errors)
     supplied_key = errors.check(keys.parse_supplied_key, secret, data["signing"])
     default = (
@@ -182,7 +182,7 @@ def register_endpoint(
     require_event_access(actor, columns["events"])
     for name, value in {
         **apply_format_history(columns, endpoint, since=0.0),
-        "url": url,
+        **chat.build_url_columns(endpoint.public_id, url, columns["format"]),
         "kind": kind,
     }.items():
         setattr(endpoint, name, value)
@@ -204,7 +204,7 @@ def register_endpoint(
         )
         if total is not None:
             replay_from_earliest(actor, endpoint, total=total)
-    return replace(created, warnings=warnings)
+    return replace(created, warnings=(*warnings, *chat.get_chat_warnings(url, endpoint.format)))
 
 
 def _set_starting_point(actor: Actor, endpoint: Endpoint, *, earliest: bool) -> int | None:
@@ -296,7 +296,9 @@ def _find_duplicate_urls(alias: str, endpoint: Endpoint, target: Target | None) 
         return ()
     rows = select_sibling_endpoints(alias, endpoint).filter(url__icontains=target.host)
     candidates = rows.order_by("id").values_list("public_id", "url")[:100]
-    return tuple(public_id for public_id, url in candidates if parse_stored_url(url) == target)
+    return tuple(
+        public_id for public_id, url in candidates if url == endpoint.url or parse_stored_url(url) == target
+    )
 
 
 def _build_audit_details(endpoint: Endpoint, target: Target | None) -> dict[str, Any]:

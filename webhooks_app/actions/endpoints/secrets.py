@@ -149,7 +149,7 @@ def _expire_old_keys(alias: str, endpoint: Endpoint, *, now: datetime, until: da
 class ReencryptionResult:
     """The number of values that were re-encrypted, that still need it, and that could not be decrypted.
 
-    Each signing key counts as one value. All other secrets of an endpoint count as one together.
+    Each signing key and secret URL counts as one value. An endpoint's other secrets count as one together.
     """
 
     done: int
@@ -195,6 +195,11 @@ def _find_outdated(alias: str, kid: str) -> Iterator[Callable[[], bool]]:
     for pk, headers, credentials in list(endpoints.values_list("pk", "headers", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in (*headers, *_get_encrypted_parts(credentials))):
             yield partial(_reencrypt_endpoint, alias, pk, current_prefix)
+    urls = (
+        Endpoint.objects.using(alias).exclude(sealed_url=None).exclude(sealed_url__startswith=current_prefix)
+    )
+    for public_id, encrypted in list(urls.values_list("public_id", "sealed_url")):
+        yield partial(_reencrypt_url, alias, public_id, encrypted or "")
     topics = TopicSubscription.objects.using(alias).filter(authentication__isnull=False).order_by("pk")
     for pk, credentials in list(topics.values_list("pk", "authentication")):
         if any(_is_outdated(each, current_prefix) for each in _get_encrypted_parts(credentials)):
@@ -238,6 +243,16 @@ def _reencrypt_endpoint(alias: str, pk: int, current_prefix: str) -> bool:
         return bool(
             Endpoint.objects.using(alias).filter(pk=pk).update(headers=headers, authentication=credentials)
         )
+
+
+def _reencrypt_url(alias: str, public_id: str, encrypted: str) -> bool:
+    url = encryption.decrypt_credential(public_id, "url", encrypted)
+    unchanged = Endpoint.objects.using(alias).filter(public_id=public_id, sealed_url=encrypted)
+    return bool(
+        unchanged.update(
+            sealed_url=encryption.encrypt_credential(public_id, "url", url), revision=F("revision") + 1
+        )
+    )
 
 
 def _reencrypt_topic(alias: str, pk: int) -> bool:

@@ -21,7 +21,7 @@ from ..access.quotas import limit_search, validate_url
 from ..access.visible import find_forbidden_pending_types, require_event_access
 from ..deliveries.cancel import select_pending
 from ..jobs.hasten import make_retries_due
-from . import authentication, fields
+from . import authentication, chat, fields
 from .change import CLOSED_BREAKER, INITIAL_HEALTH, change_endpoint, change_state, start_generation
 from .fields import ErrorCollector
 from .formats import apply_format_history, check_personal_fields
@@ -167,6 +167,8 @@ def update_endpoint(
         with limit_search(actor, ""):  # The backlog can be very large.
             event_types, has_earlier = _inspect_backlog(actor, endpoint)
     with locked_endpoint(actor, endpoint, check) as (current, state):
+        previous_url = current.url
+        changes = changes if target is None else chat.resolve_url_change(current, changes)
         url_change, keep = _get_url_change(current, changes, target), bool(changes.get("retarget_pending"))
         if url_change is not None and _adds_origin(current, url_change.target):
             fields.check_headers_resubmitted(changes, current.headers, errors)
@@ -195,6 +197,7 @@ def update_endpoint(
         if url_change is not None:
             # The backoff from failures at the old URL does not apply to the new one.
             make_retries_due(actor, current)
+    chat.mask_attempt_urls(current, previous_url)
     return current
 
 
@@ -290,6 +293,9 @@ def _apply_changes(
         columns["url"], new_target = target
         columns["kind"] = get_destination_type(columns["url"])
         details["host"] = retarget(actor, endpoint, state, new_target, keep=keep, now=now)
+    if target is not None or ("format" in columns and not endpoint.sealed_url):
+        url, format_name = columns.get("url", endpoint.url), columns.get("format", endpoint.format)
+        columns |= chat.build_url_columns(endpoint.public_id, url, format_name)
     if columns:
         change_endpoint(alias, endpoint, now, apply_format_history(columns, endpoint, since=now.timestamp()))
         audit.record(actor, "webhook.updated", endpoint, details=details, now=now)

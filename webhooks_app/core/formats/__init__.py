@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from ..headers import REPLAY_OF
-from . import a2a, cloudevents, django_webhook, mcp, plain
+from . import a2a, chat, cloudevents, django_webhook, mcp, plain
 from .base import BodyFormat, Content, Event, FormatOptions, FunctionFormat
 
 # In this format, each endpoint receives an event under a different `webhook-id`.
@@ -27,6 +27,7 @@ FORMATS: Final[Mapping[str, BodyFormat]] = {
         FunctionFormat("a2a", "A2A", function=a2a.render_notification),
         FunctionFormat(MCP, "MCP", function=mcp.render_occurrence),
         django_webhook.DjangoWebhookFormat(),
+        *chat.CHAT_FORMATS.values(),
     )
 }
 ENVELOPE: Final = FormatOptions()

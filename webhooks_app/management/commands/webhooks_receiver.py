@@ -15,7 +15,7 @@ from ...core import verification
 from ...core.encryption import EncryptionError
 from ...core.headers import ENDPOINT_ID
 from ...core.secret_references import is_stored_reference
-from ...core.signing.keys import SecretError
+from ...core.signing.keys import SecretError, TextSecret
 from ...core.trimming import trim
 from ...core.untrusted import escape_unprintable
 from ...destinations.encryption import decrypt_secret
@@ -106,7 +106,7 @@ def _load_keys(endpoint_id: str) -> list[str]:
         raise SecretError("the endpoint uses a secret reference; pass its value with --secret")
     if not keys:
         raise SecretError("the request is not for an endpoint in this database; pass --secret")
-    return keys
+    return [key.removeprefix(TextSecret.STORAGE_PREFIX) for key in keys]
 
 
 class _Handler(BaseHTTPRequestHandler):

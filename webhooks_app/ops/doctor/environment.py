@@ -89,6 +89,10 @@ def check_master_keys() -> Iterator[Finding]:
             _can_decrypt(decrypt_credential, endpoint.public_id, *each) for each in credentials.items()
         ):
             broken.append(endpoint.public_id)
+    for endpoint in Endpoint.objects.using(alias).exclude(sealed_url=None).order_by("-pk")[:SAMPLE_SIZE]:
+        tried += 1
+        if not _can_decrypt(decrypt_credential, endpoint.public_id, "url", endpoint.sealed_url):
+            broken.append(endpoint.public_id)
     if broken:
         message = (
             f"{len(broken)} of {tried} sampled values cannot be decrypted, including one for {broken[0]}"

@@ -1,0 +1,146 @@
+"""The Slack, Teams and Discord formats. The services' host names resolve to a receiver on loopback."""
+
+import base64
+import json
+import logging
+import re
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from django.apps import apps
+
+from tests.conformance.consumer import HOST, Consumer
+from tests.conformance.driving import let_due
+from tests.net.servers import reply
+from tests.pipeline.conftest import Clock
+from webhooks_app import endpoints
+from webhooks_app.actions.endpoints.secrets import reencrypt_secrets
+from webhooks_app.core.chat_urls import detect_chat_format
+from webhooks_app.exceptions import InvalidRequest
+
+pytestmark = pytest.mark.django_db
+Emit = Callable[..., str]
+TOKEN = "Zq81LmT0kenOfTheChannel7"
+SERVICES = {
+    "slack": ("hooks.slack.com", f"/services/T01/B01/{TOKEN}"),
+    "discord": ("discord.com", f"/api/webhooks/12/{TOKEN}?thread_id=3"),
+    "teams": ("acme.webhook.office.com", f"/webhookb2/a@b/IncomingWebhook/{TOKEN}/c"),
+    "workflow": ("a.environment.api.powerplatform.com", f"/powerautomate/automations/direct/a?sig={TOKEN}"),
+}
+HOSTS = [HOST, *(host for host, _ in SERVICES.values())]
+CHATS = ("slack", "discord", "teams")
+
+
+@pytest.fixture(scope="module")
+def certificate(authority: Any) -> Any:
+    return authority.context(*HOSTS)
+
+
+@pytest.fixture
+def urls(product: Any, consumer: Consumer) -> dict[str, str]:
+    product(STATIC_HOSTS={host: ["127.0.0.1"] for host in HOSTS})
+    return {name: f"https://{host}:{consumer.server.port}{path}" for name, (host, path) in SERVICES.items()}
+
+
+def dump_database() -> str:
+    rows = (
+        row
+        for model in apps.get_app_config("webhooks_app").get_models()
+        for row in model.objects.values_list()
+    )
+    return repr([bytes(value) if isinstance(value, memoryview) else value for row in rows for value in row])
+
+
+@pytest.mark.parametrize("name", CHATS)
+def test_pasted_url_works_and_stays_secret(urls: Any, consumer: Consumer, emit: Emit, caplog: Any, name: str):
+    caplog.set_level(logging.DEBUG)
+    endpoint, _ = endpoints.create(f" {urls[name]}\n", ["*"], "acme")
+    assert endpoint.format == name
+    consumer.answer(reply("404 Not Found", body=f"Cannot POST {SERVICES[name][1]}".encode()))
+    emit({"customer": {"name": "Jürgen"}})
+    for url in (endpoint.url, urls[name]):
+        assert endpoints.update(endpoint, url=url).revision == endpoint.revision
+    assert endpoints.test(endpoint).error == ""
+    assert [request.line for request in consumer.requests] == [f"POST {SERVICES[name][1]} HTTP/1.1"] * 2
+    assert "customer.name: Jürgen" in consumer.requests[0].body.decode()
+    assert TOKEN not in dump_database() + caplog.text
+    with pytest.raises(InvalidRequest, match="is masked"):
+        endpoints.create(endpoint.url, ["*"])
+
+
+def test_workflow_url_needs_an_explicit_format(urls: Any, caplog: Any):
+    assert endpoints.create(urls["workflow"], ["*"], format="teams").endpoint.rate_limit
+    assert TOKEN not in dump_database()
+    assert endpoints.create(urls["workflow"], ["*"]).endpoint.format == "envelope"
+    assert 'set the format to "teams"' in caplog.text
+
+
+def test_switching_to_chat_covers_earlier_deliveries(consumer: Consumer, emit: Emit, clock: Clock):
+    endpoint, _ = endpoints.create(f"{consumer.url}/{TOKEN}", ["*"])
+    consumer.answer(reply("500 Error"))
+    emit()
+    endpoints.update(endpoint, format="slack")
+    let_due(clock)
+    assert "blocks" in json.loads(consumer.requests[1].body)
+    endpoints.update(endpoint, format="raw")
+    assert TOKEN not in dump_database()
+
+
+def test_new_url_changes_the_service(urls: Any, consumer: Consumer):
+    endpoint, _ = endpoints.create(urls["slack"], ["*"])
+    assert endpoints.update(endpoint, url=urls["discord"]).format == "discord"
+    assert TOKEN not in dump_database()
+    assert endpoints.update(endpoint, url=consumer.url, format="raw").url == consumer.url
+    endpoints.test(endpoint)
+    assert consumer.requests[0].line == "POST /in HTTP/1.1"
+
+
+def test_url_survives_a_new_master_key(urls: Any, product: Any, settings: Any):
+    endpoint, _ = endpoints.create(urls["slack"], ["*"])
+    key = base64.b64encode(bytes(range(100, 132))).decode()
+    product(MASTER_KEYS=[key, *settings.WEBHOOKS["MASTER_KEYS"]])
+    assert reencrypt_secrets().remaining == 0
+    product(MASTER_KEYS=[key])
+    assert endpoints.test(endpoint).error == ""
+
+
+@pytest.mark.parametrize("proof", ["challenge", "handshake"])
+def test_only_chat_hosts_skip_the_url_proof(urls: Any, product: Any, consumer: Consumer, proof: str):
+    product(URL_PROOF=proof, SITE_URL="https://www.example.com")
+    for url, is_verified in ((urls["slack"], True), (consumer.url, False)):
+        endpoint, _ = endpoints.create(url, ["*"], format="slack")
+        endpoints.test(endpoint)
+        assert endpoints.get(endpoint).state.enabled is is_verified
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["<!channel> <at>a</at> ```` @everyone {{{DATE(a)}}", "😊" * 600, "&<`" * 300, ""],
+    ids=["markup", "emoji", "escapes", "empty"],
+)
+def test_markup_and_size_limits(consumer: Consumer, emit: Emit, text: str):
+    for name in CHATS:
+        endpoints.create(f"{consumer.url}/{name}", ["*"], format=name)
+    emit({f"{text[:40]}{index}": text for index in range(70 if text else 0)})
+    discord, slack, teams = (each.body for each in sorted(consumer.requests, key=lambda each: each.line))
+    message = json.loads(discord)
+    assert len(message["content"].encode("utf-16-le")) <= 2 * 2000
+    assert (message["content"].count("``"), message["allowed_mentions"]) == (2, {"parse": []})
+    section = json.loads(slack)["blocks"][1]["text"]
+    assert 2 < len(section["text"].encode("utf-16-le")) <= 2 * 3000
+    assert (section["type"], section["text"].endswith("…"), b"<" in slack) == (
+        "plain_text",
+        bool(text),
+        False,
+    )
+    assert len(teams) < 28_000
+    assert not re.search(rb'<at>|\{\{DATE|"TextBlock"', teams)
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["https://hooks.slack.com.example.com/services/a", "https://example.com/hooks.slack.com/services/a"],
+)
+def test_similar_url_is_not_detected(url: str):
+    assert detect_chat_format(url) is None

@@ -1,0 +1,62 @@
+"""Recognize and mask the webhook URLs of chat services. Anyone who knows such a URL can post messages."""
+
+import hashlib
+import re
+from typing import Final
+from urllib.parse import urlsplit
+
+MASK: Final = "/***"
+_MIN_TOKEN_LENGTH: Final = 16
+_MASKED: Final = re.compile(r"[^/]+//[^/]+/\*\*\*[0-9a-f]{12}")
+
+
+def _compile(host: str, path: str) -> re.Pattern[str]:
+    return re.compile(rf"https://(?:{host})\.?(?::\d+)?/{path}", re.IGNORECASE | re.ASCII)
+
+
+_SLACK: Final = r"hooks\.slack(?:-gov)?\.com"
+_DISCORD: Final = r"(?:ptb\.|canary\.)?discord(?:app)?\.com"
+_DISCORD_PATH: Final = r"api/(?:v\d+/)?webhooks/"
+_SERVICES: Final = {
+    "slack": _compile(_SLACK, "services/"),
+    "discord": _compile(_DISCORD, _DISCORD_PATH + r"[^/?]+/[^/?]+/?(?:\?|$)"),
+    "teams": _compile(r"(?:[\w-]+\.webhook|outlook)\.office(?:365)?\.(?:com|us)", "webhook"),
+}
+# Slack's workflow triggers and Discord's compatibility URLs are secret too, but expect other bodies.
+_OTHER_SECRET_URLS: Final = (_compile(_SLACK, ""), _compile(_DISCORD, _DISCORD_PATH))
+_WORKFLOW: Final = _compile(
+    r"[\w.-]+\.(?:logic\.azure|api\.powerplatform)\.(?:com|us)", "(?:workflows|powerautomate)/"
+)
+
+
+def detect_chat_format(url: str, *, workflows: bool = True) -> str | None:
+    """Return the format that a chat service's URL needs, or None for other URLs.
+
+    Teams workflows have the same URLs as other Power Automate flows. `workflows` treats them all as Teams.
+    """
+    if workflows and _WORKFLOW.match(url):
+        return "teams"
+    return next((name for name, pattern in _SERVICES.items() if pattern.match(url)), None)
+
+
+def is_secret_url(url: str) -> bool:
+    """Return whether a URL is a chat service's credential, regardless of the endpoint's format."""
+    return any(pattern.match(url) for pattern in (*_SERVICES.values(), *_OTHER_SECRET_URLS))
+
+
+def mask_url(url: str) -> str:
+    """Replace a valid URL's path and query with a short hash, which distinguishes it from other URLs."""
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc}{MASK}{hashlib.sha256(url.encode()).hexdigest()[:12]}"
+
+
+def is_masked(url: str) -> bool:
+    """Return whether a URL is a result of `mask_url()`."""
+    return _MASKED.fullmatch(url) is not None
+
+
+def find_url_tokens(url: str) -> tuple[str, ...]:
+    """Return the parts of a secret URL that a stored response must not contain."""
+    parts = urlsplit(url)
+    pieces = re.split("[/&=]", f"{parts.path}&{parts.query}")
+    return tuple(piece for piece in pieces if len(piece) >= _MIN_TOKEN_LENGTH) or (parts.path, parts.query)

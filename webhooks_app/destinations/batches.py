@@ -42,7 +42,7 @@ def build_place(config: EndpointConfig, broker: Broker) -> Place:
     target = validate_url(config.url, options)
     path, query = query_of(target, broker.options)
     return Place(
-        name=f"{config.public_id}:{config.revision}{config.login.version}",
+        name=f"{config.public_id}:{config.revision}",
         target=target,
         path=path,
         options=query,

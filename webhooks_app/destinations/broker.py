@@ -184,7 +184,8 @@ class Connections(Generic[C]):
 
     def _reset(self) -> None:
         self._lock = threading.Lock()
-        self._idle: dict[str, list[tuple[float, C]]] = {}
+        # The key includes the login, because a referenced password can change without a new revision.
+        self._idle: dict[tuple[str, Login], list[tuple[float, C]]] = {}
         self._pid = os.getpid()
 
     def __del__(self) -> None:
@@ -198,7 +199,7 @@ class Connections(Generic[C]):
         """Return a usable idle connection, or call `connect()` to open one."""
         with self._lock:
             stale, reusable = self._remove_expired(), None
-            idle = self._idle.get(place.name, [])
+            idle = self._idle.get((place.name, place.login), [])
             while idle and reusable is None:
                 _, connection = idle.pop()
                 if connection.is_quiet():
@@ -212,7 +213,7 @@ class Connections(Generic[C]):
     def give_back(self, place: Place, connection: C) -> None:
         """Return a connection to the pool. It must have no outstanding requests."""
         with self._lock:
-            self._idle.setdefault(place.name, []).append((monotonic(), connection))
+            self._idle.setdefault((place.name, place.login), []).append((monotonic(), connection))
 
     def _remove_expired(self) -> list[C]:
         cutoff, expired = monotonic() - self.IDLE, list[C]()

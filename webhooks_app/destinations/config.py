@@ -46,8 +46,6 @@ class Login:
     # AWS destinations can assume an IAM role instead.
     role_arn: str = ""
     external_id: str = ""
-    # Changes with the value of a referenced password, so that connections with the old one are not reused.
-    version: str = ""
 
 
 @dataclass(frozen=True, slots=True)

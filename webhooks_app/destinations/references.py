@@ -1,25 +1,20 @@
 """Replace the secret references in an endpoint's configuration just before it is used."""
 
-import hmac
 import math
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from time import monotonic
-from typing import Final
 
 from ..core.credential_errors import OUTAGES
-from ..core.secret_references import ReferencedKey, is_stored_reference
+from ..core.secret_references import ReferencedKey
 from ..core.signing import SigningKey
 from ..models import Endpoint
 from .base import BlockingCall, Steps
 from .config import EndpointConfig, Key, Login, load_configs, load_keys
 from .lookups import TIMEOUT_SECONDS, CredentialError, NotCachedError
 from .secret_resolver import Resolver
-
-_VERSION_KEY: Final = os.urandom(32)
 
 
 def resolve_config(config: EndpointConfig, now: float) -> Steps[EndpointConfig]:
@@ -54,11 +49,7 @@ def load_resolved_keys(alias: str, endpoint: Endpoint, now: datetime) -> list[Si
 
 def resolve_login(login: Login, resolver: Resolver) -> Login:
     """Return a broker login with its password resolved. Raise CredentialError."""
-    if not is_stored_reference(login.password):
-        return login
-    password = resolver.resolve(login.password, "password")
-    digest = hmac.digest(_VERSION_KEY, password.encode(), "sha256")
-    return replace(login, password=password, version=f".{digest[:8].hex()}")
+    return replace(login, password=resolver.resolve(login.password, "password"))
 
 
 def _substitute(config: EndpointConfig, resolver: Resolver, now: float) -> EndpointConfig:

@@ -59,7 +59,7 @@ _ROUTES_BY_NAME = {
     "stats-list": "v1/stats",
     "portal-link-list": "v1/portal-links",
     "portal-link-detail": "v1/portal-links/<str:id>",
-    "aws-trust-policy": "v1/aws-trust-policy",
+    "aws-trust-policy-list": "v1/aws-trust-policy",
     "metrics": "v1/metrics",
     "public-key": "v1/webhooks/<str:id>/public-key",
     "jwks": "v1/webhooks/<str:id>/jwks.json",

@@ -70,6 +70,7 @@ BODIES: dict[str, tuple[str, str, dict[str, Any]]] = {
     ),
     "SubscriptionCreate": ("POST", "/subscriptions", {**SUBSCRIPTION, "url": "rediss://x.hooks.test/orders"}),
     "PatchedSubscriptionUpdate": ("PATCH", "/subscriptions/{id}", SUBSCRIPTION),
+    "TrustPolicyRequest": ("POST", "/aws-trust-policy", {"tenant_id": "a"}),
     "EventBatch": ("POST", "/events/batch", {"events": [EVENT]}),
     "MatchRequest": (
         "POST",

@@ -6,6 +6,7 @@ Request examples are written manually. Response examples are generated from thei
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ..core.iam import build_trust_policy
 from ..core.receipts import SCHEME
 
 Schema = Mapping[str, Any]
@@ -14,6 +15,8 @@ _ID_SUFFIX: Final = "_01KB5C7Q2M8ZVJ4W6XTRNEHDG3"
 _TIMESTAMP: Final = "2026-10-01T12:00:00.000Z"
 _WEBHOOK: Final = {"url": "https://hooks.example.com/in", "events": ["order.*"]}
 _EVENT: Final = {"type": "order.paid", "data": {"order_id": 7, "total": "12.50"}}
+_PRINCIPAL_ARN: Final = "arn:aws:iam::111111111111:role/webhook-sender"
+_EXTERNAL_ID: Final = "c658d39a-1bcf-47c1-82d5-e597190f24d0"
 _TOPIC: Final = "rediss://redis.example.com/orders"
 _CLOUDEVENT: Final = {"specversion": "1.0", "id": "7", "source": "/shop", **_EVENT}
 # Request examples by component name.
@@ -94,6 +97,9 @@ _FIELD_EXAMPLES: Final[Mapping[str, Any]] = {
     "paused": False,
     "policy": "standard",
     "policy_overrides": {},
+    "TrustPolicy.principal_arn": _PRINCIPAL_ARN,
+    "TrustPolicy.external_id": _EXTERNAL_ID,
+    "TrustPolicy.policy": build_trust_policy(_PRINCIPAL_ARN, _EXTERNAL_ID),
     "same_url": [],
     "secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
     "subject": "orders/7",

@@ -36,6 +36,7 @@ router.register("v1/subscriptions", SubscriptionViewSet, "subscription")
 router.register("v1/audit", AuditViewSet, "audit")
 router.register("v1/stats", StatsViewSet, "stats")
 router.register("v1/portal-links", PortalLinkViewSet, "portal-link")
+router.register("v1/aws-trust-policy", TrustPolicyView, "aws-trust-policy")
 
 
 @login_not_required
@@ -52,7 +53,6 @@ app_name = "webhooks_app"
 # Add each new route to `webhooks_app/urls.py` too.
 urlpatterns = [
     *router.urls,
-    path("v1/aws-trust-policy", TrustPolicyView.as_view({"post": "create"}), name="aws-trust-policy"),
     path("v1/metrics", Metrics.as_view({"get": "list"}), name="metrics"),
     path("v1/webhooks/<str:id>/public-key", PublicKeys.as_view(), name="public-key"),
     path("v1/webhooks/<str:id>/jwks.json", Jwks.as_view(), name="jwks"),

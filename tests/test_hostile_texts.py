@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from django.test import RequestFactory
 
-from webhooks_app.admin.forms import JsonField
 from webhooks_app.api import idempotency, parsers, renderers
 from webhooks_app.api.authentication import KeyAuthentication
 from webhooks_app.api.cloudevents import CloudEvent, from_headers
@@ -18,6 +17,8 @@ from webhooks_app.core import encryption, headers, ids, matching, retry, ssrf
 from webhooks_app.core.untrusted import format_field_name
 from webhooks_app.net.connections import _STATUS_LINE
 from webhooks_app.net.responses import sanitize_headers
+from webhooks_app.pages.endpoint_form.fields import parse_duration
+from webhooks_app.pages.endpoint_form.secrets import remove_embedded_secrets
 
 pytestmark = pytest.mark.once
 
@@ -55,7 +56,8 @@ def request(header: str) -> Callable[[str], Any]:
 
 
 READERS: dict[str, Callable[[str], Any]] = {
-    "JSON of staff": JsonField().clean,
+    "a duration in a form": parse_duration,
+    "a URL or certificate in a form": remove_embedded_secrets,
     "JSON of a request": lambda text: parsers.loads(text.encode()),
     "the name of a member": format_field_name,
     "a time": Timestamp().run_validation,

@@ -11,5 +11,5 @@ class ShopConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Register the inbound webhook handlers."""
-        from project.shop import payments  # noqa: F401
+        """Register the event types and the inbound webhook handlers."""
+        from project.shop import events, payments  # noqa: F401

@@ -1,6 +1,7 @@
 """Parse forms as a browser does, so that tests submit realistic data."""
 
 from html.parser import HTMLParser
+from typing import Any
 
 
 class FormReader(HTMLParser):
@@ -8,7 +9,7 @@ class FormReader(HTMLParser):
 
     def __init__(self) -> None:
         super().__init__()
-        self.values: dict[str, str | None] = {}
+        self.values: dict[str, Any] = {}
         self._area: str | None = None
         self._select: str | None = None
         self._text: list[str] = []
@@ -47,4 +48,7 @@ class FormReader(HTMLParser):
             return
         if kind in {"checkbox", "radio"} and "checked" not in found:
             return
-        self.values[name] = found.get("value") or ("on" if kind == "checkbox" else "")
+        value: Any = found.get("value") or ("on" if kind == "checkbox" else "")
+        if kind == "checkbox" and (previous := self.values.get(name)):
+            value = [*previous, value] if isinstance(previous, list) else [previous, value]
+        self.values[name] = value

@@ -1,6 +1,5 @@
 """Ordering, rate limit and policy fields in the endpoint forms."""
 
-import json
 from typing import Any
 
 import pytest
@@ -43,8 +42,8 @@ def test_blank_fields_use_policy_defaults(
     assert made.policy == given.get("policy", "standard")
 
 
-def test_rate_limit_accepts_json(boss: Client) -> None:
-    boss.post(ADD, form(boss, ADD, **NEW, rate_limit='{"per_second": 5}'))
+def test_rate_limit_is_set_and_removed(boss: Client) -> None:
+    boss.post(ADD, form(boss, ADD, **NEW, rate_limit="5"))
     [made] = Endpoint.objects.all()
     assert made.rate_limit == {"per_second": 5, "burst": 5.0}
     url = settings_url(made.pk)
@@ -57,20 +56,19 @@ def test_rate_limit_accepts_json(boss: Client) -> None:
 @pytest.mark.parametrize(
     ("changes", "field", "message"),
     [
-        ({"rate_limit": '{"per_second": 0}'}, "rate_limit", "per_second: must be from"),
-        ({"rate_limit": '{"per_second": NaN}'}, "rate_limit", "NaN is not a JSON number"),
-        ({"rate_limit": "5"}, "rate_limit", "must be"),
-        ({"ordering": "fifo", "max_in_flight": "2"}, "max_in_flight", "must be 1"),
+        ({"rate_limit": "0"}, "rate_limit", "Must be from"),
+        ({"rate_limit": "NaN"}, "rate_limit", "Enter a number"),
+        ({"ordering": "fifo", "max_in_flight": "2"}, "max_in_flight", "Must be 1"),
         ({"ordering": "random"}, "ordering", "not one of the available choices"),
         ({"policy": "hopeful"}, "policy", "not one of the available choices"),
-        ({"policy_overrides": '{"breaker": {"failures": 0}}'}, "policy_overrides", "breaker/failures: must"),
+        ({"policy_breaker_failures": "0"}, "policy_breaker_failures", "Must be from"),
     ],
 )
 def test_invalid_value_shows_a_field_error(
     boss: Client, changes: dict[str, str], field: str, message: str
 ) -> None:
     answer = boss.post(ADD, form(boss, ADD, **NEW, **changes))
-    [(named, [told])] = answer.context["adminform"].form.errors.items()
+    [(named, [told])] = answer.context["form"].errors.items()
     assert named == field
     assert message in told
 
@@ -80,7 +78,7 @@ def test_limits_can_be_changed_individually(boss: Client) -> None:
     url = settings_url(endpoint.pk)
     boss.post(url, form(boss, url, ordering="fifo"))
     boss.post(url, form(boss, url, policy="patient"))
-    boss.post(url, form(boss, url, rate_limit=json.dumps({"per_second": 2, "burst": 3})))
+    boss.post(url, form(boss, url, rate_limit="2", burst="3"))
     endpoint.refresh_from_db()
     assert (endpoint.ordering, endpoint.policy, endpoint.max_in_flight) == ("fifo", "patient", 1)
     assert endpoint.rate_limit == {"per_second": 2, "burst": 3}
@@ -103,7 +101,7 @@ def test_endpoint_with_unverified_url_cannot_be_enabled_manually(boss: Client) -
     EndpointState.objects.update(enabled=False, disabled_reason="url_changed")
     url = settings_url(endpoint.pk)
     answer = boss.post(url, form(boss, url, enabled="on"))
-    assert "send a test" in str(answer.context["adminform"].form.errors["enabled"])
+    assert "send a test" in str(answer.context["form"].errors["enabled"])
     sent = {"action": "enable_selected", "_selected_action": [endpoint.pk]}
     answer = boss.post("/admin/webhooks_app/endpoint/", sent, follow=True)
     assert "send a test" in answer.content.decode()

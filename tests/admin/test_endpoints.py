@@ -1,6 +1,5 @@
 """Endpoint changes in the admin go through audited actions, and stale forms do not revert them."""
 
-import json
 from collections.abc import Callable
 from typing import Any
 
@@ -47,10 +46,8 @@ def actions_of(endpoint: Endpoint) -> list[str]:
 
 
 def test_add_form_registers_an_endpoint(boss: Client) -> None:
-    headers = [{"name": "X-Team", "value": "blue"}, {"name": "X-Key", "value": "hush", "secret": True}]
-    answer = boss.post(
-        ADD, form(boss, ADD, **NEW, headers=json.dumps(headers), policy_overrides='{"waits": [5]}')
-    )
+    headers = {"header_0_name": "X-Team: blue", "header_1_name": "X-Key", "header_1_value": "hush"}
+    answer = boss.post(ADD, form(boss, ADD, **NEW, **headers, retry_delays="5s"))
     assert answer.status_code == 200, answer.content.decode()
     [made] = Endpoint.objects.all()
     assert (made.url, made.tenant_id, made.events) == (NEW["url"], "birch", ["order.*", "invoice.paid"])
@@ -68,10 +65,9 @@ def test_add_form_registers_an_endpoint(boss: Client) -> None:
         ({"url": "http://new.customer.com/"}, "url"),
         ({"url": "https://localhost/"}, "url"),
         ({"events": "order.*.x"}, "events"),
-        ({"headers": '[{"name": "webhook-id", "value": "1"}]'}, "headers"),
-        ({"headers": "{"}, "headers"),
-        ({"policy_overrides": '{"waits": [0]}'}, "policy_overrides"),
-        ({"identity_ids": '{"a": 1}'}, "identity_ids"),
+        ({"header_0_name": "webhook-id", "header_0_value": "1"}, "header_0_name"),
+        ({"retry_delays": "0"}, "retry_delays"),
+        ({"identity_ids": "a\na"}, "identity_ids"),
         ({"max_in_flight": "0"}, "max_in_flight"),
         ({"partner_id": "umbrella"}, "partner_id"),
     ],
@@ -79,7 +75,7 @@ def test_add_form_registers_an_endpoint(boss: Client) -> None:
 def test_invalid_value_shows_a_field_error(boss: Client, changes: dict[str, str], field: str) -> None:
     answer = boss.post(ADD, form(boss, ADD, **{**NEW, **changes}))
     assert answer.status_code == 200
-    assert list(answer.context["adminform"].form.errors) == [field]
+    assert list(answer.context["form"].errors) == [field]
     assert not Endpoint.objects.exists()
 
 
@@ -103,7 +99,7 @@ def test_likely_typos_show_warnings(boss: Client) -> None:
 
 
 def test_no_events_and_no_identities_mean_nothing_is_received(boss: Client) -> None:
-    boss.post(ADD, form(boss, ADD, **{**NEW, "events": "", "identity_ids": "[]"}))
+    boss.post(ADD, form(boss, ADD, **{**NEW, "events": "", "require_identity": "on"}))
     [made] = Endpoint.objects.all()
     assert (made.events, made.identity_ids) == ([], [])
 
@@ -155,14 +151,14 @@ def test_concurrent_change_to_the_same_field_is_rejected(boss: Client) -> None:
     opened = form(boss, url, events="mine")
     update_endpoint(rows.OPERATOR, endpoint, {"events": ["theirs"]})
     answer = boss.post(url, opened)
-    assert list(answer.context["adminform"].form.errors) == ["events"]
+    assert list(answer.context["form"].errors) == ["events"]
     assert fresh(endpoint).events == ["theirs"]
 
 
 def test_form_without_hidden_initial_values_changes_nothing(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
-    sent = {name: value for name, value in form(boss, url).items() if not name.startswith("initial-")}
+    sent = {name: value for name, value in form(boss, url).items() if name != "loaded"}
     assert boss.post(url, sent).status_code == 200
     assert fresh(endpoint).revision == endpoint.revision
 
@@ -280,7 +276,7 @@ def test_view_permission_is_read_only(staff: Callable[..., Client]) -> None:
     Endpoint.objects.filter(pk=endpoint.pk).update(headers=[stored])
     page = client.get(url)
     assert page.status_code == 200
-    assert '<input type="text"' not in page.content.decode()
+    assert '<fieldset class="wh-stack" disabled>' in page.content.decode()
     assert "X-Key" in page.content.decode()
     assert "CIPHERTEXT" not in page.content.decode()
     assert client.post(url, {"description": "x"}).status_code == 403

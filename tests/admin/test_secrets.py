@@ -155,7 +155,9 @@ def test_api_key_cannot_exceed_its_creators_permissions(staff: Callable[..., Cli
 
 def test_routing_events_requires_permission_to_view_them(staff: Callable[..., Client]) -> None:
     clerk, endpoint = staff("add_endpoint", "change_endpoint"), rows.endpoint()
-    sent = fields_of(clerk.get(ADD).content.decode(), url="https://mine.customer.com/", events="*")
+    sent = fields_of(
+        clerk.get(ADD).content.decode(), url="https://mine.customer.com/", events="*", all_tenants="on"
+    )
     url = settings_url(endpoint.pk)
     moved = fields_of(clerk.get(url).content.decode(), url="https://mine.customer.com/")
     rotated = verb_url(endpoint.pk, "rotate-secret"), {"overlap_hours": "24"}
@@ -172,10 +174,10 @@ def test_secret_headers_are_not_kept_when_the_host_changes(boss: Client) -> None
     url = settings_url(endpoint.pk)
     moved = fields_of(boss.get(url).content.decode(), url="https://mine.customer.com/")
     answer = boss.post(url, moved)
-    assert list(answer.context["adminform"].form.errors) == ["headers"]
+    assert list(answer.context["form"].errors) == ["header_0_value"]
     assert "Authorization" in answer.content.decode()
     assert Endpoint.objects.get().url == endpoint.url
-    assert boss.post(url, {**moved, "headers": "[]"}).status_code == 302
+    assert boss.post(url, {**moved, "header_0_name": ""}).status_code == 302
 
 
 def test_a_key_is_revoked_by_the_action(boss: Client) -> None:
@@ -209,7 +211,7 @@ def test_url_path_appears_only_on_the_endpoint_page(boss: Client) -> None:
 
 
 def test_invalid_form_does_not_retain_secret_headers(boss: Client, caplog: Any) -> None:
-    sent = fields_of(boss.get(ADD).content.decode(), url="http://bad", headers="[1, 2")
+    sent = fields_of(boss.get(ADD).content.decode(), url="http://bad", header_0_value="[1, 2")
     assert boss.post(ADD, sent).status_code == 200
     assert "[1, 2" not in caplog.text
 
@@ -238,8 +240,13 @@ def test_the_report_of_an_error_has_no_secret_header(
     """Django emails POST data to ADMINS. The HTML version also includes local variables."""
     settings.ADMINS = [("Operator", "operator@example.com")]
     url = ADD if page == "add" else settings_url(rows.registered().endpoint.pk)
-    headers = json.dumps([{"name": "Authorization", "value": f"Bearer {TYPED}"}])
-    sent = fields_of(boss.get(url).content.decode(), url="https://new.customer.com/", headers=headers)
+    sent = fields_of(
+        boss.get(url).content.decode(),
+        url="https://new.customer.com/",
+        tenant_id="acme",
+        auth_method="bearer",
+        bearer_token=TYPED,
+    )
 
     if place == "the action":
         for name in ("register_endpoint", "update_endpoint"):

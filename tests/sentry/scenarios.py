@@ -119,7 +119,12 @@ class Scenarios:
         factory = RequestFactory(headers={"X-CSRFToken": CSRF})
         factory.cookies.load({"sessionid": self.staff.cookies["sessionid"].value, "csrftoken": CSRF})
         path = "/admin/webhooks_app/endpoint/add/"
-        serve(factory.post(path, {"url": self.url, "headers": json.dumps(self.options["headers"])}), 200)
+        serve(
+            factory.post(
+                path, {"url": self.url, "header_0_name": "X-Team", "header_0_value": Secrets.header}
+            ),
+            200,
+        )
 
     def run_portal_link(self) -> None:
         serve(RequestFactory().get(f"/portal/enter/{Secrets.link}/"), 302)

@@ -10,7 +10,6 @@ from django.contrib import admin
 from django.utils.html import format_html, format_html_join
 
 from .. import conf
-from ..actions.endpoints.fields import redact_headers
 from ..db import transactions
 from ..models import Endpoint, EndpointState
 from ..ops.health import Health
@@ -30,8 +29,6 @@ HEALTH_FIELDS = (
     "concurrency_limit",
     "limited_by",
 )
-# Display methods that replace form fields on the read-only page.
-READ_ONLY_REPLACEMENTS = {"headers": "headers_display", "fields": "fields_display"}
 DELIVERY_FIELDS = ("node", "lag", "counts", "last_error")
 RATE_LIMIT_LABELS = {
     "webhook": "webhook limit",
@@ -88,16 +85,6 @@ class EndpointColumns:
             url = display.admin_url(self.admin_site, "endpoint_missed", endpoint.pk)
             links.append(format_html('<a href="{}">missed events</a>', url))
         return format_html_join(" · ", "{}", ((each,) for each in links))
-
-    @admin.display(description="headers")
-    def headers_display(self, endpoint: Endpoint) -> str:
-        """Return the custom headers without secret values."""
-        return texts.render_json(redact_headers(endpoint.headers))
-
-    @admin.display(description="fields")
-    def fields_display(self, endpoint: Endpoint) -> str:
-        """Return the paths of the payload fields to send. The name `fields` is reserved by ModelAdmin."""
-        return ", ".join(endpoint.fields) or texts.EMPTY_VALUE
 
     @admin.display(description="versions")
     def secrets_display(self, endpoint: Endpoint) -> str:

@@ -25,7 +25,6 @@ from ..models import Endpoint
 from ..models.endpoint import FAILING
 from ..ops.overview import needs_attention
 from ..pages import texts
-from ..pages.forms import add_action_errors
 from ..pages.webhook import build_endpoint_rows
 from ..tenancy import attach_owner_names, find_tenants
 from .base import (
@@ -40,19 +39,13 @@ from .endpoint_actions import ACTIONS, render_missed_page
 from .endpoint_columns import (
     DELIVERY_FIELDS,
     HEALTH_FIELDS,
-    READ_ONLY_REPLACEMENTS,
     EndpointColumns,
     attach_health,
 )
-from .endpoint_forms import (
-    LIMIT_FIELDS,
-    OWNER_FIELDS,
-    PAYLOAD_FIELDS,
-    TARGET_FIELDS,
-    RegisterForm,
-    UpdateForm,
-)
-from .pages import change_form, handle_action_page, render, render_keys_page
+from .endpoint_forms import RegisterForm, UpdateForm
+from .event_types import render_event_types_page
+from .pages import handle_action_page, render, render_keys_page, render_sectioned_form
+from .portal_links import render_portal_link_page
 
 MAX_SELECTED = 100
 # Maximum number of tenants that a name search can match.
@@ -184,14 +177,14 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Register an endpoint and show its secret once."""
         if not self.has_add_permission(request):
             raise PermissionDenied
-        form = RegisterForm(request.POST if request.method == "POST" else None)
+        form = RegisterForm(request.POST if request.method == "POST" else None, actor=staff_actor(request))
         if not self.has_view_permission(request):  # The suggestions would reveal tenant names.
-            form.fields["tenant_id"].widget = forms.TextInput()
+            form.fields["tenant_id"].widget = forms.TextInput({"class": "wh-input"})
         if form.is_valid():
             try:
                 registered = register_endpoint(staff_actor(request), **form.values())
             except ActionError as error:
-                add_action_errors(form, error)
+                form.add_action_error(error)
             else:
                 endpoint = registered.endpoint
                 self.log_addition(request, endpoint, [{"added": {}}])
@@ -201,12 +194,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                 for warning in (*registered.warnings, *_check_tenant_case(endpoint)):
                     messages.warning(request, warning)
                 return render_keys_page(self, request, endpoint, registered.keys)
-        fieldsets = (
-            (None, {"fields": (*OWNER_FIELDS, *TARGET_FIELDS)}),
-            ("Payload and signature", {"fields": (*PAYLOAD_FIELDS, "signing")}),
-            ("Retries and limits", {"fields": LIMIT_FIELDS}),
-        )
-        return change_form(self, request, form, fieldsets)
+        return render_sectioned_form(self, request, form)
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
@@ -218,9 +206,14 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             raise PermissionDenied
         if request.method != "POST" and request.GET.get("tab") != "settings" and endpoint.deleted_at is None:
             return render(self, request, "webhook", endpoint, title="Webhook")
-        form = UpdateForm(request.POST if request.method == "POST" else None, instance=endpoint)
+        form = UpdateForm(
+            request.POST if request.method == "POST" else None,
+            actor=staff_actor(request),
+            instance=endpoint,
+            focus=request.GET.get("field", ""),
+        )
         if form.is_valid():
-            changes = form.changes()
+            changes = form.changes
             try:
                 if changes:
                     update_endpoint(staff_actor(request), endpoint, changes)
@@ -228,7 +221,7 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
                         messages.warning(request, warning)
                     self.log_change(request, endpoint, [{"changed": {"fields": sorted(changes)}}])
             except ActionError as error:
-                add_action_errors(form, error)
+                form.add_action_error(error)
             else:
                 messages.success(request, "The webhook was changed." if changes else "Nothing was changed.")
                 return self.response_post_save_change(request, endpoint)
@@ -240,19 +233,13 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
             ("created_at", "updated_at"),
             "links",
         )
-        target = ("enabled", "url", "retarget_pending", *TARGET_FIELDS[1:]) if editable else TARGET_FIELDS
-        content = (*PAYLOAD_FIELDS, "acknowledged_fields")
-        replacements = {} if editable else READ_ONLY_REPLACEMENTS
         fieldsets = (
-            (None, {"fields": summary_fields}),
-            ("Events", {"fields": [replacements.get(name, name) for name in target]}),
-            ("Payload", {"fields": [replacements.get(name, name) for name in content]}),
-            ("Retries and limits", {"fields": LIMIT_FIELDS}),
+            ("Details", {"fields": summary_fields}),
             ("Health", {"fields": HEALTH_FIELDS}),
             ("Deliveries", {"fields": DELIVERY_FIELDS}),
             ("Secrets", {"fields": ("secrets_display",)}),
         )
-        return change_form(self, request, form, fieldsets, editable=editable)
+        return render_sectioned_form(self, request, form, fieldsets, editable=editable)
 
     def _get_endpoint_or_404(self, request: HttpRequest, object_id: str) -> Endpoint:
         endpoint: Endpoint | None = self.get_object(request, object_id)
@@ -283,13 +270,23 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
     # --- actions
 
     def get_urls(self) -> list[URLPattern]:
-        """Add the action pages and the missed events page."""
+        """Add the pages for actions, missed events, event types and portal links."""
         view = self.admin_site.admin_view
         patterns = [
+            path("event-types/", view(self.event_types_view), name="webhooks_app_endpoint_event_types"),
+            path("portal-link/", view(self.portal_link_view), name="webhooks_app_endpoint_portal_link"),
             path("<int:object_id>/do/<slug:verb>/", view(self.verb_view), name="webhooks_app_endpoint_verb"),
             path("<int:object_id>/missed/", view(self.missed_view), name="webhooks_app_endpoint_missed"),
         ]
         return [*patterns, *super().get_urls()]
+
+    def event_types_view(self, request: HttpRequest) -> HttpResponse:
+        """List the registered event types."""
+        return render_event_types_page(self, request)
+
+    def portal_link_view(self, request: HttpRequest) -> HttpResponse:
+        """Create a link to the customer portal."""
+        return render_portal_link_page(self, request)
 
     def verb_view(self, request: HttpRequest, object_id: int, verb: str) -> HttpResponse:
         """Show or run one of ACTIONS."""
@@ -316,6 +313,6 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
 
     @admin.action(description="Send test event", permissions=["change"])
     def test_selected(self, request: HttpRequest, queryset: QuerySet[Endpoint]) -> None:
-        """Send test event event to each selected endpoint and wait for the responses."""
+        """Send a test event to each selected endpoint and wait for the responses."""
         rows = get_selected_rows(request, queryset, MAX_TESTED)
         run_for_each(request, rows, send_test)

@@ -15,6 +15,7 @@ from .. import conf
 from ..ops.overview import Overview, build_overview
 from ..pages.webhook import OUTCOMES, build_day_chart, delivered_percentage
 from . import display
+from .setup import get_setup
 
 
 def build_overview_context(context: RequestContext) -> dict[str, Any]:
@@ -24,6 +25,8 @@ def build_overview_context(context: RequestContext) -> dict[str, Any]:
     return {
         **_build_metrics_context(context, summary),
         "overview": summary,
+        "setup": get_setup(summary),
+        "may_add": context["request"].user.has_perm("webhooks_app.add_endpoint"),
         "may_see_jobs": context["request"].user.has_perm("webhooks_app.view_job"),
         "tables": _get_changelist_links(site, context["request"]),
         "search": _get_search_url(site, context["request"]),

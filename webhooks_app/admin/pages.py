@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from django import forms
 from django.contrib import messages
@@ -21,6 +21,7 @@ from ..actions.endpoints.keys import NewKeys
 from ..exceptions import ActionError
 from ..models import Attempt, Endpoint, Job
 from ..pages import texts
+from ..pages.endpoint_form.base import SectionedForm
 from ..pages.forms import add_action_errors
 from . import display
 from .base import WebhooksAdmin, report_attempt, staff_actor
@@ -172,6 +173,24 @@ def render(
     }
     request.current_app = page.admin_site.name
     return TemplateResponse(request, f"admin/webhooks_app/{template}.html", {**common, **context})
+
+
+def render_sectioned_form(
+    page: WebhooksAdmin,
+    request: HttpRequest,
+    form: SectionedForm,
+    details: Any = (),
+    *,
+    editable: bool = True,
+) -> HttpResponse:
+    """Render an add or change page with the form, followed by the read-only fieldsets in `details`."""
+    details_form = forms.modelform_factory(page.model, ActionForm, fields=())(instance=form.instance)
+    response: Any = change_form(page, request, details_form, details, editable=editable)
+    # The explicit URL drops the fragment of a link to a field, which would scroll past the error summary.
+    response.context_data.update(
+        form=form, editable=editable, show_save=False, form_url=request.get_full_path()
+    )
+    return cast(HttpResponse, response)
 
 
 def change_form(

@@ -2,18 +2,28 @@
 
 from typing import Any
 
-from django.contrib import admin
+from django.contrib import admin, messages
+from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
-from django.http import HttpRequest
+from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.html import format_html
 
 from .. import conf
 from ..actions.access.actor import APP_LABEL
+from ..exceptions import ActionError
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
-from ..topics.subscriptions import delete_subscription, pause, resume
+from ..topics.subscriptions import (
+    create_subscription,
+    delete_subscription,
+    pause,
+    resume,
+    update_subscription,
+)
 from . import display
-from .base import ReadOnlyAdmin, get_selected_rows, run_for_each
+from .base import ReadOnlyAdmin, get_selected_rows, run_for_each, staff_actor
+from .pages import render_sectioned_form
+from .topic_forms import CreateSubscriptionForm, UpdateSubscriptionForm
 
 MAX_SELECTED = 100
 
@@ -31,21 +41,71 @@ class TopicsAdmin(ReadOnlyAdmin):
 
 
 class TopicSubscriptionAdmin(TopicsAdmin):
-    """Shows each subscription with its consumer and lag."""
+    """Adds and edits subscriptions, and shows their consumers and lag."""
 
     list_display = ("public_id", "url", "enabled", "error", "lag", "owner", "last_event_at", "refused")
     search_help_text = "Search by subscription ID."
     actions = ("pause_selected", "resume_selected", "delete_chosen")
+    change_form_template = "admin/webhooks_app/sectioned_change_form.html"
     fields = (
         ("public_id", "url"),
-        ("enabled", "error"),
+        "error",
         ("owner", "next_at", "lag"),
         ("events", "repeats", "refused_link", "last_event_at"),
-        ("start", "event_type", "environment"),
-        ("tenant_id", "tenant_attribute"),
+        ("start", "environment"),
         "positions",
         ("created_at", "updated_at"),
     )
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        """Return whether TOPIC_SOURCES is set and the user can change endpoints."""
+        return bool(conf.current().TOPIC_SOURCES) and self.has_manage_permission(request)
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Return whether the user can change endpoints."""
+        return self.has_manage_permission(request)
+
+    def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
+        """Create a subscription."""
+        if not self.has_add_permission(request):
+            raise PermissionDenied
+        form = CreateSubscriptionForm(request.POST if request.method == "POST" else None)
+        if form.is_valid():
+            try:
+                subscription = create_subscription(staff_actor(request), **form.values())
+            except ActionError as error:
+                form.add_action_error(error)
+            else:
+                self.log_addition(request, subscription, [{"added": {}}])
+                messages.success(request, "The topic subscription was added.")
+                return self.response_post_save_add(request, subscription)
+        return render_sectioned_form(self, request, form)
+
+    def change_view(
+        self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
+    ) -> HttpResponse:
+        """Show a subscription, or save the settings that the user has changed."""
+        editable = self.has_change_permission(request)
+        if not editable and (request.method == "POST" or not self.has_view_permission(request)):
+            raise PermissionDenied
+        subscription = self.get_object(request, object_id)
+        if subscription is None:
+            raise Http404("There is no such subscription.")
+        form = UpdateSubscriptionForm(
+            request.POST if request.method == "POST" else None, instance=subscription
+        )
+        if form.is_valid():
+            try:
+                if form.changes:
+                    update_subscription(staff_actor(request), subscription, form.changes)
+                    self.log_change(request, subscription, [{"changed": {"fields": sorted(form.changes)}}])
+            except ActionError as error:
+                form.add_action_error(error)
+            else:
+                messages.success(request, "The topic subscription was saved.")
+                return self.response_post_save_change(request, subscription)
+        details = [("Status", {"fields": self.get_fields(request, subscription)})]
+        return render_sectioned_form(self, request, form, details, editable=editable)
 
     @admin.display(description="rejected")
     def refused_link(self, subscription: TopicSubscription) -> str:

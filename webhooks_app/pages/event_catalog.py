@@ -1,18 +1,28 @@
 """Build the entries of the event catalog, which the API documentation and the portal both show."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import cache
 from itertools import accumulate
 from json import dumps
 from typing import Any, Final
 
+from ..core.trimming import trim
 from ..core.type_names import group_title, url_name
-from ..event_types import EventType
+from ..event_types import EventType, event_types
 from .event_schemas import data_schema, envelope_example
 from .schema_tables import field_rows, prose
 
 # If the fields and examples of all types need more lines than this, each type gets its own page.
 _MAX_LINES: Final = 3_000
+
+
+def search_event_types(term: str, selected: str, *, hidden: Collection[str]) -> list[EventType]:
+    """Return the type named `selected`, or otherwise the types whose name or description contains `term`."""
+    types = [each for each in event_types() if each.name not in hidden]
+    if selected:
+        return [each for each in types if each.name == selected]
+    term = trim(term).lower()
+    return [each for each in types if term in f"{each.name} {each.title} {each.description}".lower()]
 
 
 def group_event_types(types: Sequence[EventType]) -> Iterator[dict[str, Any]]:

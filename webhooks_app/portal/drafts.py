@@ -6,12 +6,24 @@ from django.contrib.auth.views import redirect_to_login
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.views.decorators.csrf import csrf_protect
 
+from ..pages.endpoint_form.secrets import remove_secrets
 from ..routing import reverse_url
 
 SESSION_KEY: Final = "webhooks_portal_typed"
 # The draft must fit in a cookie, because some projects use cookie-based sessions.
 MAX_DRAFT_LENGTH: Final = 3_000
-_EXCLUDED_FIELDS: Final = {"csrfmiddlewaretoken", "once", "seen", "check", "confirmed", "password"}
+# These inputs hold tokens and selections, not text that the user would want to copy.
+_EXCLUDED_FIELDS: Final = {
+    "csrfmiddlewaretoken",
+    "once",
+    "seen",
+    "check",
+    "confirmed",
+    "auth_method",
+    "format",
+    "method",
+    "policy",
+}
 # Views that display and process a form at the same URL.
 _FORM_VIEWS: Final = {"add", "settings", "secret", "recover"}
 
@@ -29,8 +41,11 @@ def require_login(request: HttpRequest) -> HttpResponse:
 
 def _save_draft(request: HttpRequest) -> HttpResponse:
     """Save the form in the session, which survives the login. The caller must check the CSRF token."""
-    form = request.POST.copy()
-    form.pop("password", None)
+    form = remove_secrets(request.POST)
+    # Drop long values such as certificates, so that the other fields still fit.
+    for name in [name for name in form if len(form.get(name, "")) > MAX_DRAFT_LENGTH // 4]:
+        if len(form.urlencode()) > MAX_DRAFT_LENGTH:
+            del form[name]
     text = form.urlencode()
     if len(text) <= MAX_DRAFT_LENGTH and hasattr(request, "session"):
         request.session[SESSION_KEY] = {"path": request.path, "form": text}
@@ -48,6 +63,6 @@ def pop_draft(request: HttpRequest) -> QueryDict | None:
 def get_unsaved_input(request: HttpRequest) -> list[str]:
     """Return the values of a same-origin form submission, so that the user can copy them."""
     is_same_origin = request.META.get("HTTP_SEC_FETCH_SITE") == "same-origin"
-    submitted = request.POST if request.method == "POST" and is_same_origin else QueryDict()
+    submitted = remove_secrets(request.POST) if request.method == "POST" and is_same_origin else QueryDict()
     names = (name for name in submitted if name not in _EXCLUDED_FIELDS)
     return [text for name in names for text in submitted.getlist(name) if text.strip()]

@@ -14,9 +14,10 @@ from ..actions.deliveries.attempt import send_test
 from ..core.trimming import trim
 from ..event_types import event_types, match_event_types
 from ..pages import texts
-from ..pages.event_catalog import group_event_types
+from ..pages.endpoint_form.basics import MIN_TYPES_FOR_SEARCH
+from ..pages.event_catalog import group_event_types, search_event_types
+from ..pages.verification import build_samples
 from ..routing import reverse_url
-from .forms import MIN_TYPES_FOR_SEARCH
 from .page import customer_view, portal_view, render
 
 MAX_ENDPOINTS_LISTED: Final = 50
@@ -29,9 +30,7 @@ def events(request: HttpRequest, actor: Actor) -> HttpResponse:
     selected = request.GET.get("type", "")
     hidden = get_forbidden_types(actor)
     types = tuple(each for each in event_types() if each.name not in hidden)
-    matches = tuple(each for each in types if term in f"{each.name} {each.title} {each.description}".lower())
-    if selected:
-        matches = tuple(each for each in types if each.name == selected)
+    matches = search_event_types(term, selected, hidden=hidden)
     webhooks = [
         (
             row.public_id,
@@ -69,9 +68,13 @@ def security(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show how to verify signatures, and list the source IP addresses."""
     webhooks = visible_endpoints(actor).filter(secrets__public_key__isnull=False, secrets__expires_at=None)
     keys = webhooks.annotate(key=F("secrets__public_key")).order_by("-pk")[:MAX_ENDPOINTS_LISTED]
+    current_keys = visible_endpoints(actor).filter(secrets__scheme__isnull=False, secrets__expires_at=None)
+    in_use = " ".join(current_keys.order_by().values_list("secrets__scheme", flat=True).distinct()).split()
+    default = conf.policies()[conf.current().DEFAULT_POLICY].default_signing
     return render(
         request,
         "security",
+        samples=build_samples(sorted(set(in_use)) or default),
         addresses=conf.current().SOURCE_ADDRESSES,
         keys=[(texts.get_endpoint_names(row).label, row.key) for row in keys],
     )

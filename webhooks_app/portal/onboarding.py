@@ -11,18 +11,17 @@ from ..actions.deliveries.attempt import TEST_EVENT_TYPE
 from ..actions.endpoints.keys import NewKeys
 from ..actions.endpoints.register import register_endpoint
 from ..actions.endpoints.secrets import rotate_secret
-from ..exceptions import ActionError
+from ..core.formats.chat import CHAT_FORMATS
+from ..exceptions import ActionError, InvalidRequest
 from ..models import Attempt, Endpoint
 from ..pages import texts
 from ..pages.attempts import describe_attempt
-from ..pages.forms import add_action_errors
+from ..pages.verification import build_samples
 from .errors import describe_error
-from .forms import AddForm
+from .forms import RotateForm, build_endpoint_form
 from .idempotency import submit_once
 from .page import customer_view, render
 
-# The choices for how long the old secret remains valid, keyed by form value.
-OVERLAP_HOURS: Final = {"24": 24, "168": 168, "0": 0}
 # Status codes that count as a rejection of an invalid signature.
 REJECTION_STATUSES: Final = range(400, 500)
 
@@ -31,20 +30,20 @@ REJECTION_STATUSES: Final = range(400, 500)
 def add_endpoint(request: HttpRequest, actor: Actor) -> HttpResponse:
     """Show and validate the form for a new endpoint. After creating the endpoint, show its secret."""
     require(actor, WEBHOOKS_MANAGE)
-    form, is_url_valid = AddForm(request, actor=actor), False
-    if request.method == "POST" and form.is_valid():
+    form, is_url_valid = build_endpoint_form(request, actor), False
+    if form.is_valid() or ("check" in request.POST and not form.has_error("url")):
         try:
             if "check" in request.POST:
                 validate_url(actor, form.cleaned_data["url"])
                 is_url_valid = True
             else:
                 with submit_once(request, actor):
-                    created = register_endpoint(actor, **form.cleaned_data)
+                    created = register_endpoint(actor, **form.values())
                 return _show_keys(
                     request, created.endpoint, created.keys, warnings=created.warnings, is_new=True
                 )
         except ActionError as error:
-            add_action_errors(form, error, summary=" ".join(describe_error(error)))
+            form.add_action_error(error, summary=" ".join(describe_error(error)))
     return render(request, "add", form=form, is_good=is_url_valid)
 
 
@@ -53,12 +52,18 @@ def rotate_endpoint_secret(request: HttpRequest, actor: Actor, id: str) -> HttpR
     """Rotate an endpoint's signing secret."""
     require(actor, WEBHOOKS_SECRETS)
     endpoint = get_endpoint(actor, id)
-    hours = OVERLAP_HOURS.get(request.POST.get("overlap", ""))
-    if request.method == "POST" and hours is not None:
-        with submit_once(request, actor):
-            keys = rotate_secret(actor, endpoint, overlap_hours=hours).keys
-        return _show_keys(request, endpoint, keys)
-    return render(request, "renew", endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label)
+    form = RotateForm(request, endpoint)
+    if form.is_valid():
+        try:
+            with submit_once(request, actor):
+                rotated = rotate_secret(actor, endpoint, **form.values())
+        except InvalidRequest as error:
+            form.add_action_error(error)
+        else:
+            return _show_keys(request, endpoint, rotated.keys, warnings=rotated.warnings)
+    return render(
+        request, "renew", form=form, endpoint=endpoint, name=texts.get_endpoint_names(endpoint).label
+    )
 
 
 def _show_keys(
@@ -72,7 +77,14 @@ def _show_keys(
     """Render new keys directly in the POST response, so that they are never stored for a redirect."""
     name = texts.get_endpoint_names(endpoint).label
     context: dict[str, Any] = {"endpoint": endpoint, "name": name, "keys": keys, "warnings": warnings}
-    return render(request, "secret", **context, is_new=is_new)
+    return render(
+        request,
+        "secret",
+        **context,
+        samples=build_samples(keys.schemes),
+        is_chat=endpoint.format in CHAT_FORMATS,
+        is_new=is_new,
+    )
 
 
 @customer_view
@@ -90,6 +102,7 @@ def show_test_result(request: HttpRequest, actor: Actor, id: str) -> HttpRespons
         said=texts.extract_error_message(attempt.reply_body) if may_read else "",
         endpoint=endpoint,
         name=texts.get_endpoint_names(endpoint).label,
+        is_chat=endpoint.format in CHAT_FORMATS,
         is_example=attempt.event_type != TEST_EVENT_TYPE,
         is_refused=status in REJECTION_STATUSES,
         is_taken=not attempt.error,

@@ -7,7 +7,6 @@ from django.db.models import Case, When
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
 from django.utils import timezone
-from django.utils.translation import gettext_lazy as _
 
 from .. import conf
 from ..actions.access.actor import Actor
@@ -24,7 +23,6 @@ from ..ops.health import get_endpoint_status, get_failure_cause
 from ..ops.overview import AUTO_DISABLED, is_auto_disabled
 from ..ops.report import PERIODS, build_report
 from ..pages import texts
-from ..pages.forms import add_action_errors
 from ..pages.webhook import (
     DISABLED_REASONS,
     build_endpoint_rows,
@@ -37,7 +35,7 @@ from ..routing import reverse_url
 from ..tenancy import attach_owner_names
 from .deliveries import build_delivery_rows
 from .errors import describe_error
-from .forms import SettingsForm
+from .forms import build_endpoint_form
 from .page import customer_view, render
 
 PAGE_SIZE: Final = 25
@@ -115,32 +113,27 @@ def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
 def settings(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show and process an endpoint's settings form."""
     endpoint = get_endpoint(actor, id)
-    form = SettingsForm(request, actor=actor, endpoint=endpoint)
+    form = build_endpoint_form(request, actor, endpoint)
+    # A rejected form keeps its revision, so that the next submission still detects a concurrent edit.
+    revision = request.POST.get("seen", get_revision(endpoint))
     if form.is_valid():
         try:
-            changes = form.changes()
-            if changes:
+            if form.changes:
                 update_endpoint(
-                    actor, endpoint, changes, check=lambda fresh, _: _check_revision(request, fresh)
+                    actor, endpoint, form.changes, check=lambda current, _: _check_revision(request, current)
                 )
         except ActionError as error:
-            if error.code == "deliveries_pending":
-                form.add_error("url", _PENDING_DELIVERIES_MESSAGE)
-            else:
-                add_action_errors(form, error, summary=" ".join(describe_error(error)))
+            form.add_action_error(error, summary=" ".join(describe_error(error)))
+            if error.code == "conflict":
+                revision = get_revision(endpoint)
         else:
             return redirect(f"{reverse_url('webhooks_portal:settings', [id], request=request)}?done=saved")
     context = {
         **get_header_context(endpoint, "Settings"),
         "advice": get_event_warnings(endpoint.events),
-        "seen": get_revision(endpoint),
+        "seen": revision,
     }
     return render(request, "settings", form=form, **context)
-
-
-_PENDING_DELIVERIES_MESSAGE: Final = _(
-    "Deliveries to the current URL are pending. Select the option below to send them to the new URL."
-)
 
 
 def _check_revision(request: HttpRequest, endpoint: Endpoint) -> None:

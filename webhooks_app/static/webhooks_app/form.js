@@ -1,4 +1,4 @@
-// Validates the URL when it changes and filters the event types. The form also works without JavaScript.
+// Validates the URL, filters the event types and edits header rows. The form also works without JavaScript.
 const url = document.getElementById("url");
 const check = document.getElementById("check");
 const search = document.getElementById("search");
@@ -10,16 +10,51 @@ check && url.addEventListener("change", async () => {
   if (!note) return;
   currentNote.className = note.className;
   currentNote.textContent = note.textContent;
-  url.toggleAttribute("aria-invalid", note.classList.contains("wh-bad"));
+  url.ariaInvalid = note.classList.contains("wh-bad") ? "true" : null;
 });
 
 if (search) {
   search.hidden = false;
   search.addEventListener("input", () => {
     const query = search.value.trim().toLowerCase();
-    for (const group of document.querySelectorAll("#types fieldset")) {
+    for (const group of document.querySelectorAll("#events fieldset")) {
       for (const label of group.querySelectorAll("label")) label.hidden = !label.textContent.toLowerCase().includes(query);
       group.hidden = !group.querySelector("label:not([hidden])");
     }
   });
 }
+
+const headers = document.getElementById("headers");
+
+function clearHeaderRow(row) {
+  for (const note of row.querySelectorAll(".wh-note")) note.remove();
+  for (const input of row.querySelectorAll("input")) {
+    if (input.type === "checkbox") input.checked = false;
+    else input.value = "";
+    for (const name of ["placeholder", "aria-invalid", "aria-describedby"]) input.removeAttribute(name);
+  }
+}
+
+function appendHeaderRow() {
+  const rows = [...headers.querySelectorAll(".wh-header")];
+  if (rows.length >= Number(headers.dataset.maxRows)) return rows.at(-1);
+  const row = rows.at(-1).cloneNode(true);
+  clearHeaderRow(row);
+  for (const input of row.querySelectorAll("input")) input.id = input.name = input.name.replace(/\d+/, rows.length);
+  for (const label of row.querySelectorAll("[for]")) label.htmlFor = label.htmlFor.replace(/\d+/, rows.length);
+  rows.at(-1).after(row);
+  return row;
+}
+
+headers?.addEventListener("click", ({ target }) => {
+  if (target.matches("[data-add]")) {
+    const row = headers.querySelector(".wh-header[hidden]") ?? appendHeaderRow();
+    row.hidden = false;
+    row.querySelector("input").focus();
+  } else if (target.matches("[data-remove]")) {
+    // The blank inputs stay in the form, so that the server can tell that the last header was removed.
+    clearHeaderRow(target.parentElement);
+    target.parentElement.hidden = true;
+    headers.querySelector("[data-add]").focus();
+  }
+});

@@ -1,0 +1,121 @@
+"""Customers and operators edit endpoints, with DEBUG off and static files served from a manifest."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.core.management import call_command
+from playwright.sync_api import expect
+
+from tests.browser.inspector import Inspector
+from tests.browser.operator import Operator
+from tests.browser.scene import HEALTHY, Scene
+from tests.browser.test_portal import Customer, _catalogue
+from tests.e2e.receiver import Post, Reply
+from webhooks_app.models import Endpoint
+
+__all__ = ["_catalogue"]
+
+
+@pytest.fixture(autouse=True)
+def _manifest_static_files(settings: Any, tmp_path: Path) -> None:
+    settings.DEBUG, settings.STATIC_ROOT = False, tmp_path
+    backend = "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"
+    settings.STORAGES = {**settings.STORAGES, "staticfiles": {"BACKEND": backend}}
+    call_command("collectstatic", interactive=False, verbosity=0, ignore_patterns=["rest_framework"])
+    # The live server uses the finders, so they must find the collected files.
+    settings.STATICFILES_DIRS = [tmp_path]
+
+
+def test_customer_fixes_a_401_with_a_header_and_recovers(
+    scene: Scene, inspector: Inspector, live_server: Any
+) -> None:
+    accepted = []
+
+    def require_key(post: Post) -> Reply:
+        if {name.lower(): value for name, value in post.headers.items()}.get("x-api-key") != "hush-hush":
+            return Reply(401)
+        accepted.append(post.event_id)
+        return HEALTHY
+
+    scene.webhook("acme", "Order sync")
+    scene.receiver.on("acme", require_key)
+    scene.orders("acme", 1, 2, 3)
+    missed = [post.event_id for post in scene.receiver.at("acme")]
+    customer, page = Customer(inspector.page, live_server.url), inspector.page
+    page.goto("/portal/")
+    customer.reads("Your server requires authentication")
+    inspector.check("forms-401")
+
+    customer.presses("Add a header")
+    page.wait_for_load_state()
+    assert re.search(r"forms\.[0-9a-f]{12}\.css", page.content())
+    expect(page.get_by_label("Header name")).to_be_in_viewport()
+    page.get_by_label("Header name").fill("Host")
+    page.get_by_label("Header value").fill("example.com")
+    customer.presses("Add another header")
+    page.keyboard.type("X-Api-Key")
+    page.get_by_label("Header value").last.fill("hush-hush")
+    customer.presses("Save changes")
+    expect(page.get_by_role("alert")).to_be_in_viewport()
+    expect(page.get_by_role("alert")).to_contain_text("Host is set by the sender")
+    assert "hush-hush" not in page.content()
+    inspector.check("forms-rejected")
+
+    page.get_by_role("alert").get_by_role("link", name="Header value").click()
+    page.keyboard.type("hush-hush")
+    customer.presses("Remove")
+    customer.presses("Save changes")
+    customer.reads("Saved.")
+    expect(page.get_by_role("status")).to_be_in_viewport()
+    customer.presses("Send test event")
+    customer.presses("Go to Order sync")
+    customer.reads("3 events")
+    accepted.clear()
+    page.get_by_role("link", name="Recover").first.click()
+    page.get_by_role("button", name="Recover 3").first.click()
+    page.get_by_role("button", name="Recover 3 events").click()
+    page.wait_for_url("**/recoveries/**")
+    scene.work()
+    assert sorted(accepted) == sorted(missed)
+    page.reload()
+    inspector.check("forms-recovered")
+
+
+def test_operator_follows_the_setup_steps(scene: Scene, inspector: Inspector, operator: Operator) -> None:
+    page = inspector.page
+    operator.opens_the_overview()
+    operator.logs_in()
+    operator.reads("Set up webhooks")
+    inspector.check("forms-setup")
+    page.get_by_role("link", name="Enter the URL of a receiver").click()
+    page.get_by_label("Endpoint URL").fill(scene.receiver.url("acme"))
+    page.get_by_label("order.paid").check()
+    page.get_by_text("Advanced options").click()
+    page.get_by_text("Authentication", exact=True).click()
+    page.get_by_label("Authentication method").select_option("bearer")
+    expect(page.get_by_label("Client ID")).to_be_hidden()
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("All tenants")
+    for title in ("Custom headers", "TLS certificates", "Signature", "Retries and timeout"):
+        page.get_by_text(title, exact=True).click()
+    inspector.check("forms-admin-add")
+    page.get_by_label("Tenant", exact=True).fill("acme")
+    page.get_by_label("Token", exact=True).fill("hush-hush")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("link", name="I have copied it").click()
+    assert [header["name"] for header in Endpoint.objects.get().headers] == ["Authorization"]
+
+    scene.set_response("acme", Reply(429))
+    scene.orders("acme", 1)
+    page.reload()
+    page.get_by_role("link", name="Edit the rate limit").click()
+    expect(page.get_by_label("Requests per second")).to_be_focused()
+    inspector.check("forms-admin-settings")
+    page.get_by_role("link", name="Create portal link").click()
+    page.get_by_role("button", name="Create link").click()
+    expect(page.get_by_role("main")).to_contain_text("/portal/enter/")
+    inspector.check("forms-admin-link")
+    page.goto("/admin/webhooks_app/endpoint/event-types/?type=order.paid")
+    inspector.check("forms-admin-types")

@@ -1,0 +1,386 @@
+"""The endpoint form behaves the same in the portal and the admin."""
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from html import unescape
+from typing import Any
+
+import pytest
+import trustme
+from django.test import Client
+from requests.auth import _basic_auth_str
+
+from tests.admin import rows
+from tests.admin.pages import fields_of, list_url, settings_url
+from tests.e2e.receiver import Receiver
+from webhooks_app.actions.deliveries.attempt import send_test
+from webhooks_app.actions.endpoints.update import update_endpoint
+from webhooks_app.destinations import https
+from webhooks_app.models import Endpoint
+from webhooks_app.pages.advice import FIELD_LINKS
+
+URL, OTHER_URL = "https://one.hooks.test/in", "https://two.hooks.test/in"
+OAUTH = {"token_url": "https://login.hooks.test/token", "client_id": "shop", "client_secret": "hush"}
+BEARER = {"name": "Authorization", "value": "Bearer hush"}
+
+
+@dataclass
+class Editor:
+    """Submits the forms of the portal or the admin as a browser does."""
+
+    client: Client
+    is_admin: bool = False
+
+    @property
+    def url(self) -> str:
+        endpoint = Endpoint.objects.get()
+        return settings_url(endpoint.pk) if self.is_admin else f"/portal/{endpoint.public_id}/settings/"
+
+    def add(self, **values: Any) -> Any:
+        url = f"{list_url('endpoint')}add/" if self.is_admin else "/portal/add/"
+        values = {"url": URL, "tenant_id": "acme", "events_typed": "order.*", **values}
+        return self.client.post(url, fields_of(self.client.get(url).text, **values))
+
+    def edit(self, page: Any = None, /, **values: Any) -> Any:
+        return self.client.post(self.url, fields_of((page or self.client.get(self.url)).text, **values))
+
+    def save(self, page: Any = None, /, **values: Any) -> Endpoint:
+        response = self.edit(page, **values)
+        assert response.status_code == 302, response.context["form"].errors
+        return Endpoint.objects.get()
+
+
+@pytest.fixture
+def portal(visitor: Callable[[str], Client]) -> Editor:
+    return Editor(visitor("jo@acme"))
+
+
+@pytest.fixture(params=["portal", "admin"])
+def editor(request: Any, portal: Editor, admin_client: Client) -> Editor:
+    return portal if request.param == "portal" else Editor(admin_client, is_admin=True)
+
+
+@pytest.fixture
+def receiver(settings: Any) -> Iterator[Receiver]:
+    with Receiver() as server:
+        hosts = {"*.e2e": ["127.0.0.1"]}
+        configure(settings, REQUIRE_HTTPS=False, EXTRA_PORTS=[server.port], STATIC_HOSTS=hosts)
+        https.reset()
+        yield server
+        https.reset()
+
+
+def configure(settings: Any, **values: Any) -> None:
+    settings.WEBHOOKS = {**settings.WEBHOOKS, **values}
+
+
+def create(**options: Any) -> Endpoint:
+    return rows.registered(url=URL, tenant_id="acme", **options).endpoint
+
+
+def sent_headers(receiver: Receiver) -> dict[str, str]:
+    assert not send_test(rows.OPERATOR, Endpoint.objects.get()).error
+    return {name.lower(): value for name, value in receiver.at("acme")[-1].headers.items()}
+
+
+def summary_links(response: Any) -> list[str]:
+    """Return the fields that the error summary links to, and check that they follow it on the page."""
+    summary, _, remainder = response.text.partition('role="alert"')[2].partition("</section>")
+    names = re.findall(r'href="#(\w+)"', summary)
+    assert all(f'id="{name}"' in remainder for name in names)
+    return names
+
+
+def test_credentials_and_headers_reach_the_receiver(editor: Editor, receiver: Receiver) -> None:
+    basic = {"auth_method": "basic", "basic_username": "shop", "basic_password": " pä:ss "}
+    editor.add(url=receiver.url("acme"), header_0_name="X-Team: a:b", **basic)
+    editor.save(header_1_name="X-Api-Key", header_1_value="hush")
+    expected = {
+        "authorization": _basic_auth_str(b"shop", " pä:ss ".encode()),
+        "x-team": "a:b",
+        "x-api-key": "hush",
+    }
+    assert sent_headers(receiver).items() >= expected.items()
+
+    editor.save(auth_method="bearer", bearer_token="Bearer hush\u200b")
+    assert sent_headers(receiver).items() >= {**expected, "authorization": "Bearer hush"}.items()
+    assert "hush" not in editor.client.get(editor.url).text + str(Endpoint.objects.get().headers)
+
+    editor.save(auth_method="", header_0_name="", header_0_value="")
+    assert sent_headers(receiver).keys() & expected.keys() == {"x-api-key"}
+
+
+def test_credentials_in_the_url_become_basic_authentication(editor: Editor, receiver: Receiver) -> None:
+    editor.add(url=receiver.url("acme").replace("://", "://shop:p%40ss@"))
+    assert Endpoint.objects.get().url == receiver.url("acme")
+    assert sent_headers(receiver)["authorization"] == _basic_auth_str("shop", "p@ss")
+
+
+def test_oauth_and_certificates_are_edited_independently(editor: Editor) -> None:
+    authority = trustme.CA()
+    issued = authority.issue_cert("client.hooks.test")
+    blobs = {
+        "client_certificate": issued.cert_chain_pems[0],
+        "private_key": issued.private_key_pem,
+        "ca_certificates": authority.cert_pem,
+    }
+    pasted = {name: blob.bytes().decode().replace("\n", "\r\n") for name, blob in blobs.items()}
+    editor.add(auth_method="oauth", **{f"oauth_{key}": value for key, value in OAUTH.items()}, **pasted)
+    before = Endpoint.objects.get().authentication
+    assert before.keys() == {"oauth", "client_certificate", "ca_certificates"}
+    page = editor.client.get(editor.url).text
+    assert [text for text in ("hush", "PRIVATE KEY", before["oauth"]["sealed"]) if text in page] == []
+    assert editor.save(oauth_scope="a b", oauth_auth_method="client_secret_post").authentication == {
+        **before,
+        "oauth": {**before["oauth"], "scope": "a b", "auth_method": "client_secret_post"},
+    }
+    assert summary_links(editor.edit(oauth_token_url=OTHER_URL)) == ["oauth_client_secret"]
+    assert editor.save(auth_method="", client_certificate="", ca_certificates="").authentication is None
+
+
+def test_delivery_options(editor: Editor) -> None:
+    editor.add(
+        rate_limit="2.5",
+        format="raw",
+        method="PUT",
+        signing="sha256",
+        policy="strict",
+        retry_delays="30, 5 min, 1.5h",
+        timeout="8s",
+    )
+    endpoint = Endpoint.objects.get()
+    assert (endpoint.format, endpoint.method, endpoint.policy) == ("raw", "PUT", "strict")
+    assert endpoint.secrets.get().scheme == "sha256"
+    assert endpoint.rate_limit == {"per_second": 2.5, "burst": 2.5}
+    assert endpoint.policy_overrides == {"waits": [30, 300, 5400], "total_timeout": 8}
+    endpoint = editor.save(rate_limit="", retry_delays="none", timeout="")
+    assert (endpoint.rate_limit, endpoint.policy_overrides) == (None, {"waits": []})
+
+
+def test_untouched_settings_are_kept(editor: Editor) -> None:
+    overrides = {
+        "waits": [7.5, 90],
+        "window": None,
+        "retried": [500],
+        "auto_disable": False,
+        "breaker": {"failures": 3},
+    }
+    before = create(
+        events=["z.*", "a.b"],
+        headers=[{"name": "X-Key-Id", "value": "7", "secret": False}, BEARER],
+        authentication={"oauth": OAUTH},
+        rate_limit={"per_second": 1000, "burst": 2000.5},
+        policy_overrides=overrides,
+        identity_ids=[],
+    )
+    assert editor.save().revision == before.revision
+    after = editor.save(timeout="9", header_2_name="X-Team", header_2_value="a")
+    assert (after.policy_overrides, after.headers[:2]) == ({**overrides, "total_timeout": 9}, before.headers)
+
+
+@pytest.mark.parametrize(
+    ("values", "field"),
+    [
+        ({"header_0_name": "Host", "header_0_value": "a"}, "header_0_name"),
+        ({"header_0_name": "X-Team", "header_0_value": "grün"}, "header_0_value"),
+        ({"header_0_name": "X-Team"}, "header_0_value"),
+        ({"auth_method": "bearer"}, "bearer_token"),
+        ({"auth_method": "basic", "basic_username": "shop"}, "basic_password"),
+        ({"client_certificate": "<b>"}, "client_certificate"),
+        ({"ca_certificates": "text"}, "ca_certificates"),
+        ({"rate_limit": "0"}, "rate_limit"),
+        ({"rate_limit": "1", "burst": "0"}, "burst"),
+        ({"burst": "5"}, "rate_limit"),
+        ({"retry_delays": "soon"}, "retry_delays"),
+        ({"retry_delays": "1m, 99d"}, "retry_delays"),
+        ({"timeout": "1h"}, "timeout"),
+        ({"description": "a\x00"}, "description"),
+    ],
+)
+def test_rejected_form_links_to_the_field_and_keeps_the_input(
+    portal: Editor, values: dict[str, str], field: str
+) -> None:
+    response = portal.add(**values)
+    assert summary_links(response) == [field]
+    assert fields_of(response.text).items() >= values.items()
+    assert ('class="wh-advanced" open' in response.text) == (field != "description")
+    assert not Endpoint.objects.exists()
+
+
+TYPED_SECRETS = {
+    **dict.fromkeys(("basic_password", "bearer_token", "oauth_client_secret", "private_key"), "hush"),
+    **dict.fromkeys(("header_0_value", "header_1_value", "header_3_value"), "hush"),
+    "header_0_name": "X-Api-Key",
+    "header_1_name": "X-Team",
+    "header_1_hidden": "on",
+    "header_2_name": "X-Token: hush",
+    "url": "https://shop:hush@one.hooks.test/",
+    "client_certificate": "-----BEGIN RSA PRIVATE KEY-----\nhush\n-----END RSA PRIVATE KEY-----",
+    "description": "Order sync",
+}
+
+
+def test_rejected_form_omits_secrets_and_asks_for_them_again(editor: Editor) -> None:
+    response = editor.add(**TYPED_SECRETS)
+    assert "hush" not in response.text
+    assert "Order sync" in response.text
+    assert {"bearer_token", "header_0_value", "private_key"} <= set(summary_links(response))
+
+
+def test_expired_session_keeps_no_secrets(client: Client) -> None:
+    framed = {"Sec-Fetch-Site": "same-origin", "Sec-Fetch-Dest": "iframe"}
+    page = client.post("/portal/add/", TYPED_SECRETS, headers=framed).text
+    client.post("/portal/add/", {**TYPED_SECRETS, "ca_certificates": "A" * 4000})
+    for text in (page, str(dict(client.session))):
+        assert "Order" in text
+        assert "hush" not in text
+
+
+@pytest.mark.parametrize(
+    ("options", "field"),
+    [
+        ({"headers": [BEARER]}, "bearer_token"),
+        ({"headers": [{"name": "Authorization", "value": "Token hush"}]}, "header_0_value"),
+        ({"authentication": {"oauth": OAUTH}}, "oauth_client_secret"),
+    ],
+)
+def test_new_host_asks_for_the_secret_again(editor: Editor, options: dict[str, Any], field: str) -> None:
+    create(**options)
+    editor.save(url=f"{URL}/v2")
+    response = editor.edit(url=OTHER_URL)
+    assert "Your changes were not saved" in response.text
+    assert summary_links(response) == [field]
+    assert editor.save(response, **{field: "new"}).url == OTHER_URL
+
+
+def test_new_host_can_discard_secrets_that_have_no_field(portal: Editor, settings: Any) -> None:
+    configure(settings, PORTAL_OPTIONS=[])
+    team = {"name": "X-Team", "value": "a"}
+    before = create(headers=[BEARER, team], authentication={"oauth": OAUTH})
+    assert portal.save(url=f"{URL}/v2", discard_credentials="on").headers == before.headers
+    response = portal.edit(url=OTHER_URL)
+    assert summary_links(response) == ["discard_credentials"]
+    after = portal.save(response, discard_credentials="on")
+    assert (after.url, after.headers, after.authentication) == (OTHER_URL, [team], None)
+
+
+def test_options_that_are_not_offered_cannot_be_submitted(portal: Editor, settings: Any) -> None:
+    configure(settings, PORTAL_OPTIONS=["bearer"])
+    values = {
+        "header_0_name": "X-A",
+        "header_0_value": "b",
+        "rate_limit": "9",
+        "format": "raw",
+        "policy": "quick",
+        "signing": "v1a",
+        "timeout": "9",
+    }
+    portal.add(**values, tenant_id="globex", max_in_flight="7")
+    update_endpoint(rows.OPERATOR, Endpoint.objects.get(), {"headers": [{"name": "X-Key", "value": "hush"}]})
+    assert "X-Key" not in portal.client.get(portal.url).text
+    assert summary_links(portal.edit(auth_method="oauth")) == ["auth_method"]
+    endpoint = portal.save(**values, auth_method="bearer", bearer_token="new")
+    portal.client.post(f"/portal/{endpoint.public_id}/secret/", {"overlap": "0", "signing": "v1a"})
+    assert [header["name"] for header in endpoint.headers] == ["Authorization", "X-Key"]
+    assert (endpoint.rate_limit, endpoint.format, endpoint.policy, endpoint.policy_overrides) == (
+        None,
+        "envelope",
+        "standard",
+        {},
+    )
+    assert (endpoint.tenant_id, endpoint.max_in_flight, endpoint.secrets.get().scheme) == ("acme", 100, "v1")
+
+
+def test_template_without_the_advanced_fields_keeps_their_values(portal: Editor) -> None:
+    before = create(headers=[BEARER], rate_limit={"per_second": 5})
+    portal.client.post(portal.url, {"url": URL, "description": "New", "events": "*", "seen": before.revision})
+    after = Endpoint.objects.get()
+    assert (after.description, after.headers, after.rate_limit) == ("New", before.headers, before.rate_limit)
+
+
+def test_corrected_form_does_not_undo_a_concurrent_edit(editor: Editor) -> None:
+    endpoint = create()
+    page = editor.client.get(editor.url)
+    update_endpoint(rows.OPERATOR, endpoint, {"headers": [BEARER]})
+    editor.edit(editor.edit(page, timeout="soon"), timeout="9")
+    assert len(Endpoint.objects.get().headers) == 1
+
+
+def test_every_advice_link_expands_its_field(editor: Editor, settings: Any) -> None:
+    configure(settings, DESTINATIONS=["memory"], AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender")
+    create()
+    names = {link.field for links in FIELD_LINKS.values() for link in links}
+    for name in names - {"url", "" if editor.is_admin else "receipts"}:
+        page = editor.client.get(editor.url, {"tab": "settings", "field": name}).text
+        before, found, _ = page.partition(f'id="{name}"')
+        assert found, name
+        assert before.rpartition("<details")[2].startswith(" open"), name
+
+
+def test_advice_links_only_to_offered_fields(portal: Editor, settings: Any) -> None:
+    endpoint = create()
+    delivery = rows.delivery(endpoint)
+    attempt = rows.attempt(delivery, status="failed", error="status_4xx", http_status=401)
+    for path in (f"/portal/tests/{attempt.public_id}/", f"/portal/deliveries/{delivery.public_id}/"):
+        for options, expected in (
+            (["headers", "basic"], ["headers", "auth_method"]),
+            (["oauth"], ["auth_method"]),
+            ([], []),
+        ):
+            configure(settings, PORTAL_OPTIONS=options)
+            page = unescape(portal.client.get(path).text)
+            assert re.findall(r"\?field=(\w+)", page) == expected
+            assert ("contact support" in page) == (not options)
+
+
+def test_public_header_can_become_secret(editor: Editor) -> None:
+    create(headers=[{"name": "X-Team", "value": "hush"}])
+    assert editor.save(header_0_hidden="on").headers[0].keys() == {"name", "secret", "sealed"}
+
+
+def test_role_is_shown_with_its_trust_policy(editor: Editor, settings: Any) -> None:
+    role, hosts = "arn:aws:iam::222222222222:role/events", {"*.amazonaws.com": ["127.0.0.1"]}
+    configure(
+        settings,
+        DESTINATIONS=["sqs"],
+        STATIC_HOSTS=hosts,
+        AWS_PRINCIPAL_ARN="arn:aws:iam::111111111111:role/sender",
+    )
+    url = "sqs://sqs.eu-west-1.amazonaws.com/222222222222/orders"
+    assert summary_links(editor.add(url=url, role_arn="events")) == ["role_arn"]
+    editor.add(url=url, role_arn=role)
+    stored = editor.save().authentication
+    assert stored["role_arn"] == role
+    assert stored["external_id"] in editor.client.get(editor.url).text
+    assert editor.save(role_arn="", username="AKIA", password="hush").authentication.keys() == {"login"}
+
+
+def resolve_secret(reference: Any) -> str:
+    return f"value-of-{reference.name}"
+
+
+def test_secret_references(portal: Editor, receiver: Receiver, settings: Any) -> None:
+    configure(settings, SECRET_RESOLVER=f"{__name__}.resolve_secret")
+    portal.add(url=receiver.url("acme"), auth_method="bearer", bearer_token="${vault://token}")
+    assert sent_headers(receiver)["authorization"] == "Bearer value-of-token"
+    assert fields_of(portal.client.get(portal.url).text)["auth_method"] == "bearer"
+    rejected = portal.edit(auth_method="basic", basic_username="shop", basic_password="${vault://token}")
+    assert list(rejected.context["form"].errors) == ["basic_password"]
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "name"),
+    [("hooks.slack.com", "services", "slack"), ("a.logic.azure.com", "workflows", "teams")],
+)
+def test_chat_url_selects_its_format_and_stays_secret(
+    editor: Editor, settings: Any, host: str, path: str, name: str
+) -> None:
+    configure(settings, STATIC_HOSTS={host: ["127.0.0.1"]})
+    url = f"https://{host}/{path}/hush"
+    rejected = editor.add(url=url, timeout="soon")
+    assert summary_links(rejected) == ["url", "timeout"]
+    assert "hush" not in rejected.text + editor.add(url=url).text + editor.client.get(editor.url).text
+    before = Endpoint.objects.get()
+    after = editor.save(editor.edit(timeout="soon"), timeout="9")
+    assert (after.format, after.sealed_url) == (name, before.sealed_url)

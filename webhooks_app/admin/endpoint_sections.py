@@ -1,0 +1,321 @@
+"""The sections of the endpoint form that only the admin has."""
+
+from typing import Final
+
+from django import forms
+
+from ..core.trimming import trim
+from ..models import Endpoint
+from ..pages.endpoint_form.base import Data, Fields, Section, Values
+from ..pages.endpoint_form.fields import LinesField, NumberField, SelectField, TextField
+from ..pages.endpoint_form.retries import OverrideField, OverridesSection
+from ..pages.forms import TimestampField
+from .forms import TenantInput
+
+ORDERINGS: Final = {
+    "none": "No ordering guarantee (none)",
+    "fifo": "One at a time, in order (fifo)",
+    "subject": "In order within each subject (subject)",
+}
+PAYLOADS: Final = {
+    "thin": "All fields except personal fields (thin)",
+    "fat": "All fields, including acknowledged personal fields (fat)",
+    "snapshot": "Only the fields listed below (snapshot)",
+}
+_POLICY_DEFAULT: Final = {"": "The policy's default"}
+
+
+class OwnerSection(Section):
+    """The tenant or partner, and the environment."""
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "tenant_id": TextField("Tenant", empty_value=None, widget=TenantInput),
+            "partner_id": TextField(
+                "Partner",
+                "Enter a partner instead of a tenant to cover all of its tenants.",
+                empty_value=None,
+            ),
+            "environment": SelectField("Environment", dict(Endpoint.Environment.choices)),
+        }
+
+
+class EndpointOwnerSection(OwnerSection):
+    """The owner of a new endpoint. Sending every tenant's events to one URL must be an explicit choice."""
+
+    is_submitted = True
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        fields = super().get_fields()
+        environment = fields.pop("environment")
+        all_tenants = forms.BooleanField(
+            label="All tenants",
+            required=False,
+            help_text="This URL receives the events of every tenant, and events that have no tenant.",
+        )
+        return {**fields, "all_tenants": all_tenants, "environment": environment}
+
+    def validate(self, data: Data) -> None:
+        """Require either an owner or the confirmation."""
+        has_owner = bool(data.get("tenant_id") or data.get("partner_id"))
+        if has_owner and data["all_tenants"]:
+            self.form.add_error("all_tenants", "Clear this option, or remove the tenant and the partner.")
+        elif not has_owner and not data["all_tenants"]:
+            self.form.add_error("tenant_id", "Enter a tenant or a partner, or select “All tenants”.")
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the owner and the environment."""
+        values.update({name: data[name] or None for name in self.fields if name != "all_tenants"})
+
+
+class EnabledSection(Section):
+    """Whether the endpoint is enabled."""
+
+    # Browsers do not submit an empty checkbox.
+    is_submitted = True
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {"enabled": forms.BooleanField(label="Enabled", required=False, initial=True)}
+
+    def get_initial(self) -> Values:
+        """Return the current state."""
+        return {"enabled": self.instance.state.enabled}
+
+
+class PayloadSection(Section):
+    """The data that the endpoint receives."""
+
+    title = "Payload data"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        fields: Fields = {
+            "payload_mode": SelectField("Data", PAYLOADS, initial="thin", help_text="Applies to new events."),
+            "fields": LinesField("Snapshot fields", "Enter one field per line, such as customer.name."),
+            "acknowledged_fields": LinesField(
+                "Personal fields",
+                "The personal fields that this webhook may receive, one per line, prefixed with the event "
+                "type. Example: order.paid:customer.email.",
+            ),
+            "source": TextField(
+                "CloudEvents source",
+                "A URI or path. Leave blank to use the project's default.",
+                empty_value=None,
+            ),
+        }
+        if self.instance is None:
+            del fields["acknowledged_fields"]
+        return fields
+
+
+class IdentitiesSection(Section):
+    """The identity filter."""
+
+    title = "Identities"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "identity_ids": LinesField(
+                "Identity IDs", "Enter one ID per line to send only those identities' events."
+            ),
+            "require_identity": forms.BooleanField(
+                label="Send no events if the list is empty", required=False
+            ),
+        }
+
+    def get_initial(self) -> Values:
+        """Return the saved filter."""
+        saved = self.instance.identity_ids
+        return {"identity_ids": saved, "require_identity": saved is not None}
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the filter. None matches all events."""
+        values["identity_ids"] = data["identity_ids"] or ([] if data["require_identity"] else None)
+
+
+class MetadataSection(Section):
+    """The values that match the endpoint to records in another system."""
+
+    title = "External ID and metadata"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "external_id": TextField("External ID", "The webhook's ID in another system.", empty_value=None),
+            "metadata": LinesField("Metadata", "Enter one key=value pair per line."),
+        }
+
+    @property
+    def _stored_pairs(self) -> dict[str, tuple[str, str]]:
+        """The saved pairs by their line of text, so that an unchanged line keeps its exact key and value."""
+        pairs = (self.instance.metadata or {}).items() if self.instance else ()
+        return {trim(" ".join(f"{key}={value}".splitlines())): (key, value) for key, value in pairs}
+
+    def get_initial(self) -> Values:
+        """Return the saved values."""
+        return {"external_id": self.instance.external_id, "metadata": list(self._stored_pairs)}
+
+    def validate(self, data: Data) -> None:
+        """Reject lines that are not pairs, and repeated keys."""
+        lines = data.get("metadata", ())
+        if not all("=" in line for line in lines):
+            self.form.add_error("metadata", "Each line must have the form key=value.")
+        elif len(self._parse(lines)) < len(lines):
+            self.form.add_error("metadata", "Each key can appear only once.")
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the external ID and the metadata."""
+        values.update(external_id=data["external_id"], metadata=self._parse(data["metadata"]))
+
+    def _parse(self, lines: list[str]) -> dict[str, str]:
+        stored, pairs = self._stored_pairs, {}
+        for line in lines:
+            key, value = stored.get(line) or map(trim, line.split("=", 1))
+            pairs[key] = value
+        return pairs
+
+
+class DeliverySection(Section):
+    """Ordering, concurrency, receipts, dead letters and expiry."""
+
+    title = "Ordering and delivery"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "ordering": SelectField(
+                "Ordering",
+                ORDERINGS if self.instance else {**_POLICY_DEFAULT, **ORDERINGS},
+                help_text="Applies to new events.",
+            ),
+            "max_in_flight": NumberField("Maximum concurrent requests", "It must be 1 with fifo ordering."),
+            "receipts": forms.BooleanField(
+                label="Require receipts",
+                required=False,
+                help_text="An event counts as delivered only after the receiver returns a signed receipt.",
+            ),
+            "dead_letter_to": TextField(
+                "Dead-letter webhook",
+                "The ID of another webhook with the same owner. It receives events that fail permanently.",
+                empty_value=None,
+            ),
+            "expires_at": TimestampField(
+                label="Expires",
+                required=False,
+                allow_age=False,
+                help_text="The webhook is disabled automatically at this time.",
+            ),
+        }
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the values. A blank ordering uses the policy's default."""
+        super().apply(data, values)
+        values["ordering"] = data["ordering"] or None
+
+
+def _build_number(path: str, label: str, help_text: str = "", *, is_list: bool = False) -> OverrideField:
+    return OverrideField(path, label, help_text, parse=NumberField(label).clean, is_list=is_list)
+
+
+def _build_choice(path: str, label: str, choices: dict[object, str]) -> OverrideField:
+    values = {str(value): value for value in choices}
+    widget = forms.Select(choices={**_POLICY_DEFAULT, **{str(key): text for key, text in choices.items()}})
+    return OverrideField(path, label, parse=lambda text: values.get(text, text), widget=widget)
+
+
+def _build_flag(path: str, label: str) -> OverrideField:
+    return _build_choice(path, label, {True: "Yes", False: "No"})
+
+
+def _name_fields(*fields: OverrideField) -> Fields:
+    return {f"policy_{field.path.replace('/', '_')}": field for field in fields}
+
+
+class PolicySection(OverridesSection):
+    """The less common policy overrides."""
+
+    title = "Other policy overrides"
+    template_name = "admin/webhooks_app/overrides_section.html"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        no_limit, statuses = "Enter “none” for no limit.", "Separate codes with commas, or enter “none”."
+        return _name_fields(
+            OverrideField("window", "Retry window", no_limit),
+            OverrideField("time_to_live", "Time to live", no_limit),
+            OverrideField("max_wait", "Longest retry delay"),
+            OverrideField("connect_timeout", "Connection timeout"),
+            _build_number("jitter", "Jitter", "A fraction. 0.1 varies each delay by up to 10%."),
+            _build_choice(
+                "jitter_kind",
+                "Jitter type",
+                {"random": "Random", "delivery": "Fixed per delivery", "none": "None"},
+            ),
+            _build_number("retried", "Status codes to retry", statuses, is_list=True),
+            _build_number("retry_after_on", "Status codes that can set Retry-After", statuses, is_list=True),
+            _build_number("free_deferrals", "Retry-After delays that do not use an attempt"),
+            _build_number("reply_bytes", "Response bytes to store"),
+            _build_flag("retry_refused", "Retry blocked addresses and invalid URLs"),
+            _build_flag("honours_control", "Obey the webhook-delivery response header"),
+            _build_flag("gone_disables", "Disable after a 410 response"),
+            _build_flag("warns_redirect", "Warn about redirects"),
+            _build_flag("notify_tenant", "Send operational events to the tenant"),
+            _build_flag("replay_while_open", "Allow replays while the circuit breaker is open"),
+            _build_choice("replay_id", "ID of a replayed event", {"same": "The same ID", "new": "A new ID"}),
+        )
+
+
+class FailureSection(OverridesSection):
+    """The overrides for automatic disabling and the circuit breaker."""
+
+    title = "Automatic disabling and circuit breaker"
+    template_name = PolicySection.template_name
+    _GROUPS = ("auto_disable", "breaker")
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "no_auto_disable": forms.BooleanField(
+                label="Never disable after repeated failures", required=False
+            ),
+            **_name_fields(
+                _build_number("auto_disable/failures", "Consecutive failures before disabling"),
+                OverrideField("auto_disable/span", "Failure duration before disabling"),
+                OverrideField("auto_disable/start_within", "Longest gap between the first failures"),
+                OverrideField("auto_disable/start_span", "Minimum duration of the first failures"),
+                _build_number(
+                    "auto_disable/warnings",
+                    "Warnings",
+                    "Fractions of the failure duration, such as “0.5, 0.9”.",
+                    is_list=True,
+                ),
+            ),
+            "no_breaker": forms.BooleanField(label="Do not use a circuit breaker", required=False),
+            **_name_fields(
+                _build_number("breaker/failures", "Consecutive failures that open the breaker"),
+                OverrideField("breaker/open_seconds", "Delay before the first probe"),
+                OverrideField("breaker/probe_seconds", "Interval between rounds of probes"),
+                _build_number("breaker/probes", "Probes per round"),
+                _build_number("breaker/probes_to_half_open", "Successful probes before it is half-open"),
+                _build_number("breaker/successes_to_close", "Successes that close the breaker"),
+            ),
+        }
+
+    def get_initial(self) -> Values:
+        """Return the saved overrides."""
+        saved = self.instance.policy_overrides
+        return super().get_initial() | {f"no_{group}": saved.get(group) is False for group in self._GROUPS}
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the overrides. A selected checkbox replaces the other values of its group."""
+        super().apply(data, values)
+        overrides = values["policy_overrides"]
+        for group in self._GROUPS:
+            if data[f"no_{group}"]:
+                overrides[group] = False
+            elif overrides.get(group) is False:
+                del overrides[group]

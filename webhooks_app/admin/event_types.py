@@ -1,0 +1,21 @@
+"""The admin page that lists the registered event types."""
+
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse
+
+from ..actions.access.visible import get_forbidden_types
+from ..pages.event_catalog import group_event_types, search_event_types
+from .base import WebhooksAdmin, staff_actor
+from .pages import render
+
+
+def render_event_types_page(page: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
+    """List the event types that the user can read, with their fields and examples."""
+    if not (page.has_view_permission(request) or page.has_add_permission(request)):
+        raise PermissionDenied
+    term, selected = request.GET.get("q", ""), request.GET.get("type", "")
+    matches = search_event_types(term, selected, hidden=get_forbidden_types(staff_actor(request)))
+    groups = list(group_event_types(matches))
+    return render(
+        page, request, "event_types", None, title="Event types", groups=groups, term=term, selected=selected
+    )

@@ -1,0 +1,82 @@
+"""The admin page that creates a single-use link to the customer portal."""
+
+from dataclasses import replace
+from urllib.parse import urljoin
+
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse
+from django.urls import NoReverseMatch
+
+from .. import conf
+from ..actions.access.actor import WEBHOOKS_MANAGE, WEBHOOKS_READ, WEBHOOKS_REPLAY
+from ..actions.access.portal_links import MAX_LIFETIME_SECONDS, create_link
+from ..exceptions import ActionError
+from ..pages.endpoint_form.base import Data, Fields, SectionedForm, Values
+from ..pages.endpoint_form.fields import SelectField
+from ..routing import reverse_url
+from .base import WebhooksAdmin, staff_actor
+from .endpoint_sections import OwnerSection
+from .pages import render
+
+
+class LinkSection(OwnerSection):
+    """The customer, the access level and the lifetime of a link."""
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        access = {
+            WEBHOOKS_READ: "View only",
+            WEBHOOKS_REPLAY: "View, test, resend and recover",
+            WEBHOOKS_MANAGE: "Full access",
+        }
+        lifetimes = {str(MAX_LIFETIME_SECONDS): "1 hour", "900": "15 minutes", "300": "5 minutes"}
+        return {
+            **super().get_fields(),
+            "permissions": SelectField("Access", access),
+            "expires_in": SelectField("Valid for", lifetimes),
+        }
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the arguments of `create_link()` and the environment."""
+        super().apply(data, values)
+        values["permissions"] = [data["permissions"] or WEBHOOKS_READ]
+        values["expires_in"] = int(data["expires_in"] or MAX_LIFETIME_SECONDS)
+
+
+class LinkForm(SectionedForm):
+    """The form for a new portal link."""
+
+    basic_section_classes = (LinkSection,)
+
+
+def _build_url(request: HttpRequest, token: str) -> str:
+    site = conf.current().SITE_URL or request.build_absolute_uri("/")
+    return urljoin(site, reverse_url("webhooks_portal:enter", [token], request=request))
+
+
+def render_portal_link_page(page: WebhooksAdmin, request: HttpRequest) -> HttpResponse:
+    """Show the form, or create a link and show it once."""
+    if not page.has_change_permission(request):
+        raise PermissionDenied
+    title = "Create portal link"
+    try:
+        _build_url(request, "token")
+    except NoReverseMatch:
+        return render(page, request, "portal_link", None, title=title)
+    form = LinkForm(request.POST if request.method == "POST" else None)
+    if not form.is_bound:
+        form.initial = {name: request.GET.get(name) for name in ("tenant_id", "partner_id", "environment")}
+    if form.is_valid():
+        values = form.values()
+        actor = replace(staff_actor(request), environment=values.pop("environment") or "live")
+        try:
+            link = create_link(actor, **values)
+        except ActionError as error:
+            form.add_action_error(error)
+        else:
+            url = _build_url(request, link.token)
+            # Render inside the view, where sensitive_variables() hides the link from error reports.
+            return render(
+                page, request, "portal_link", None, title="Portal link", link=link.row, url=url
+            ).render()
+    return render(page, request, "portal_link", None, title=title, form=form)

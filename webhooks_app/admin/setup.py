@@ -1,0 +1,47 @@
+"""The setup steps that the overview shows until an installation has processed its first event."""
+
+from dataclasses import dataclass
+
+from .. import conf
+from ..event_types import event_types
+from ..models import Event, OutboxEntry, Statistic
+from ..ops.doctor.finding import Finding, Level
+from ..ops.overview import Overview
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """The progress of a new installation."""
+
+    has_keys: bool
+    has_event_types: bool
+    has_emitted: bool
+    # The result of the scheduler check if it failed, and None if a worker is running.
+    worker_problem: Finding | None
+    # Whether the missing worker is the only problem and no event is waiting for it.
+    is_idle: bool
+
+
+def get_setup(overview: Overview) -> Setup | None:
+    """Return the progress, or None if the installation is already in use."""
+    settings = conf.current()
+    if overview.hours or overview.issues:
+        return None
+    # Statistics are also checked, because old events are pruned.
+    has_history = any(model.objects.using(settings.DATABASE).exists() for model in (Event, Statistic))
+    if has_history and overview.webhooks:
+        return None
+    problems = [finding for finding in overview.findings if finding.level is not Level.OK]
+    worker_problem = next((finding for finding in problems if finding.subject == "tick"), None)
+    has_other_problems = bool(overview.subscriptions) or any(each is not worker_problem for each in problems)
+    # One of the other problems can be an unreachable outbox database.
+    is_waiting = not has_other_problems and any(
+        OutboxEntry.objects.using(alias).exists() for alias in settings.OUTBOX_DATABASES
+    )
+    return Setup(
+        has_keys=bool(settings.encryption_keys),
+        has_event_types=bool(event_types()),
+        has_emitted=has_history or is_waiting,
+        worker_problem=worker_problem,
+        is_idle=worker_problem is not None and not (has_other_problems or is_waiting),
+    )

@@ -1,0 +1,78 @@
+"""Forms that create and update topic subscriptions."""
+
+from django import forms
+
+from ..models import Endpoint
+from ..pages.endpoint_form.base import Data, Fields, Section, SectionedForm, Values
+from ..pages.endpoint_form.credentials import CertificatesSection, LoginSection
+from ..pages.endpoint_form.fields import PublicTextField, SelectField, TextField
+from ..topics.base import EARLIEST, LATEST
+from .forms import MergingForm, TenantInput
+
+
+class TopicSection(Section):
+    """The settings that cannot be changed later."""
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "url": PublicTextField(
+                "Topic URL", "For example, rediss://redis.example.com/orders.", required=True
+            ),
+            "start": SelectField(
+                "Records to read",
+                {LATEST: "New records only (latest)", EARLIEST: "All retained records (earliest)"},
+                help_text="A queue supports only “All retained records”.",
+            ),
+            "environment": SelectField("Environment", dict(Endpoint.Environment.choices)),
+        }
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the values. The action reports errors in `start` under its API name."""
+        super().apply(data, values)
+        self.form.error_fields["from"] = "start"
+
+
+class RecordsSection(Section):
+    """How records become events."""
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "event_type": TextField(
+                "Event type",
+                "The type for records that are not CloudEvents. If this is blank, they are rejected.",
+                empty_value=None,
+            ),
+            "tenant_id": TextField(
+                "Tenant", "The tenant that all events belong to.", empty_value=None, widget=TenantInput
+            ),
+            "tenant_attribute": TextField(
+                "Tenant attribute",
+                "Instead of a tenant, enter the CloudEvents attribute that holds its ID, such as tenantid.",
+                empty_value=None,
+            ),
+            "enabled": forms.BooleanField(
+                label="Enabled", required=False, initial=True, help_text="Clear this option to pause reading."
+            ),
+        }
+
+
+class TopicLoginSection(LoginSection):
+    """The broker credentials, which do not depend on the DESTINATIONS setting."""
+
+    is_available = True
+
+
+class CreateSubscriptionForm(SectionedForm):
+    """The form for a new subscription."""
+
+    basic_section_classes = (TopicSection, TopicLoginSection, RecordsSection)
+    advanced_section_classes = (CertificatesSection,)
+
+
+class UpdateSubscriptionForm(MergingForm):
+    """The form for an existing subscription."""
+
+    basic_section_classes = (RecordsSection, TopicLoginSection)
+    advanced_section_classes = (CertificatesSection,)

@@ -1,0 +1,184 @@
+"""The section for HTTP authentication. Basic and Bearer credentials are stored as a secret header."""
+
+import re
+from base64 import b64encode
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Final
+from urllib.parse import unquote
+
+from django import forms
+from django.http import QueryDict
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from ...actions.endpoints.fields import redact_headers
+from ...core.encryption import EncryptionError
+from ...core.secret_references import MARKER, contains_reference
+from ...core.trimming import trim
+from ...destinations.encryption import decrypt_header
+from ...exceptions import ConfigurationError
+from .base import Data, Fields, SectionedForm, Values
+from .credentials import CredentialsSection
+from .fields import (
+    STORED_SECRET_PLACEHOLDER,
+    PublicTextField,
+    SecretField,
+    SelectField,
+    TextField,
+    get_reference_help,
+)
+
+METHODS: Final = {
+    "basic": gettext_lazy("Basic (username and password)"),
+    "bearer": gettext_lazy("Bearer token"),
+    "oauth": gettext_lazy("OAuth 2.0 client credentials"),
+}
+_URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#:\\]+):([^/?#\\]+)@(.*)", re.I | re.DOTALL)
+
+
+def is_authorization(header: Mapping[str, Any]) -> bool:
+    """Return whether a custom header is the Authorization header."""
+    return bool(header["name"].lower() == "authorization")
+
+
+def get_stored_method(form: SectionedForm) -> str:
+    """Return the endpoint's authentication method, or "" if it has none that the form offers."""
+    endpoint, method = form.instance, ""
+    if endpoint is None:
+        return ""
+    if (endpoint.authentication or {}).get("oauth"):
+        method = "oauth"
+    elif header := next(filter(is_authorization, endpoint.headers), None):
+        try:
+            value = header.get("value") or decrypt_header(
+                endpoint.public_id, header["name"], str(header.get("sealed"))
+            )
+        except (EncryptionError, ConfigurationError):
+            return ""
+        scheme = str(value).removeprefix(MARKER).partition(" ")[0].lower()
+        method = scheme if scheme in ("basic", "bearer") else ""
+    return method if method in form.options else ""
+
+
+def move_url_credentials(data: QueryDict) -> None:
+    """Turn `https://user:password@host/` into Basic authentication, unless other credentials are entered."""
+    match = _URL_WITH_CREDENTIALS.fullmatch(trim(data.get("url", "")))
+    if match and data.get("auth_method") in ("", "basic") and not data.get("basic_password"):
+        scheme, username, password, address = match.groups()
+        data["url"], data["auth_method"] = scheme + address, "basic"
+        data["basic_username"], data["basic_password"] = unquote(username), unquote(password)
+
+
+class AuthenticationSection(CredentialsSection):
+    """A choice of method, with the fields of each method. It must come before the headers section."""
+
+    title = gettext_lazy("Authentication")
+    template_name = "webhooks_app/forms/authentication.html"
+    part = "oauth"
+    keys = {
+        f"oauth_{key}": key
+        for key in ("token_url", "client_id", "client_secret", "scope", "audience", "auth_method")
+    }
+
+    @cached_property
+    def _stored_method(self) -> str:
+        return get_stored_method(self.form)
+
+    def get_fields(self) -> Fields:
+        """Return the fields of the offered methods."""
+        methods = {name: label for name, label in METHODS.items() if name in self.form.options}
+        # Credentials that the form does not offer must not be replaced by another method.
+        if not methods or (not self._stored_method and self._has_hidden_credentials()):
+            return {}
+        has_basic = self._stored_method == "basic"
+        fields = {
+            "basic_username": TextField(_("Username"), placeholder=has_basic and STORED_SECRET_PLACEHOLDER),
+            "basic_password": SecretField(_("Password"), is_stored=has_basic, strip=False),
+            "bearer_token": SecretField(
+                _("Token"),
+                get_reference_help(),
+                is_stored=self._stored_method == "bearer",
+            ),
+            "oauth_token_url": PublicTextField(_("Token URL"), placeholder="https://"),
+            "oauth_client_id": TextField(_("Client ID")),
+            "oauth_client_secret": SecretField(
+                _("Client secret"), get_reference_help(), is_stored=bool(self.stored)
+            ),
+            "oauth_scope": TextField(_("Scope (optional)"), _("Separate several scopes with spaces.")),
+            "oauth_audience": TextField(_("Audience (optional)")),
+            "oauth_auth_method": SelectField(
+                _("Send the client credentials"),
+                {
+                    "": _("Automatic"),
+                    "client_secret_basic": _("In the Authorization header"),
+                    "client_secret_post": _("In the request body"),
+                },
+            ),
+        }
+        return {
+            "auth_method": SelectField(_("Authentication method"), {"": _("None"), **methods}),
+            **{name: field for name, field in fields.items() if name.partition("_")[0] in methods},
+        }
+
+    def _has_hidden_credentials(self) -> bool:
+        has_header = self.instance is not None and any(map(is_authorization, self.instance.headers))
+        return bool(self.stored) or (has_header and "headers" not in self.form.options)
+
+    def get_initial(self) -> Values:
+        """Return the saved method and the public OAuth settings."""
+        return {**super().get_initial(), "auth_method": self._stored_method}
+
+    @property
+    def methods(self) -> dict[str, list[forms.BoundField]]:
+        """The fields of each method."""
+        return {name: [each for each in self.bound_fields if each.name.startswith(name)] for name in METHODS}
+
+    @property
+    def summary(self) -> str:
+        """The name of the saved method."""
+        return str(METHODS.get(self._stored_method, ""))
+
+    def validate(self, data: Data) -> None:
+        """Require the credentials of the selected method, unless the saved ones are kept."""
+        method = data.get("auth_method", "")
+        required = {
+            "basic": ("basic_username", "basic_password"),
+            "bearer": ("bearer_token",),
+            "oauth": ("oauth_token_url", "oauth_client_id"),
+        }.get(method, ())
+        if method == "oauth" or method != self._stored_method or any(map(data.get, required)):
+            for name in required:
+                if data.get(name) == "":
+                    self.form.add_error(name, self.fields[name].error_messages["required"])
+        if method == "basic" and ":" in data.get("basic_username", ""):
+            self.form.add_error("basic_username", _("A username cannot contain a colon."))
+        if method == "basic" and contains_reference(data.get("basic_password")):
+            message = _("Enter the password itself. To use a reference, add a custom Authorization header.")
+            self.form.add_error("basic_password", message)
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the Authorization header or the OAuth client, and remove the other."""
+        method = data["auth_method"]
+        if "oauth" in self.form.options:
+            self.set_part(values, self.build_part(data) if method == "oauth" else None)
+        headers = values["headers"] = []
+        if method in ("basic", "bearer"):
+            self.form.error_fields["headers/0"] = "basic_password" if method == "basic" else "bearer_token"
+            value = _build_authorization(method, data)
+            headers.append({"name": "Authorization", "secret": True, **({"value": value} if value else {})})
+        if self.instance is not None and "headers" not in self.form.options:
+            is_replaced = bool(headers) or self._stored_method in ("basic", "bearer")
+            stored = redact_headers(self.instance.headers)
+            headers += [header for header in stored if not (is_replaced and is_authorization(header))]
+
+
+def _build_authorization(method: str, data: Data) -> str:
+    """Return the value of the Authorization header, or "" to keep the saved one."""
+    if method == "bearer":
+        token = re.sub(r"(?i)\A(authorization:\s*)?bearer\s+", "", data["bearer_token"])
+        return token and f"Bearer {token}"
+    if not data["basic_password"]:
+        return ""
+    credentials = f"{data['basic_username']}:{data['basic_password']}"
+    return f"Basic {b64encode(credentials.encode()).decode()}"

@@ -1,0 +1,86 @@
+"""The sections for an endpoint's URL, description and event types."""
+
+from collections.abc import Collection
+from typing import Any, Final
+
+from django import forms
+from django.utils.translation import gettext as _
+
+from ... import conf
+from ...core.matching import EVERYTHING
+from ...core.trimming import trim
+from ...core.type_names import group_title
+from ...event_types import event_types
+from .base import Data, Fields, Section, Values
+from .fields import PublicTextField, SecretField, TextField
+from .secrets import has_secret_url
+
+MIN_TYPES_FOR_SEARCH: Final = 15
+
+
+class DestinationSection(Section):
+    """The URL and the description."""
+
+    template_name = "webhooks_app/forms/destination.html"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        help_text = (
+            _("A public URL that starts with https://, or the URL of a queue or broker")
+            if conf.current().DESTINATIONS
+            else _("A public URL that starts with https://")
+        )
+        # An input of the type "url" would reject broker URLs that list several hosts.
+        widget = forms.TextInput(
+            {"inputmode": "url", "aria-describedby": "url-note", "dir": "ltr", "placeholder": "https://"}
+        )
+        help_text = f"{help_text}. {_('Slack, Microsoft Teams and Discord webhook URLs also work.')}"
+        field_class = SecretField if has_secret_url(self.form.data) else PublicTextField
+        return {
+            "url": field_class(_("Endpoint URL"), help_text, required=True, widget=widget),
+            "description": TextField(_("Description (optional)"), max_length=500),
+        }
+
+
+class _EventsWidget(forms.Widget):
+    """Combines the checkboxes with text input that is separated by commas or whitespace."""
+
+    def value_from_datadict(self, data: Any, files: Any, name: str) -> list[str]:
+        text = " ".join([*data.getlist(name), data.get(f"{name}_typed", "")])
+        return list(dict.fromkeys(filter(None, map(trim, text.replace(",", " ").split()))))
+
+
+class EventsSection(Section):
+    """The event type picker."""
+
+    template_name = "webhooks_app/forms/events.html"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {"events": forms.Field(label=_("Events to send"), widget=_EventsWidget, required=False)}
+
+    @property
+    def is_submitted(self) -> bool:
+        """Always true for a bound form, because browsers do not submit empty checkboxes."""
+        return self.form.is_bound
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the patterns in the order of the checkboxes, so that the stored order is not a change."""
+        events = data["events"] or []
+        listed = [name for _title, types in group_event_choices(events, ()) for name, _text in types]
+        values["events"] = (
+            [EVERYTHING] if EVERYTHING in events else [name for name in listed if name in events]
+        )
+
+
+def group_event_choices(
+    chosen: list[str], hidden: Collection[str]
+) -> list[tuple[str, list[tuple[str, str]]]]:
+    """Group the event types by prefix. Selected patterns that are not listed form a final group."""
+    types = [(each.name, each.title or each.description) for each in event_types() if each.name not in hidden]
+    known = dict(types)
+    others = [(name, "") for name in chosen if name not in known and name != EVERYTHING]
+    groups: dict[str, list[tuple[str, str]]] = {}
+    for name, title in types:
+        groups.setdefault(group_title(name), []).append((name, title))
+    return [*groups.items(), *([(_("Other"), others)] if others else [])]

@@ -1,0 +1,157 @@
+"""The form that creates or updates an endpoint."""
+
+from typing import Any, Final
+
+from django import forms
+from django.http import QueryDict
+from django.utils.translation import gettext as _
+
+from ...actions.access.actor import Actor
+from ...actions.access.visible import get_forbidden_types
+from ...actions.endpoints.authentication import check_credentials_resubmitted
+from ...actions.endpoints.fields import redact_headers
+from ...core.chat_urls import detect_chat_format
+from ...core.validation import InvalidValue
+from ...destinations.network import parse_stored_url
+from ...event_types import event_types
+from ...exceptions import ActionError
+from .authentication import AuthenticationSection, move_url_credentials
+from .base import SectionedForm, Values
+from .basics import MIN_TYPES_FOR_SEARCH, DestinationSection, EventsSection, group_event_choices
+from .credentials import CertificatesSection, LoginSection, RoleSection, get_public_credentials
+from .delivery import FormatSection, RateLimitSection, SigningSection
+from .headers import HeadersSection, split_pasted_headers
+from .retries import RetriesSection
+
+BASIC_SECTIONS: Final = (DestinationSection, EventsSection)
+ADVANCED_SECTIONS: Final = (
+    AuthenticationSection,
+    HeadersSection,
+    LoginSection,
+    RoleSection,
+    CertificatesSection,
+    RateLimitSection,
+    FormatSection,
+    SigningSection,
+    RetriesSection,
+)
+
+
+class EndpointForm(SectionedForm):
+    """Produces the arguments of `register_endpoint()` or `update_endpoint()`.
+
+    Args:
+        draft: Input from an earlier submission, which an unbound form displays.
+    """
+
+    basic_section_classes = BASIC_SECTIONS
+    advanced_section_classes = ADVANCED_SECTIONS
+
+    def __init__(
+        self, data: QueryDict | None, *, actor: Actor, draft: QueryDict | None = None, **kwargs: Any
+    ) -> None:
+        if data is not None:
+            data = data.copy()
+            split_pasted_headers(data)
+        self.actor, self.draft = actor, draft
+        # The event types that the user cannot subscribe to.
+        self.hidden = get_forbidden_types(actor)
+        super().__init__(data, **kwargs)
+        if data is not None and "basic_password" in self.fields:
+            move_url_credentials(data)
+        if self.instance is not None:
+            self.fields["retarget_pending"] = forms.BooleanField(
+                label=_("Send pending deliveries to the new URL"),
+                help_text=_("Applies only if you change the URL while deliveries are pending."),
+                required=False,
+            )
+            self.fields["discard_credentials"] = forms.BooleanField(
+                label=_("Remove the saved credentials"), required=False
+            )
+        for name, field in self.fields.items():
+            if draft is not None and (name in draft or name == "events"):
+                self.initial[name] = field.widget.value_from_datadict(draft, self.files, name)
+
+    @property
+    def chosen(self) -> list[str]:
+        """The selected event patterns."""
+        return self["events"].value() or []
+
+    @property
+    def groups(self) -> list[tuple[str, list[tuple[str, str]]]]:
+        """The event types to choose from."""
+        return group_event_choices(self.chosen, self.hidden)
+
+    @property
+    def has_search(self) -> bool:
+        """Whether there are enough event types to show a search field."""
+        return len(event_types()) >= MIN_TYPES_FOR_SEARCH
+
+    @property
+    def has_login(self) -> bool:
+        """Whether the form has credential fields for queues and brokers."""
+        return "username" in self.fields
+
+    def values(self) -> Values:
+        """Return the action's arguments. A new chat URL selects its format, unless the user chose one."""
+        values, endpoint = super().values(), self.instance
+        if chat_format := detect_chat_format(values["url"]):
+            if endpoint is None:
+                values.setdefault("format", chat_format)
+            elif values.get("format", endpoint.format) == endpoint.format != "raw":
+                is_new_service = detect_chat_format(endpoint.url) != chat_format
+                values |= {"format": chat_format} if is_new_service else {}
+        return values
+
+    def clean(self) -> dict[str, Any]:
+        """Also ask for the saved secrets again if the URL has a new host."""
+        data = super().clean()
+        if "url" in self.changes and not self.errors:
+            if data["retarget_pending"]:
+                self.changes["retarget_pending"] = True
+            old, new = parse_stored_url(self.instance.url), parse_stored_url(data["url"])
+            if new is not None and (old is None or not new.origins <= old.origins):
+                self._check_saved_secrets(self.changes)
+        return data
+
+    def _check_saved_secrets(self, changes: Values) -> None:
+        """Add an error for each saved secret that would go to a new host, which the action does not allow."""
+        values = self.values()
+        headers = values.get("headers", redact_headers(self.instance.headers))
+        credentials = values.get("authentication", get_public_credentials(self.instance))
+        for index, header in enumerate(headers):
+            if "value" not in header and self._resolve_saved_secret(f"headers/{index}/value"):
+                changes["headers"] = [each for each in changes.get("headers", headers) if each != header]
+        for part, value in list(credentials.items()):
+            try:
+                check_credentials_resubmitted({"authentication": {part: value}}, self.instance.authentication)
+            except InvalidValue as error:
+                if self._resolve_saved_secret(error.path):
+                    del credentials[part]
+                    changes["authentication"] = credentials
+
+    def _resolve_saved_secret(self, path: str) -> bool:
+        """Ask for a secret again. If it has no field, return whether the user has agreed to remove it."""
+        if name := self.find_field(path):
+            message = _("Saved secrets are not sent to a new host. Enter this one again, or remove it.")
+            self.add_error(name, message)
+        elif self.cleaned_data.get("discard_credentials"):
+            return True
+        elif not self.has_error("discard_credentials"):
+            message = _(
+                "This webhook has saved credentials, which are not sent to a new host. "
+                "Select this option to continue without them, or contact support."
+            )
+            self.add_error("discard_credentials", message)
+        return False
+
+    def add_action_error(self, error: ActionError, *, summary: str = "") -> None:
+        """Show an action's errors at their fields."""
+        can_retarget = "url" in self.changed_data and self.cleaned_data.get("retarget_pending") is False
+        if error.code == "deliveries_pending" and can_retarget:
+            message = _(
+                "Deliveries to the current URL are still pending. Select this option, or wait for them."
+            )
+            self.add_error("retarget_pending", message)
+        else:
+            super().add_action_error(error, summary=summary)

@@ -1,0 +1,153 @@
+"""The section for the retry policy and its most common overrides."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from itertools import accumulate
+from typing import Any
+
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from ... import conf
+from ...core.policies import Policy
+from .base import Data, Fields, Section, Values
+from .fields import NONE, SelectField, TextField, format_duration, parse_duration
+
+
+class OverrideField(TextField):
+    """The text form of one value in `policy_overrides`. Blank input uses the policy's value.
+
+    Args:
+        path: The key, or two keys that are separated by a slash.
+        parse: Converts text to the value, or to one item if `is_list` is true. It raises ValidationError.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        label: str,
+        help_text: str = "",
+        *,
+        parse: Callable[[str], Any] = parse_duration,
+        is_list: bool = False,
+        **options: Any,
+    ) -> None:
+        super().__init__(label, help_text, **options)
+        self.path, self.parse, self.is_list = path, parse, is_list
+
+    def validate(self, value: str) -> None:
+        """Check that the text can be parsed."""
+        if value:
+            self.to_override(value)
+
+    def to_override(self, text: str) -> Any:
+        """Convert text to the value to store."""
+        if self.is_list:
+            items = [] if text.lower() == NONE else text.removesuffix(",").split(",")
+            return [self.parse(item) for item in items]
+        return None if text.lower() == NONE and self.parse is parse_duration else self.parse(text)
+
+    def to_text(self, value: Any) -> str:
+        """Convert a stored value to text."""
+        if isinstance(value, list):
+            return ", ".join(map(self.to_text, value)) or NONE
+        if value is None:
+            return NONE
+        return format_duration(value) if self.parse is parse_duration else str(value)
+
+
+class OverridesSection(Section):
+    """Edits the overrides that have an OverrideField and leaves the others as they are."""
+
+    @property
+    def _override_fields(self) -> dict[str, OverrideField]:
+        return {name: field for name, field in self.fields.items() if isinstance(field, OverrideField)}
+
+    def get_initial(self) -> Values:
+        """Return the saved overrides as text."""
+        initial = {}
+        for name, field in self._override_fields.items():
+            group, _separator, key = field.path.rpartition("/")
+            parent = self.instance.policy_overrides.get(group) if group else self.instance.policy_overrides
+            if isinstance(parent, dict) and key in parent:
+                initial[name] = field.to_text(parent[key])
+        return initial
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set or remove each override whose text has changed."""
+        stored = self.instance.policy_overrides if self.instance else {}
+        overrides = values.setdefault("policy_overrides", deepcopy(stored))
+        for name, field in self._override_fields.items():
+            self.form.error_fields[f"policy_overrides/{field.path}"] = name
+            if data[name] == self.form.clean_initial(name):
+                continue
+            group, _separator, key = field.path.rpartition("/")
+            if group and not isinstance(overrides.get(group), dict):
+                overrides[group] = {}
+            parent = overrides[group] if group else overrides
+            parent.pop(key, None)
+            if data[name]:
+                parent[key] = field.to_override(data[name])
+            if group and not parent:
+                del overrides[group]
+
+
+def _describe_policy(policy: Policy) -> str:
+    times = [time for time in accumulate(policy.waits) if policy.window is None or time < policy.window]
+    if not times:
+        return _("{name}: no retries").format(name=policy.name)
+    unit = next((size for size in (3_600, 60) if times[-1] >= 2 * size), 1)
+    return ngettext(
+        "{name}: {count} retry in about {duration}", "{name}: {count} retries in about {duration}", len(times)
+    ).format(name=policy.name, count=len(times), duration=format_duration(round(times[-1] / unit) * unit))
+
+
+class RetriesSection(OverridesSection):
+    """The policy, the retry delays and the timeout."""
+
+    title = gettext_lazy("Retries and timeout")
+    option = "policy"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "policy": SelectField(
+                _("Retry policy"),
+                {name: _describe_policy(policy) for name, policy in conf.policies().items()},
+                current=self.instance.policy if self.instance else "",
+                initial=conf.current().DEFAULT_POLICY,
+                help_text=""
+                if self.instance
+                else _("The policy also sets the default payload format and signature scheme."),
+            ),
+            "retry_delays": OverrideField(
+                "waits",
+                _("Retry delays (optional)"),
+                _("The delay before each retry, such as “30s, 5m, 2h”. Enter “none” for no retries."),
+                is_list=True,
+            ),
+            "timeout": OverrideField(
+                "total_timeout",
+                _("Timeout (optional)"),
+                _("How long to wait for a response, up to {duration}. The policy sets the default.").format(
+                    duration=format_duration(conf.current().POLICY_BOUNDS.max_total_timeout)
+                ),
+            ),
+        }
+
+    def get_initial(self) -> Values:
+        """Return the saved policy and overrides."""
+        return {**super().get_initial(), "policy": self.instance.policy}
+
+    @property
+    def summary(self) -> str:
+        """The name of the saved policy."""
+        if self.instance and self.instance.policy_overrides:
+            return _("{name}, customized").format(name=self.instance.policy)
+        return str(self.instance.policy) if self.instance else ""
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the policy and the overrides."""
+        super().apply(data, values)
+        if data["policy"]:
+            values["policy"] = data["policy"]

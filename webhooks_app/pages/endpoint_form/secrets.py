@@ -1,0 +1,49 @@
+"""Remove secrets from submitted input before it is displayed again or saved as a draft."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from django.http import QueryDict
+
+from ...core.chat_urls import detect_chat_format, is_masked, is_secret_url
+from ...core.headers import is_secret
+from ...core.trimming import trim
+from ...destinations.extensions import get_formats
+
+SECRET_SUFFIXES: Final = ("password", "secret", "token", "private_key")
+_PRIVATE_KEY: Final = re.compile(
+    r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{0,20}PRIVATE KEY-----|\Z)", re.DOTALL
+)
+_URL_CREDENTIALS: Final = re.compile(r"\A([^/]*://)[^/?#]*@")
+_HEADER_INPUT: Final = re.compile(r"(header_\d+)_(name|value)")
+
+
+def remove_embedded_secrets(text: str) -> str:
+    """Remove the credentials from a URL and the private keys from PEM text."""
+    return _URL_CREDENTIALS.sub(r"\1", _PRIVATE_KEY.sub("", text))
+
+
+def has_secret_url(data: Mapping[str, Any]) -> bool:
+    """Return whether the submitted URL is itself a credential, as the URLs of chat services are."""
+    url = trim(data.get("url", ""))
+    body_format = get_formats().get(data.get("format", ""))
+    is_chat = is_secret_url(url) or detect_chat_format(url) or (body_format and body_format.has_secret_url)
+    return bool(is_chat) and not is_masked(url)
+
+
+def remove_secrets(data: QueryDict) -> QueryDict:
+    """Return a copy of a submitted form without its secrets."""
+    result = QueryDict(mutable=True)
+    for key, texts in data.lists():
+        row, column = match.groups() if (match := _HEADER_INPUT.fullmatch(key)) else ("", "")
+        name = trim(data.get(f"{row}_name", ""))
+        if column == "name":
+            result[key] = name.partition(":")[0]
+        elif column == "value" and (not name or is_secret(name) or data.get(f"{row}_hidden")):
+            continue
+        elif not key.endswith(SECRET_SUFFIXES):
+            result.setlist(key, [remove_embedded_secrets(text) for text in texts])
+    if has_secret_url(data):
+        result.pop("url", None)
+    return result

@@ -1,0 +1,52 @@
+"""Template tags that link the cause of a failure to the form fields that can fix it."""
+
+from typing import TYPE_CHECKING
+
+from django import template
+from django.template.context import RequestContext
+from django.utils.html import format_html_join
+from django.utils.translation import gettext
+
+from .. import conf
+from ..models import Endpoint
+from ..routing import reverse_url
+
+if TYPE_CHECKING:
+    from ..pages.advice import FieldLink
+
+register = template.Library()
+
+
+@register.simple_tag(takes_context=True)
+def portal_fix_links(context: RequestContext, code: str, endpoint: Endpoint) -> str:
+    """Link to the fields that the portal offers, or refer the customer to support if it offers none."""
+    from ..pages.advice import FIELD_LINKS, get_field_links
+
+    if code not in FIELD_LINKS or not context.get("may_manage") or not endpoint or endpoint.deleted_at:
+        return ""
+    links = get_field_links(code, endpoint, conf.current().PORTAL_OPTIONS)
+    url = reverse_url("webhooks_portal:settings", [endpoint.public_id], request=context.request)
+    return _render_links(f"{url}?", links) or gettext(
+        "To change the webhook's advanced settings, contact support."
+    )
+
+
+@register.simple_tag(takes_context=True)
+def admin_fix_links(context: RequestContext, code: str, endpoint: Endpoint | None) -> str:
+    """Link to the fields in the admin, if the user can change the endpoint."""
+    from ..admin.display import admin_url, current_site
+    from ..pages.advice import get_field_links
+
+    if (
+        not endpoint
+        or endpoint.deleted_at
+        or not context.request.user.has_perm("webhooks_app.change_endpoint")
+    ):
+        return ""
+    url = admin_url(current_site(context.request), "endpoint_change", endpoint.pk)
+    return _render_links(f"{url}?tab=settings&", get_field_links(code, endpoint))
+
+
+def _render_links(prefix: str, links: list["FieldLink"]) -> str:
+    arguments = ((prefix, link.field, link.text) for link in links)
+    return format_html_join(" · ", '<a href="{0}field={1}#{1}">{2}</a>', arguments)

@@ -13,7 +13,7 @@ from importlib.metadata import files
 _ERROR = ctypes.c_int
 
 
-def library() -> ctypes.CDLL:
+def load_library() -> ctypes.CDLL:
     """Load the librdkafka library that is bundled in the confluent-kafka wheel."""
     found = [each for each in files("confluent-kafka") or () if each.name.startswith("librdkafka")]
     mock = ctypes.CDLL(str(found[0].locate()))
@@ -27,12 +27,12 @@ class MockCluster:
     """Mock brokers, numbered from 1, on ports assigned by the operating system."""
 
     def __init__(self, brokers: int) -> None:
-        self._mock, fault = library(), ctypes.create_string_buffer(512)
+        self._mock, error_buffer = load_library(), ctypes.create_string_buffer(512)
         settings = ctypes.c_void_p(self._mock.rd_kafka_conf_new())
-        client = ctypes.c_void_p(self._mock.rd_kafka_new(0, settings, fault, len(fault)))
+        client = ctypes.c_void_p(self._mock.rd_kafka_new(0, settings, error_buffer, len(error_buffer)))
         self._cluster = ctypes.c_void_p(self._mock.rd_kafka_mock_cluster_new(client, brokers))
-        places = self._mock.rd_kafka_mock_cluster_bootstraps(self._cluster).decode().split(",")
-        self._ports = [place.rpartition(":")[2] for place in places]
+        addresses = self._mock.rd_kafka_mock_cluster_bootstraps(self._cluster).decode().split(",")
+        self._ports = [address.rpartition(":")[2] for address in addresses]
         for number, port in enumerate(self._ports, start=1):
             self.advertise(str(number), "localhost", port)
 
@@ -44,7 +44,7 @@ class MockCluster:
         """Create a topic."""
         self._mock.rd_kafka_mock_topic_create(self._cluster, name.encode(), int(partitions), 1)
 
-    def fault(self, name: str, code: str) -> None:
+    def topic_error(self, name: str, code: str) -> None:
         """Return an error for every metadata request about a topic. Error code 0 clears the error."""
         self._mock.rd_kafka_mock_topic_set_error(self._cluster, name.encode(), int(code))
 
@@ -60,6 +60,20 @@ class MockCluster:
         """Change the address that a broker advertises to clients."""
         self._mock.rd_kafka_mock_broker_set_host_port(self._cluster, int(broker), host.encode(), int(port))
 
+    def leader(self, topic: str, partition: str, broker: str) -> None:
+        """Change the leader of a partition. Broker -1 leaves it without a leader."""
+        self._mock.rd_kafka_mock_partition_set_leader(
+            self._cluster, topic.encode(), int(partition), int(broker)
+        )
+
+    def down(self, broker: str) -> None:
+        """Close a broker's connections and stop listening. Its partitions do not get new leaders."""
+        self._mock.rd_kafka_mock_broker_set_down(self._cluster, int(broker))
+
+    def up(self, broker: str) -> None:
+        """Start a stopped broker."""
+        self._mock.rd_kafka_mock_broker_set_up(self._cluster, int(broker))
+
 
 def main() -> None:
     """Serve until killed: `kafka_mock.py PORT BROKERS`."""
@@ -67,9 +81,12 @@ def main() -> None:
     commands: dict[str, Callable[..., str | None]] = {
         "ports": cluster.ports,
         "topic": cluster.topic,
-        "fault": cluster.fault,
+        "topic_error": cluster.topic_error,
         "errors": cluster.errors,
         "advertise": cluster.advertise,
+        "leader": cluster.leader,
+        "down": cluster.down,
+        "up": cluster.up,
     }
     with socket.create_server(("127.0.0.1", int(sys.argv[1]))) as listener:
         while True:

@@ -32,21 +32,21 @@ class Kafka(Server):
         self.account = None  # Other users may be unable to read the checkout.
         self.brokers = brokers
         self.ports: list[int] = []
-        self._commands = self.port
+        self._control_port = self.port
 
     def command(self) -> Sequence[str]:
-        return [sys.executable, str(PROGRAM), str(self._commands), str(self.brokers)]
+        return [sys.executable, str(PROGRAM), str(self._control_port), str(self.brokers)]
 
     def ready(self) -> bool:
-        self.ports = [int(port) for port in ask(self._commands, b"ports\n").split()]
+        self.ports = [int(port) for port in ask(self._control_port, b"ports\n").split()]
         if self.ports:
             self.port = self.ports[0]
         return bool(self.ports)
 
-    def tell(self, command: str, *arguments: object) -> None:
+    def send_command(self, command: str, *arguments: object) -> None:
         """Send a command to the cluster. See `kafka_mock.MockCluster`."""
         line = " ".join(map(str, (command, *arguments)))
-        if ask(self._commands, f"{line}\n".encode()) != b"done\n":
+        if ask(self._control_port, f"{line}\n".encode()) != b"done\n":
             raise ServerError(f"{self.name} rejected the command {line}:\n{self.tail()}")
 
 
@@ -79,7 +79,7 @@ class Tansu(Server):
     def ready(self) -> bool:
         return bool(ask(self.port, self.GREETING))
 
-    def make(self, topic: str) -> None:
+    def create_topic(self, topic: str) -> None:
         """Create a topic with one partition."""
         from confluent_kafka.admin import AdminClient
         from confluent_kafka.cimpl import NewTopic

@@ -12,7 +12,6 @@ import amqp
 import redis
 from django.conf import settings
 from django.test import override_settings
-from webhooks_app.actions.authentication.actor import operator
 
 from bench import filling
 from bench.compat import load_internal
@@ -21,6 +20,7 @@ from bench.rows import Run
 from bench.rows.throughput import TENANT
 from scripts.processes import ask
 from scripts.services import Kafka, Nats, RabbitMQ, Redis, Server
+from webhooks_app.actions.access.actor import operator
 from webhooks_app.models import Endpoint, EndpointState, TopicSubscription
 
 encrypt_credential = load_internal(
@@ -89,8 +89,8 @@ def _nats(stack: ExitStack) -> str:
 def _kafka(stack: ExitStack) -> str:
     """Create a topic in a mock cluster. This measures the producer's cost, not Kafka's capacity."""
     server = stack.enter_context(Kafka())
-    server.tell("topic", STREAM, 8)  # The mock retains 5 MB per partition.
-    server.tell("advertise", 1, "kafka.bench", server.port)
+    server.send_command("topic", STREAM, 8)  # The mock retains 5 MB per partition.
+    server.send_command("advertise", 1, "kafka.bench", server.port)
     return _url(server, f"kafka://kafka.bench:{{}}/{STREAM}")
 
 

@@ -46,38 +46,42 @@ class Gate:
             closing(client),
             socket.create_connection(("127.0.0.1", self._target)) as mock,
         ):
-            is_in = False
+            is_authenticated = False
             while True:
                 kind, number, body, frame = _request(client)
                 if kind == HANDSHAKE:
                     mechanism = body[2:].decode()
                     known = mechanism == "PLAIN" or mechanism in HASHES
-                    _answer(client, number, struct.pack(">hi", 0 if known else UNSUPPORTED_MECHANISM, 0))
-                    is_in = known and self._log_in(client, mechanism)
-                elif kind == VERSIONS or is_in:
+                    _respond(
+                        client, number, struct.pack(">hi", 0 if known else UNSUPPORTED_MECHANISM, 1) + body
+                    )
+                    is_authenticated = known and self._log_in(client, mechanism)
+                    if not is_authenticated:
+                        return
+                elif kind == VERSIONS or is_authenticated:
                     mock.sendall(struct.pack(">i", len(frame)) + frame)
-                    answer = _frame(mock)[4:]
-                    _answer(client, number, _with_logins(answer) if kind == VERSIONS else answer)
+                    response = _frame(mock)[4:]
+                    _respond(client, number, _with_logins(response) if kind == VERSIONS else response)
                 else:
                     return  # Real brokers also disconnect.
 
     def _log_in(self, client: socket.socket, mechanism: str) -> bool:
-        number, said = _step(client)
+        number, token = _step(client)
         if mechanism == "PLAIN":
             name = self._username.encode()
-            is_right, proof = said == b"\0".join((name, name, self._password)), b""
+            is_valid, proof = token == b"\0".join((name, name, self._password)), b""
         else:
-            number, is_right, proof = self._scram(client, HASHES[mechanism], number, said)
-        self.logins += is_right
-        code = 0 if is_right else AUTHENTICATION_FAILED
-        _answer(client, number, _outcome(code, proof, self._lifetime))
-        return is_right
+            number, is_valid, proof = self._scram(client, HASHES[mechanism], number, token)
+        self.logins += is_valid
+        code = 0 if is_valid else AUTHENTICATION_FAILED
+        _respond(client, number, _outcome(code, proof, self._lifetime))
+        return is_valid
 
-    def _scram(self, client: socket.socket, name: str, number: int, said: bytes) -> tuple[int, bool, bytes]:
-        bare = said.removeprefix(b"n,,")
+    def _scram(self, client: socket.socket, name: str, number: int, token: bytes) -> tuple[int, bool, bytes]:
+        bare = token.removeprefix(b"n,,")
         user, nonce = bare.split(b",")
         first = nonce + b"server,s=" + b64encode(b"salt") + b",i=%d" % self._rounds
-        _answer(client, number, _outcome(0, first, 0))
+        _respond(client, number, _outcome(0, first, 0))
         number, final = _step(client)
         without_proof, _, proof = final.rpartition(b",p=")
 
@@ -88,8 +92,8 @@ class Gate:
         everything, key = b",".join((bare, first, without_proof)), sign(salted, b"Client Key")
         signature = sign(hashlib.new(name, key).digest(), everything)
         expected = bytes(a ^ b for a, b in zip(key, signature, strict=True))
-        is_right = user == b"n=" + self._username.encode() and b64decode(proof) == expected
-        return number, is_right, b"v=" + b64encode(sign(sign(salted, b"Server Key"), everything))
+        is_valid = user == b"n=" + self._username.encode() and b64decode(proof) == expected
+        return number, is_valid, b"v=" + b64encode(sign(sign(salted, b"Server Key"), everything))
 
 
 def _frame(connection: socket.socket) -> bytes:
@@ -117,16 +121,18 @@ def _step(client: socket.socket) -> tuple[int, bytes]:
     return number, body[4:]
 
 
-def _answer(client: socket.socket, number: int, body: bytes) -> None:
+def _respond(client: socket.socket, number: int, body: bytes) -> None:
     client.sendall(struct.pack(">ii", len(body) + 4, number) + body)
 
 
-def _outcome(code: int, said: bytes, lifetime: int) -> bytes:
-    return struct.pack(">hhi", code, -1, len(said)) + said + struct.pack(">q", lifetime)
+def _outcome(code: int, token: bytes, lifetime: int) -> bytes:
+    return struct.pack(">hhi", code, -1, len(token)) + token + struct.pack(">q", lifetime)
 
 
 def _with_logins(versions: bytes) -> bytes:
     """Add the SASL APIs to those that the mock cluster advertises."""
     code, count = struct.unpack_from(">hi", versions)
+    if code:
+        return versions
     known = struct.pack(">hi", code, count + 2) + versions[6 : 6 + 6 * count]
-    return known + struct.pack(">hhhhhh", HANDSHAKE, 0, 1, AUTHENTICATE, 0, 1)
+    return known + struct.pack(">hhhhhh", HANDSHAKE, 0, 1, AUTHENTICATE, 0, 1) + versions[6 + 6 * count :]

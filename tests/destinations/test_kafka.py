@@ -9,12 +9,14 @@ from typing import Any
 import pytest
 
 from scripts.services import Kafka, Server, Tansu
+from tests.sources.topics.reading import until
 from webhooks_app.core.ssrf import Refused
 from webhooks_app.core.validation import InvalidValue
 from webhooks_app.destinations import kafka_cluster
 from webhooks_app.destinations.config import Login
 from webhooks_app.destinations.kafka import Kafka as Destination
-from webhooks_app.destinations.kafka_cluster import MAX_SCRAM_ITERATIONS, MECHANISMS
+from webhooks_app.destinations.kafka_cluster import MECHANISMS
+from webhooks_app.destinations.kafka_transport import MAX_SCRAM_ITERATIONS
 from webhooks_app.destinations.kinds import get_broker_options
 from webhooks_app.net.guard import validate_url
 from webhooks_app.net.request import NetOptions
@@ -26,7 +28,7 @@ plain = pytest.importorskip("confluent_kafka", reason="not run: confluent-kafka 
 SHOP = Login("shop", "hunter2-x")
 # The API key of Produce requests, and Kafka error codes.
 PRODUCE = 0
-TOO_LARGE, NOT_AUTHORIZED = 10, 29
+TOO_LARGE, NOT_AUTHORIZED, INVALID_RECORD = 10, 29, 87
 
 
 class TestKafka(Conformance):
@@ -37,7 +39,7 @@ class TestKafka(Conformance):
         return Kafka(brokers=1)
 
     def make(self, server: Server, name: str) -> str:
-        server.tell("topic", name, 1)
+        server.send_command("topic", name, 1)
         return f"kafka://localhost:{server.port}/{name}"
 
     def read(self, server: Server, name: str) -> list[Found]:
@@ -57,8 +59,8 @@ class TestKafka(Conformance):
         return found
 
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
-        server.tell("topic", "secret", 1)
-        server.tell("fault", "secret", NOT_AUTHORIZED)
+        server.send_command("topic", "secret", 1)
+        server.send_command("topic_error", "secret", NOT_AUTHORIZED)
         place = f"kafka://localhost:{server.port}"
         return {
             "no such topic": (f"{place}/nope", Login(), "target_missing"),
@@ -75,7 +77,7 @@ class TestKafka(Conformance):
 
     def test_tls(self, server: Server):
         def encrypted(url: str, port: int) -> str:
-            server.tell("advertise", 1, "localhost", port)
+            server.send_command("advertise", 1, "localhost", port)
             return url.replace("kafka:", "kafka+tls:").replace(f":{server.port}", f":{port}")
 
         with advertised(server):
@@ -94,19 +96,22 @@ class TestKafka(Conformance):
     )
     def test_broker_errors_are_classified(self, server: Server, code: int, expected: str):
         config = self.config(self.make(server, "errors"))
-        server.tell("errors", PRODUCE, code)
+        server.send_command("errors", PRODUCE, code)
         (sent,) = send(config, [event(1)])
         assert (sent.result.error, bool(sent.result.detail)) == (expected, True)
         assert errors(send(config, [event(2)])) == [""]
 
-    def test_rejected_event_is_isolated_by_bisection(self, server: Server):
-        config = self.config(self.make(server, "halves"))
-        batch = [event(number) for number in range(10)]
-        # All ten, the first five, 0 and 1, 2 and 3, 4 and 5, 4, and the rest.
-        server.tell("errors", PRODUCE, TOO_LARGE, TOO_LARGE, 0, 0, TOO_LARGE, TOO_LARGE, 0)
-        assert errors(send(config, batch)) == [""] * 4 + ["payload_too_large"] + [""] * 5
+    @pytest.mark.parametrize(
+        ("code", "error"), [(TOO_LARGE, "payload_too_large"), (INVALID_RECORD, "refused")]
+    )
+    def test_rejected_event_is_isolated_by_bisection(self, server: Server, code: int, error: str):
+        config = self.config(self.make(server, error))
+        batch = [event(number) for number in range(8)]
+        # The requests contain all eight events, 0 to 3, 4 to 7, 4 and 5, and then only 4.
+        server.send_command("errors", PRODUCE, code, 0, code, code, code)
+        assert errors(send(config, batch)) == [""] * 4 + [error] + [""] * 3
         expected = [each.content.body for each in batch if each is not batch[4]]
-        assert [each.body for each in self.read(server, "halves")] == expected
+        assert [each.body for each in self.read(server, error)] == expected
 
     @pytest.mark.parametrize("denied", [[], ["127.0.0.2/32"]])
     def test_advertised_broker_is_validated(self, server: Server, settings: Any, denied: list[str]):
@@ -138,18 +143,16 @@ class TestKafka(Conformance):
             ):
                 (sent,) = send(self.config(url, login=login), [event(1)])
                 assert sent.result.error == expected
-        assert guarded.logins == 1
+        assert guarded.logins == 2  # One for the bootstrap server, and one for the leader.
         assert "hunter" not in caplog.text
 
-    @pytest.mark.parametrize(("lifetime", "logins"), [(0, 1), (1, 2)])
-    def test_client_reauthenticates_before_the_session_expires(
-        self, server: Server, lifetime: int, logins: int
-    ):
+    def test_client_reauthenticates_before_the_session_expires(self, server: Server):
         url = self.make(server, "lifetime")
-        with gate(server, lifetime=lifetime) as guarded:
+        with gate(server, lifetime=1000) as guarded:
             config = self.config(url.replace(f":{server.port}", f":{guarded.port}"), login=SHOP)
-            assert [errors(send(config, [event(number)])) for number in range(2)] == [[""], [""]]
-        assert guarded.logins == logins
+            assert errors(send(config, [event(1)])) == [""]
+            until(lambda: guarded.logins > 2)
+            assert errors(send(config, [event(2)])) == [""]
 
     def test_scram_iterations_are_limited(self, server: Server):
         url = self.make(server, "costly") + "?sasl_mechanism=SCRAM-SHA-256"
@@ -161,7 +164,7 @@ class TestKafka(Conformance):
         batch = [event(number, key=f"order/{number}") for number in range(40)]
         theirs: dict[bytes, int] = {}
         with Kafka(brokers=3) as cluster:
-            cluster.tell("topic", "spread", 7)
+            cluster.send_command("topic", "spread", 7)
             sent = send(self.config(f"kafka://localhost:{cluster.port}/spread"), batch)
             place = {"bootstrap.servers": f"localhost:{cluster.port}", "broker.address.family": "v4"}
             client = plain.Producer({**place, "partitioner": "murmur2_random"})
@@ -175,10 +178,10 @@ class TestKafka(Conformance):
     def test_number_of_brokers_is_limited(self, monkeypatch: pytest.MonkeyPatch):
         monkeypatch.setattr(kafka_cluster, "MAX_BROKERS", 2)
         with Kafka(brokers=3) as cluster:
-            cluster.tell("topic", "spread", 7)
+            cluster.send_command("topic", "spread", 7)
             config = self.config(f"kafka://localhost:{cluster.port}/spread")
             found = errors(send(config, [event(number) for number in range(40)]))
-        assert set(found) == {"invalid_response"}
+        assert set(found) == {"", "invalid_response"}
 
 
 class TestTansu(Conformance):
@@ -192,7 +195,7 @@ class TestTansu(Conformance):
         return Tansu()
 
     def make(self, server: Server, name: str) -> str:
-        server.make(name)
+        server.create_topic(name)
         return f"kafka://localhost:{server.port}/{name}"
 
     def misfortunes(self, server: Server) -> dict[str, tuple[str, Login, str]]:
@@ -206,11 +209,11 @@ def _place(message: Any) -> dict[bytes, int]:
 @contextmanager
 def advertised(server: Kafka, host: str = "localhost", port: int | None = None) -> Iterator[None]:
     """Temporarily make the cluster advertise a different broker address."""
-    server.tell("advertise", 1, host, port or server.port)
+    server.send_command("advertise", 1, host, port or server.port)
     try:
         yield
     finally:
-        server.tell("advertise", 1, "localhost", server.port)
+        server.send_command("advertise", 1, "localhost", server.port)
 
 
 @contextmanager
@@ -222,17 +225,18 @@ def gate(server: Kafka, **options: int) -> Iterator[Gate]:
 
 
 @pytest.mark.parametrize(
-    ("path", "options", "told"),
+    ("path", "options", "message"),
     [
         ("", {}, "must name a topic"),
         ("a/b", {}, "must name a topic"),
         ("orders.$key", {}, "must name a topic"),
         ("orders", {"sasl_mechanism": "GSSAPI"}, "unsupported sasl_mechanism"),
+        ("orders", {"compression": "zip"}, "unsupported compression"),
     ],
 )
-def test_invalid_url_is_rejected(path: str, options: dict[str, str], told: str):
+def test_invalid_url_is_rejected(path: str, options: dict[str, str], message: str):
     Destination().check("orders.$type", {"sasl_mechanism": "PLAIN"})
-    with pytest.raises(InvalidValue, match=told):
+    with pytest.raises(InvalidValue, match=message):
         Destination().check(path, options)
 
 

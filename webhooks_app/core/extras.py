@@ -9,7 +9,7 @@ from typing import Final
 REQUIREMENTS: Final = {
     "aws": "botocore>=1.36,<2",
     "curl": "pycurl>=7.46,<8",
-    "kafka": "kafka-python[crc32c]>=3.0.12,<3.1",
+    "kafka": "kafka-python[crc32c,lz4,snappy,zstd]>=3.0.12,<3.1",
     "otel": "opentelemetry-api>=1.20,<2",
     "postgres": "psycopg[binary]>=3.1.8,<4",
     "prometheus": "prometheus-client>=0.15,<1",

@@ -1,178 +1,241 @@
-"""Connections to the brokers of a Kafka cluster, with authentication and leader discovery.
+"""The connection manager that the app's `KafkaProducer` and `KafkaConsumer` use.
 
-Only the protocol classes of kafka-python are used. Its client would connect to any broker that the cluster
-advertises, retry a wrong password indefinitely, and log the servers' responses.
+By default, kafka-python retries in the background and reports a wrong password, a blocked address and a
+missing topic as the same timeout. This manager connects only for a current operation and reports the cause.
+It overrides undocumented methods, so the library is pinned to one minor version.
 """
 
-import math
-import re
-from collections.abc import Iterable, Mapping
+import selectors
+import threading
+from collections import deque
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import lru_cache
 from time import monotonic
 from typing import Any, Final
 
-from kafka.errors import KafkaError, LeaderNotAvailableError, for_code
-from kafka.net.sasl import get_sasl_mechanism
-from kafka.protocol.broker_version_data import BrokerVersionData
-from kafka.protocol.metadata import ApiVersionsRequest, MetadataRequest
-from kafka.protocol.sasl import SaslAuthenticateRequest, SaslHandshakeRequest
+from kafka import TopicPartition, errors
+from kafka.cluster import ClusterMetadata
+from kafka.future import Future
+from kafka.net.manager import KafkaConnectionManager
+from kafka.net.selector import NetworkSelector
 
-from ..core.ssrf import Refused, Target
-from ..net.guard import validate_url
-from ..net.sockets import Budget, TooMuchData
-from ..net.streams import connect, is_quiet
-from .broker import Place
+from ..core.ssrf import Target
+from ..exceptions import OutOfResources
+from ..net.responses import Failure
+from ..net.sockets import Budget
+from .broker import MAX_SEED_HOSTS, Place
+from .kafka_errors import CLIENT_ID, ConnectionFailedError, classify_error
+from .kafka_transport import SCRAM_MECHANISMS, Transport, open_stream, validate_broker
 
-CLIENT_ID: Final = "django-webhooks-app"
-MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-# Parsing responses in Python is slow. The metadata for 1,000 partitions is about 50,000 bytes.
-MAX_RESPONSE_BYTES: Final = 262_144
-# The limit per thread. A malicious cluster could advertise a different broker for each event.
+MECHANISMS: Final = ("PLAIN", *SCRAM_MECHANISMS)
+# The limit per client. A malicious cluster could advertise a different broker for each event.
 MAX_BROKERS: Final = 64
-# The server chooses the iteration count. Kafka's default is 4,096.
-MAX_SCRAM_ITERATIONS: Final = 100_000
-_SCRAM_ITERATIONS: Final = re.compile(rb",i=([0-9]{1,9})")
+METADATA_MAX_AGE_SECONDS: Final = 1.0
+# If a broker does not return metadata within this time, the next broker is also asked.
+FAILOVER_DELAY_SECONDS: Final = 0.75
+
+# Advertised brokers have numbers, and bootstrap servers have names.
+NodeId = int | str
 
 
-class Connection:
-    """An authenticated connection to one broker."""
+@lru_cache(maxsize=1024)
+def _get_discovered_addresses(name: str, target: Target) -> list[str]:
+    """Return the mutable list of brokers that a new client can use if the hosts in its URL are down."""
+    return []
 
-    def __init__(self, place: Place, target: Target, budget: Budget, *, is_encrypted: bool) -> None:
-        certificates = place.certificates
-        self.stream = connect(target, budget, is_encrypted=is_encrypted, certificates=certificates)
-        self._correlation_id = 0
-        # A `monotonic()` time shortly before the broker requires reauthentication.
-        self._session_expires_at = math.inf
+
+class _Metadata(ClusterMetadata):  # type: ignore[misc]
+    """Cluster metadata that only `Cluster.refresh()` updates."""
+
+    def request_update(self) -> Any:
+        self._need_update = True
+        return Future().failure(errors.StaleMetadata())
+
+
+class Cluster(KafkaConnectionManager):  # type: ignore[misc]
+    """The connections of one client. Coroutines run in the client's I/O thread.
+
+    Attributes:
+        budget: The limits of the current operation.
+        node_errors: The last error of each broker that has not been reconnected since.
+    """
+
+    def __init__(self, place: Place, topics: Collection[str], budget: Budget, *, is_encrypted: bool) -> None:
         try:
-            api_keys = self.call(ApiVersionsRequest(version=0)).api_keys
-            versions = {each.api_key: (each.min_version, each.max_version) for each in api_keys}
-            self._versions = BrokerVersionData(api_versions=versions)
-            if place.login.username or place.login.password:
-                self._authenticate(place)
-        except BaseException:
-            self.close()
-            raise
-
-    def is_quiet(self) -> bool:
-        """Return whether the connection is open, has no unread data and is still authenticated."""
-        return monotonic() < self._session_expires_at and is_quiet(self.stream)
-
-    def close(self) -> None:
-        """Close the connection immediately."""
-        self.stream.close()
-
-    def call(self, request: Any) -> Any:
-        """Send a request and return the response. Raises KafkaError for an error response."""
-        self.send(request)
-        response = self.receive(request)
-        if code := getattr(response, "error_code", 0):
-            raise for_code(code)
-        return response
-
-    def send(self, request: Any) -> None:
-        """Send a request with the latest API version that both sides support."""
-        if request.API_VERSION is None:
-            request.API_VERSION = self._versions.api_version(request)
-        self._correlation_id += 1
-        request.with_header(correlation_id=self._correlation_id, client_id=CLIENT_ID)
-        self.stream.sendall(request.encode(framed=True, header=True))
-
-    def receive(self, request: Any, *, max_bytes: int = MAX_RESPONSE_BYTES) -> Any:
-        """Return the response to the last request. Raises TooMuchData if it exceeds `max_bytes`."""
-        size = int.from_bytes(self._read(4), "big")
-        if size > max_bytes:
-            raise TooMuchData("the response is too large")
-        response = request.header.get_response_class().decode(self._read(size), header=True)
-        if response.header.correlation_id != self._correlation_id:
-            raise KafkaError("the response has the wrong correlation ID")
-        return response
-
-    def _read(self, size: int) -> bytes:
-        data = bytearray()
-        while len(data) < size:
-            chunk = self.stream.recv(min(size - len(data), 65_536))
-            if not chunk:
-                raise ConnectionResetError("closed by the broker")
-            data += chunk
-        return bytes(data)
-
-    def _authenticate(self, place: Place) -> None:
-        name = place.options.get("sasl_mechanism", MECHANISMS[0])
-        self.call(SaslHandshakeRequest(mechanism=name, version=1))
-        login = {"sasl_plain_username": place.login.username, "sasl_plain_password": place.login.password}
-        mechanism = get_sasl_mechanism(name)(sasl_mechanism=name, **login)
-        while not mechanism.is_done():
-            response = self.call(SaslAuthenticateRequest(auth_bytes=mechanism.auth_bytes()))
-            iterations = _SCRAM_ITERATIONS.search(response.auth_bytes)
-            if iterations and int(iterations[1]) > MAX_SCRAM_ITERATIONS:
-                raise KafkaError("the broker requires too many SCRAM iterations")
-            mechanism.receive(response.auth_bytes)
-            if response.session_lifetime_ms:
-                self._session_expires_at = monotonic() + 0.8 * response.session_lifetime_ms / 1000
-
-
-class Cluster:
-    """Connections to the brokers of one cluster, for one thread at a time."""
-
-    def __init__(self, place: Place, *, is_encrypted: bool) -> None:
+            # Unlike epoll, poll has no kernel state that a forked child could change.
+            self.loop = NetworkSelector(client_id=CLIENT_ID, selector=selectors.PollSelector)
+        except OSError as error:
+            raise OutOfResources from error
+        self.budget, self.node_errors = budget, dict[NodeId, Exception]()
         self._place, self._is_encrypted = place, is_encrypted
-        self._connections: dict[Target, Connection] = {}
-
-    def is_quiet(self) -> bool:
-        """Return whether all connections can be reused."""
-        return all(each.is_quiet() for each in self._connections.values())
-
-    def close(self) -> None:
-        """Close all connections."""
-        for each in self._connections.values():
-            each.close()
-
-    def __del__(self) -> None:
-        """Close any remaining sockets. In a forked child, this does not affect the parent's connections."""
-        self.close()
-
-    def get_connection(self, target: Target, budget: Budget) -> Connection:
-        """Get or open the connection to a broker."""
-        connection = self._connections.get(target)
-        if connection is None:
-            if len(self._connections) >= MAX_BROKERS:
-                raise KafkaError("too many brokers")
-            connection = Connection(self._place, target, budget, is_encrypted=self._is_encrypted)
-            self._connections[target] = connection
-        connection.stream.budget, budget.peer = budget, connection.stream.peer
-        return connection
-
-    def fetch_leaders(
-        self, topics: Iterable[str], budget: Budget
-    ) -> dict[str, tuple[Target, ...] | type[KafkaError]]:
-        """Return the partition leaders of each topic, or an error class if the topic is unavailable.
-
-        The metadata is fetched for every batch, so leader changes need no cache invalidation.
-        """
-        requested = [MetadataRequest.MetadataRequestTopic(name=topic) for topic in topics]
-        response = self.get_connection(_get_bootstrap_target(self._place), budget).call(
-            MetadataRequest(topics=requested, allow_auto_topic_creation=False)
+        self._seeds = [_format_address(seed) for seed in place.target.seeds]
+        self._discovered = _get_discovered_addresses(place.name, place.target)
+        self._topics, self._topic_errors, self._refreshed_at = set(topics), dict[str, int](), 0.0
+        login = place.login
+        super().__init__(
+            self.loop,
+            bootstrap_servers=self._seeds,
+            client_id=CLIENT_ID,
+            reconnect_backoff_max_ms=1000,
+            # `Transport` provides TLS.
+            security_protocol="SASL_PLAINTEXT" if login.username or login.password else "PLAINTEXT",
+            sasl_mechanism=place.options.get("sasl_mechanism", MECHANISMS[0]),
+            sasl_plain_username=login.username,
+            sasl_plain_password=login.password,
         )
-        brokers = {each.node_id: each for each in response.brokers}
-        return {each.name: self._get_leaders(each, brokers) for each in response.topics}
+        self.cluster = _Metadata(
+            bootstrap_servers={*self._seeds, *self._discovered}, allow_auto_create_topics=False
+        )
+        self.cluster.attach(self)
 
-    def _get_leaders(self, topic: Any, brokers: Mapping[int, Any]) -> tuple[Target, ...] | type[KafkaError]:
-        if topic.error_code:
-            return for_code(topic.error_code)  # type: ignore[no-any-return]
-        leaders = [each.leader_id for each in sorted(topic.partitions, key=lambda each: each.partition_index)]
-        if not leaders or not brokers.keys() >= set(leaders):
-            return LeaderNotAvailableError  # type: ignore[no-any-return]
-        targets = {leader: self._validate_broker(brokers[leader]) for leader in set(leaders)}
-        return tuple(targets[leader] for leader in leaders)
+    def refresh(self, topics: Collection[str], *, force: bool = False) -> None:
+        """Fetch the metadata of the topics, unless it is recent."""
+        is_recent = monotonic() - self._refreshed_at < METADATA_MAX_AGE_SECONDS
+        if force or not is_recent or not self._topics.issuperset(topics):
+            self._topics = set(topics)
+            self._run_in_io_thread(self._update_metadata)
 
-    def _validate_broker(self, broker: Any) -> Target:
-        """Validate an advertised broker with the same rules as an endpoint URL. Raises Refused."""
-        scheme = self._place.target.scheme
+    def count_partitions(self, topic: str) -> int:
+        """Return the number of partitions. Raises KafkaError if the topic is unavailable."""
+        if code := self._topic_errors.get(topic, errors.UnknownTopicOrPartitionError.errno):
+            raise errors.for_code(code)
+        if partitions := self.cluster.partitions_for_topic(topic):
+            return len(partitions)
+        raise errors.LeaderNotAvailableError
+
+    def get_leader(self, partition: TopicPartition) -> int | None:
+        """Return the ID of a partition's leader, or None if it has none."""
+        leader: int | None = self.cluster.leader_for_partition(partition)
+        return leader if leader != -1 and self.cluster.broker_metadata(leader) else None
+
+    def get_connected_nodes(self) -> set[NodeId]:
+        """Return the brokers with an open and authenticated connection."""
+        return {node for node, connection in self._conns.copy().items() if connection.connected}
+
+    def is_paused(self, node_id: NodeId) -> bool:
+        """Return whether a broker is throttling this client or has too many pending requests."""
+        return node_id in self._conns and bool(self._conns[node_id].paused)
+
+    def connect(self, nodes: Collection[int]) -> None:
+        """Connect to brokers for up to half of the remaining time. Failures appear in `node_errors`."""
+        until = monotonic() + self.budget.seconds_left() / 2
+
+        async def connect_all() -> None:
+            connections = [self.get_connection(node) for node in nodes if not self.connection_delay(node)]
+            for connection in connections:
+                if connection.node_id not in self.node_errors:  # Do not wait again for a failed broker.
+                    try:
+                        await self.wait_for(connection.init_future, (until - monotonic()) * 1000)
+                    except Exception as error:
+                        self.node_errors[connection.node_id] = error
+
+        self._run_in_io_thread(connect_all)
+
+    def send(self, request: Any, node_id: NodeId, request_timeout_ms: float | None = None) -> Any:
+        """Return the future of a request. While a broker is in backoff, it fails with the last error."""
+        if self.connection_delay(node_id) and node_id in self.node_errors:
+            return Future().failure(self.node_errors[node_id].with_traceback(None))
         try:
-            return validate_url(f"{scheme}://{broker.host}:{broker.port}", self._place.net)
-        except Refused as error:
-            raise Refused(error.rule, error.message, code="ssrf_blocked") from None
+            return super().send(request, node_id, request_timeout_ms or self.budget.total_timeout * 1000)
+        except errors.KafkaError as error:
+            return Future().failure(error)
+
+    def socket_connection_setup_timeout_ms(self, node_id: NodeId) -> float:
+        """Return the time limit for connecting and logging in."""
+        return (self.budget.deadline - monotonic()) * 1000
+
+    def close(self, node_id: NodeId | None = None, timeout_ms: float | None = None) -> None:
+        """Close one connection or all of them, and discard unsent data."""
+        for node, connection in self._conns.copy().items():
+            if node_id in (None, node):
+                connection.close(errors.Cancelled())
+        super().close(node_id)
+
+    def shut_down(self) -> None:
+        """Stop the event loop and close all connections. A running producer does this itself."""
+        self.loop.stop(timeout_ms=1000)
+        self.close()
+        self.loop.close()
+
+    def _run_in_io_thread(self, function: Callable[[], Any]) -> None:
+        finished = threading.Event()
+        future = self.call_soon(function).add_both(lambda _: finished.set())
+        while not finished.is_set():
+            finished.wait(self.budget.seconds_left())
+        if future.failed():
+            raise future.exception
+
+    async def _build_transport(self, node: Any, timeout_at: float | None = None) -> Transport:
+        if self.closed:
+            raise errors.Cancelled
+        if node.node_id not in list(self._conns)[:MAX_BROKERS]:
+            raise ConnectionFailedError(Failure("invalid_response", "too_many_brokers"))
+        stream = await open_stream(self.loop, self._place, node, self.budget, is_encrypted=self._is_encrypted)
+        return Transport(self.loop, stream, node.host, lambda: self.budget)
+
+    async def _connect(self, node: Any, conn: Any, **options: Any) -> None:
+        # Some compatible servers give a malformed response to a version request that is too new for them.
+        conn.broker_version_data, conn._api_versions_idx = None, 0
+        conn.init_future.add_callback(lambda _: self.node_errors.pop(node.node_id, None))
+        conn.close_future.add_errback(self.node_errors.__setitem__, node.node_id)
+        await super()._connect(node, conn, **options)
+        if conn.closed and not self.connection_delay(node.node_id):
+            self.update_backoff(node.node_id)  # The library does not back off after a failed login.
+
+    async def _do_bootstrap(self, deadline: float | None) -> None:
+        await self._update_metadata()
+
+    async def _update_metadata(self) -> None:
+        self.cluster._topics = set(self._topics)
+        response = await self._fetch_metadata()
+        for server in self.cluster.bootstrap_brokers():
+            self.close(server.node_id)
+        if not response.brokers:
+            raise errors.BrokerNotAvailableError
+        self.cluster.update_metadata(response)
+        self._topic_errors = {topic.name: topic.error_code for topic in response.topics}
+        self._refreshed_at = monotonic()
+        addresses = []
+        for broker in response.brokers[:MAX_SEED_HOSTS]:
+            with suppress(ConnectionFailedError):
+                addresses.append(_format_address(validate_broker(self._place, broker)))
+        self._discovered[:] = addresses
+
+    async def _fetch_metadata(self) -> Any:
+        """Return the first response from any broker. If all brokers fail, raise the first one's error."""
+        candidates, requests = deque(self._list_metadata_sources()), list[Any]()
+        while True:
+            seconds = self.budget.seconds_left()
+            if candidates:
+                requests.append(self.send(self.cluster.metadata_request(), candidates.popleft()))
+                seconds = min(FAILOVER_DELAY_SECONDS, seconds / 3)
+            if pending := [request for request in requests if not request.is_done]:
+                changed = Future()
+                for request in pending:
+                    request.add_both(changed.success)
+                with suppress(errors.KafkaTimeoutError):
+                    await self.wait_for(changed, seconds * 1000)
+            for request in requests:
+                if request.succeeded():
+                    return request.value
+                # The other brokers would reject the same credentials.
+                if request.failed() and classify_error(request.exception).error == "unauthorized":
+                    raise request.exception
+            if not candidates and all(request.is_done for request in requests):
+                raise requests[0].exception
+
+    def _list_metadata_sources(self) -> list[NodeId]:
+        """Return the connected brokers, then the hosts in the URL, and then other known brokers."""
+        connected = sorted(
+            self.get_connected_nodes(), key=lambda node: len(self._conns[node].in_flight_requests)
+        )
+        servers = sorted(
+            self.cluster.bootstrap_brokers(), key=lambda server: _format_address(server) not in self._seeds
+        )
+        others = (broker.node_id for broker in (*servers, *self.cluster.brokers()[:MAX_SEED_HOSTS]))
+        return list(dict.fromkeys((*connected, *others)))
 
 
-def _get_bootstrap_target(place: Place) -> Target:
-    """Return the bootstrap broker without the URL's path, so that it equals its advertised address."""
-    return Target(place.target.scheme, place.target.host, place.target.port, "/")
+def _format_address(server: Any) -> str:
+    return f"{server.host}:{server.port}"

@@ -122,6 +122,14 @@ class GuardedTLSSocket(GuardedSocket):
             self._tls.write(view[start : start + _CHUNK_BYTES])
             self._flush()
 
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the TLS records for `data`, which a non-blocking caller must write to the raw socket."""
+        view, records = memoryview(data), []
+        for start in range(0, len(view), _CHUNK_BYTES):
+            self._tls.write(view[start : start + _CHUNK_BYTES])
+            records.append(self._outgoing.read())
+        return b"".join(records)
+
     def check_trailing_data(self, reader: Any) -> None:
         """Prevent the connection from being reused if data arrived after the end of the response."""
         super().check_trailing_data(reader)

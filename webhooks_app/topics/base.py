@@ -90,7 +90,8 @@ class Reader(Protocol):
     """A connected consumer of one topic.
 
     A reader can also have an attribute `has_competitor`, which `lag()` updates. While it is true, reading
-    continues and the subscription shows the error `in_use`.
+    continues and the subscription shows the error `in_use`. Likewise, `partial_error` can hold the reason why
+    only some partitions are being read.
     """
 
     def within(self, budget: Budget) -> None:

@@ -4,8 +4,10 @@ A malformed record does not block other records, and decompression is limited to
 """
 
 import gzip
+from collections.abc import Iterator
 from dataclasses import dataclass
 from io import BytesIO
+from types import SimpleNamespace
 from typing import Any, Final
 
 from kafka.errors import CorruptRecordError, UnsupportedCodecError
@@ -15,6 +17,8 @@ from .base import TopicError
 
 MAX_DECOMPRESSED_BYTES: Final = 64_000_000
 _GZIP, _LZ4, _ZSTD = 1, 3, 4
+# The record format version since Kafka 0.11.
+_MAGIC: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +27,60 @@ class Unreadable:
 
     offset: int
     fault: str
+
+    # The consumer reads these attributes of every record.
+    key = timestamp = timestamp_type = checksum = None
+    headers = ()
+    size_in_bytes = 0
+
+    @property
+    def value(self) -> "Fault":
+        """The reason, in a form that the consumer passes on."""
+        return Fault(self.fault.encode())
+
+
+class Fault(bytes):
+    """The value of an unreadable record, which contains the reason."""
+
+
+class BatchDecoder:
+    """Makes a `KafkaConsumer` decode its batches with `decode_records()`."""
+
+    def __init__(self, consumer: Any) -> None:
+        self.reset_limit()
+        self._partition_records = consumer._fetcher.PartitionRecords
+        consumer._fetcher.PartitionRecords = self._wrap_response
+
+    def reset_limit(self) -> None:
+        """Allow the next poll to decode MAX_DECOMPRESSED_BYTES."""
+        self._bytes_left = MAX_DECOMPRESSED_BYTES
+
+    def _wrap_response(self, offset: int, partition: Any, batches: Any, **options: Any) -> Any:
+        decoded = SimpleNamespace(next_batch=lambda: self._decode_next(batches))
+        return self._partition_records(offset, partition, decoded, **options)
+
+    def _decode_next(self, batches: Any) -> Any:
+        if self._bytes_left < 0 or (batch := batches.next_batch()) is None:
+            return None  # Any remaining batches will be fetched again.
+        if batch.magic < _MAGIC:
+            raise TopicError("unsupported_format")
+        if batch.is_control_batch:
+            return batch
+        records = decode_records(batch)
+        self._bytes_left -= len(batch._buffer)
+        return _DecodedBatch(batch, records)
+
+
+@dataclass(frozen=True, slots=True)
+class _DecodedBatch:
+    batch: Any
+    records: list[Any]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.batch, name)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.records)
 
 
 def decode_records(batch: Any) -> list[Any]:

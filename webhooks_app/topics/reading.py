@@ -165,6 +165,7 @@ class _Consumer:
         lag = self._call_reader(reader, reader.lag)
         if getattr(reader, "has_competitor", False):
             error = error or IN_USE
+        error = error or getattr(reader, "partial_error", "")
         extend_claim(self._alias, self._subscription, lag=lag, error=error)
         if not is_full:
             self._next_check_at = monotonic() + CHECK_INTERVAL_SECONDS

@@ -26,7 +26,7 @@ class TestKafka(Topics):
         return Kafka(brokers=2)
 
     def make(self, server: Server, name: str, partitions: int = 1) -> str:
-        server.tell("topic", name, partitions)
+        server.send_command("topic", name, partitions)
         return f"kafka://localhost:{server.port}/{name}"
 
     def add(self, server: Server, name: str, records: Sequence[bytes], media_type: str = STRUCTURED) -> None:
@@ -91,7 +91,7 @@ class TestTansu(Topics):
         return Tansu()
 
     def make(self, server: Server, name: str) -> str:
-        server.make(name)
+        server.create_topic(name)
         return f"kafka://localhost:{server.port}/{name}"
 
 

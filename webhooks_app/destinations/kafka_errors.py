@@ -1,0 +1,84 @@
+"""Convert kafka-python's exceptions into error codes, and keep its log messages out of the project's logs."""
+
+import logging
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from kafka import errors
+
+from ..net.responses import Failure
+from ..net.sockets import WAIT
+
+CLIENT_ID: Final = "django-webhooks-app"
+
+_ERROR_CODES: Final[dict[type[Exception], str]] = {
+    errors.AuthorizationError: "unauthorized",
+    errors.IllegalSaslStateError: "unauthorized",  # The broker does not expect authentication.
+    errors.SaslAuthenticationFailedError: "unauthorized",
+    errors.UnsupportedSaslMechanismError: "unauthorized",
+    errors.InvalidTopicError: "target_missing",
+    errors.UnknownTopicOrPartitionError: "target_missing",
+    errors.ThrottlingQuotaExceededError: "throttled",
+    errors.MessageSizeTooLargeError: "payload_too_large",
+    errors.RecordListTooLargeError: "payload_too_large",
+    errors.InvalidRecordError: "refused",
+    errors.PolicyViolationError: "refused",
+    errors.UnsupportedVersionError: "invalid_response",
+    errors.RequestTimedOutError: "timeout",
+    errors.KafkaConnectionError: "reset",
+    errors.RetriableError: "unavailable",
+    errors.BrokerResponseError: "unavailable",
+    errors.CorrelationIdError: "invalid_response",
+    errors.KafkaError: "invalid_response",
+}
+
+_is_own_call = ContextVar("webhooks_kafka_call", default=False)
+
+
+class ConnectionFailedError(errors.KafkaError):  # type: ignore[misc]
+    """The connection to one broker failed. The cause is already classified."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(*failure)
+        self.failure = failure
+
+
+def classify_error(error: BaseException) -> Failure:
+    """Return the error code and detail for an exception. The broker's own message is never included."""
+    if isinstance(error, ConnectionFailedError):
+        return error.failure
+    if isinstance(error, errors.KafkaTimeoutError | TimeoutError):
+        return Failure("timeout", WAIT)
+    if isinstance(error, errors.InvalidReceiveError):
+        return Failure("invalid_response", "too_large")
+    if not isinstance(error, errors.KafkaError):
+        return Failure("invalid_response", "malformed")
+    code = next(_ERROR_CODES[base] for base in type(error).__mro__ if base in _ERROR_CODES)
+    return Failure(code, getattr(error, "message", None) or "")
+
+
+@contextmanager
+def suppress_library_logs() -> Iterator[None]:
+    """Discard what kafka-python logs in this block, which includes passwords, event data and responses.
+
+    Other Kafka clients in the same process keep their log messages.
+    """
+    token = _is_own_call.set(True)
+    try:
+        yield
+    finally:
+        _is_own_call.reset(token)
+
+
+def _is_from_other_client(record: logging.LogRecord) -> bool:
+    # The library names its background threads after the client ID.
+    return not _is_own_call.get() and CLIENT_ID not in threading.current_thread().name
+
+
+# A filter on the parent logger would not apply to its children.
+for _name in list(logging.root.manager.loggerDict):
+    if _name.startswith("kafka."):
+        logging.getLogger(_name).addFilter(_is_from_other_client)

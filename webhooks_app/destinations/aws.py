@@ -7,6 +7,7 @@ protection and response limits apply. botocore does not open connections, retry 
 import logging
 import os
 import re
+from base64 import b64encode
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
@@ -23,6 +24,7 @@ from botocore.session import Session
 
 from ..core.formats.cloudevents import STRUCTURED
 from ..core.headers import TRANSPORT_HEADERS
+from ..core.relay import is_json
 from ..core.states import AttemptResult
 from ..core.texts import say
 from ..core.validation import InvalidValue
@@ -77,6 +79,7 @@ _TOO_LARGE_MESSAGE: Final = re.compile(
 _PERMANENT_ERRORS: Final = ("payload_too_large", "refused")
 # Codes for invalid input, as opposed to a failure of the service.
 INVALID_INPUT: Final = re.compile("Validation|InvalidParameter|ParameterValueInvalid|InvalidArgument")
+_MESSAGE_TEXT: Final = re.compile(r"[\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]+")
 
 
 def classify_error(code: str, text: str = "", *, status: int = 0, default: str = "unavailable") -> Failure:
@@ -89,18 +92,28 @@ def classify_error(code: str, text: str = "", *, status: int = 0, default: str =
     return Failure("unavailable" if status >= 500 and error in _PERMANENT_ERRORS else error, code)
 
 
-def serialize_record(record: Record) -> bytes:
-    """Return an event as one JSON object, because these services cannot carry all CloudEvents attributes."""
-    if not record.attributes:
+def serialize_record(record: Record, *, requires_json: bool = False) -> bytes:
+    """Return an event as text, because these services cannot carry bytes or all CloudEvents attributes."""
+    is_json_data = is_json(record.media_type)
+    if not record.attributes and (is_json_data or (not requires_json and _is_text(record.body))):
         return record.body
     attributes = {**record.attributes, "datacontenttype": record.media_type}
     fields = ",".join(f"{dumps(name)}:{dumps(value)}" for name, value in attributes.items())
-    return b'{%b,"data":%b}' % (fields.encode(), record.body)
+    if is_json_data:
+        return b'{%b,"data":%b}' % (fields.encode(), record.body)
+    return b'{%b,"data_base64":"%b"}' % (fields.encode(), b64encode(record.body))
+
+
+def _is_text(body: bytes) -> bool:
+    """Return whether SQS accepts the bytes as a message."""
+    return bool(_MESSAGE_TEXT.fullmatch(body.decode(errors="surrogateescape")))
 
 
 def get_media_type(record: Record) -> str:
     """Return the media type of the output of `serialize_record()`."""
-    return STRUCTURED if record.attributes else record.media_type
+    if record.attributes:
+        return STRUCTURED
+    return record.media_type if is_json(record.media_type) or _is_text(record.body) else "application/json"
 
 
 class AWS(Broker):

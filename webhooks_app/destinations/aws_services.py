@@ -29,8 +29,8 @@ _NONCHARACTERS: Final = {0xFFFE: "\\ufffe", 0xFFFF: "\\uffff"}
 _GROUP: Final = re.compile(r"[!-~]{1,128}")
 
 
-def _serialize_as_text(record: Record) -> str:
-    return serialize_record(record).decode().translate(_NONCHARACTERS)
+def _serialize_as_text(record: Record, *, requires_json: bool = False) -> str:
+    return serialize_record(record, requires_json=requires_json).decode().translate(_NONCHARACTERS)
 
 
 def _build_attributes(record: Record) -> dict[str, Any]:
@@ -177,7 +177,7 @@ def _build_eventbridge_entry(record: Record) -> dict[str, Any]:
 
     The source and the type are separate fields so that rules can match them.
     """
-    detail = _serialize_as_text(record)
+    detail = _serialize_as_text(record, requires_json=True)
     event = json.loads(detail)
     is_cloudevent = isinstance(event, dict) and "specversion" in event
     return {

@@ -9,6 +9,7 @@ from ..conf import Settings, current
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions, render
 from ..core.matching import RESERVED_TYPE_PREFIX, matches
 from ..core.payload import Rules, apply_rules
+from ..core.relay import DATA_ENCODING
 from ..core.type_names import url_name
 from ..event_types import get_event_type
 from ..routing import reverse_url
@@ -45,6 +46,8 @@ def _filter_event(event: Event, rules: Rules) -> Event:
     def hash_value(value: bytes) -> str:
         return get_fingerprints("redaction").compute(event.tenant + value)
 
+    if DATA_ENCODING in event.metadata and (rules.without or rules.redact or rules.only is not None):
+        return event.with_data(b'""')  # Fields cannot be removed from data that is not JSON.
     data = event.data
     filtered = apply_rules(data, rules, hash_value)
     return event if filtered is data else event.with_data(filtered)

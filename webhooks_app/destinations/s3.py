@@ -54,7 +54,9 @@ class S3(AWS):
     def put(self, client: Any, place: Place, records: Sequence[Record]) -> list[AttemptResult]:
         """Write the records as one object."""
         bucket, _, prefix = place.path.partition("/")
-        lines = [serialize_record(record).translate(_NEWLINES_TO_SPACES) for record in records]
+        lines = [
+            serialize_record(record, requires_json=True).translate(_NEWLINES_TO_SPACES) for record in records
+        ]
         name = "/".join(
             [
                 *filter(None, [prefix.strip("/")]),

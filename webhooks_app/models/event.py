@@ -169,6 +169,9 @@ class OutboxEntry(models.Model):
         null=True,
         help_text="The span that emitted it (W3C Trace Context), while TRACING is on.",
     )
+    attributes = models.TextField(
+        null=True, help_text="A JSON object with the attributes that are not in the envelope."
+    )
 
     class Meta:
         verbose_name_plural = "outbox entries"

@@ -38,14 +38,21 @@ logger = logging.getLogger("webhooks_app.pipeline")
 _TYPES = get_column_types(
     OutboxEntry,
     """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
-    occurred_at, expires_at, failures, traceparent""",
+    occurred_at, expires_at, failures, traceparent, attributes""",
 )
 _warned: set[str] = set()
 _django_default = DjangoJSONEncoder().default
 
 ENVIRONMENTS = ("live", "test")
 MAX_FUTURE_OFFSET = timedelta(hours=1)
-_MAX_LENGTHS = {"tenant": 128, "identity": 128, "owner kind": 64, "owner id": 128, "subject": 256}
+MAX_SUBJECT_LENGTH = 256
+_MAX_LENGTHS = {
+    "tenant": 128,
+    "identity": 128,
+    "owner kind": 64,
+    "owner id": 128,
+    "subject": MAX_SUBJECT_LENGTH,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +74,10 @@ class Draft:
     expires_at: datetime | None
     environment: str
     traceparent: str | None = None
+    # A JSON object with the attributes that are not in the envelope.
+    attributes: str | None = None
+    # The time that receivers see for a relayed event. Retention is always based on `occurred_at`.
+    original_time: datetime | None = None
     # The names of all model classes that can represent the owner. They share one sequence.
     owner_kinds: tuple[str, ...] = ()
 
@@ -283,8 +294,8 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
 _INSERT_ONE = """WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
 VALUES (%s, %s, %s, 1) ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + 1 RETURNING last)
 INSERT INTO webhooks_app_outboxentry (event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id,
-subject, environment, body, occurred_at, expires_at, failures, traceparent)
-SELECT %s, %s, %s, %s, last, %s, %s, %s, %s, %s || convert_to(last::text, 'UTF8') || %s, %s, %s, 0, %s
+subject, environment, body, occurred_at, expires_at, failures, traceparent, attributes)
+SELECT %s, %s, %s, %s, last, %s, %s, %s, %s, %s || convert_to(last::text, 'UTF8') || %s, %s, %s, 0, %s, %s
 FROM drawn RETURNING sequence"""
 
 
@@ -292,7 +303,7 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     event_id = new_id("evt")
     before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
-    rest = (draft.occurred_at, draft.expires_at, draft.traceparent)
+    rest = (draft.occurred_at, draft.expires_at, draft.traceparent, draft.attributes)
     owner = draft.owner_columns(settings)
     tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
     (sequence,) = tx.fetchone()
@@ -338,7 +349,7 @@ def serialize(event_id: str, draft: Draft, settings: Settings) -> tuple[bytes, b
             id=event_id,
             type=draft.type,
             api_version=settings.API_VERSION,
-            occurred_at=draft.occurred_at,
+            occurred_at=draft.original_time or draft.occurred_at,
             tenant_id=draft.tenant_id,
             identity_id=draft.identity_id,
             data=draft.data,
@@ -425,6 +436,7 @@ def _build_row(
         dialect.adapt_datetime(draft.expires_at),
         0,
         draft.traceparent,
+        draft.attributes,
     )
 
 

@@ -1,86 +1,148 @@
-"""Convert topic records into arguments for `emit()`.
+"""Convert topic records into events.
 
-Structured and binary CloudEvents are accepted, with the same attributes as in the REST API. Any other record
-becomes the data of an event with the subscription's `event_type`.
+A structured or binary CloudEvent keeps its attributes. Any other record becomes the data of an event with the
+subscription's `event_type`.
 """
 
+from base64 import b64decode
 from collections.abc import Mapping
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from ..conf import current
+from ..core import relay
 from ..core.envelope import max_input_bytes
 from ..core.formats.cloudevents import STRUCTURED
 from ..core.ids import topic_event_id
-from ..core.strict_json import loads
+from ..core.strict_json import encode_unchecked, loads
 from ..core.times import parse_time
 from ..core.validation import InvalidValue
+from ..events import prepare
 from ..models import TopicSubscription
+from ..pipeline.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
+from ..tenancy import MIN_RETENTION, RetentionLookup
 from .base import Record
 
-_CLOUDEVENTS: Final = "application/cloudevents"
+# An event that would expire sooner than this is retained from the time it is read instead.
+MIN_DELIVERY_TIME: Final = timedelta(hours=12)
 _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
-# The CloudEvents attribute for each `emit()` argument.
-_STRING_ATTRIBUTES: Final = {"subject": "subject", "identity": "identityid"}
-_TIME_ATTRIBUTES: Final = {"occurred_at": "time", "expires_at": "expirytime"}
 
 
-def build_emit_arguments(subscription: TopicSubscription, record: Record) -> dict[str, Any]:
-    """Return the arguments for `emit()`, which validates their values.
+@dataclass(frozen=True, slots=True)
+class TopicEvent:
+    """The `emit()` arguments for a record, with its original time and the attributes to pass on."""
 
-    Raises InvalidValue for an invalid record.
-    """
+    arguments: Mapping[str, Any]
+    attributes: relay.Attributes
+    time: datetime | None = None
+
+
+def build_draft(alias: str, subscription: TopicSubscription, record: Record) -> Draft:
+    """Validate a record and return its event. Raises InvalidValue or InvalidEvent."""
+    event = _convert_record(subscription, record)
+    attributes = encode_unchecked(event.attributes).decode() if event.attributes else None
+    return replace(prepare(event.arguments, alias), attributes=attributes, original_time=event.time)
+
+
+def choose_retention_start(draft: Draft, get_retention_days: RetentionLookup) -> datetime:
+    """Return the record's own time, unless it is in the future or leaves too little time for delivery."""
+    time, now = draft.original_time, draft.occurred_at
+    if time is None or time > now + MAX_FUTURE_OFFSET:
+        return now
+    needed = now - time + MIN_DELIVERY_TIME
+    is_retained = needed < MIN_RETENTION or needed < timedelta(days=get_retention_days(draft.tenant_id))
+    return time if is_retained else now
+
+
+def _convert_record(subscription: TopicSubscription, record: Record) -> TopicEvent:
     if record.fault:
         raise InvalidValue("", record.fault)
     if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
         raise InvalidValue("", "is too large")
-    media_type = record.media_type.partition(";")[0].strip().lower()
+    media_type = relay.get_media_type(record.media_type)
     if media_type == STRUCTURED:
         event = loads(record.body)
         if not isinstance(event, dict):
             raise InvalidValue("", "is not a JSON object")
-        return _convert_cloudevent(subscription, event)
-    if media_type.startswith(_CLOUDEVENTS):
+        return _convert_cloudevent(subscription, event, _extract_data(event))
+    if media_type.startswith("application/cloudevents"):
         raise InvalidValue("", "must be a single CloudEvent in JSON format")
+    content_type = relay.clean_content_type(record.media_type or record.attributes.get("datacontenttype"))
     if record.attributes:
-        data = {"data": loads(record.body)} if record.body else {}
-        return _convert_cloudevent(subscription, {**record.attributes, **data})
+        data = relay.convert_bytes(record.body, content_type) if record.body else relay.Data({}, {})
+        return _convert_cloudevent(subscription, record.attributes, data)
+    data = relay.convert_bytes(record.body, content_type if record.body else "")
+    if _is_unlabeled_cloudevent(subscription, record, data.value):
+        return _convert_cloudevent(subscription, data.value, _extract_data(data.value))
     if subscription.event_type is None:
         raise InvalidValue(
             "type", "is missing: the record is not a CloudEvent, and the subscription has no event_type"
         )
-    return {
+    arguments = {
         "type": subscription.event_type,
-        "data": loads(record.body),
+        "data": data.value,
         "tenant": _get_tenant(subscription, {}),
         "event_id": topic_event_id(subscription.public_id, "", record.id),
         "environment": subscription.environment,
     }
+    return TopicEvent(arguments, data.attributes)
 
 
-def _convert_cloudevent(subscription: TopicSubscription, event: Mapping[str, Any]) -> dict[str, Any]:
+def _is_unlabeled_cloudevent(subscription: TopicSubscription, record: Record, value: object) -> bool:
+    """Recognize a structured event without its content type. The NATS binding has no headers."""
+    if not isinstance(value, dict) or "specversion" not in value:
+        return False
+    if subscription.event_type is None:
+        return True
+    # The record could also be ordinary data, so it must be unambiguous.
+    return (
+        not record.media_type
+        and value["specversion"] == "1.0"
+        and all(isinstance(value.get(name), str) for name in _REQUIRED_ATTRIBUTES)
+        and all(relay.ATTRIBUTE_NAME.fullmatch(name) for name in value.keys() - {"data_base64"})
+    )
+
+
+def _extract_data(event: Mapping[str, Any]) -> relay.Data:
+    """Return the data of a structured CloudEvent."""
+    content_type = relay.clean_content_type(event.get("datacontenttype"))
+    value, encoded = event.get("data"), event.get("data_base64")
+    if encoded is None:
+        return relay.convert_value({} if value is None else value, content_type)
+    if value is not None:
+        raise InvalidValue("data_base64", "cannot be combined with data")
+    try:
+        body = b64decode(encoded, validate=True)
+    except (TypeError, ValueError):
+        raise InvalidValue("data_base64", "is not valid Base64") from None
+    return relay.convert_bytes(body, content_type or relay.OCTET_STREAM)
+
+
+def _convert_cloudevent(
+    subscription: TopicSubscription, event: Mapping[str, Any], data: relay.Data
+) -> TopicEvent:
     attributes = {name: value for name, value in event.items() if value is not None}
     for name in _REQUIRED_ATTRIBUTES:
         if not isinstance(attributes.get(name), str) or not attributes[name]:
             raise InvalidValue(name, "is missing or is not a string")
     if attributes["specversion"] != "1.0":
         raise InvalidValue("specversion", "must be 1.0")
-    if "data_base64" in attributes:
-        raise InvalidValue("data_base64", "is not supported; the data must be JSON")
-    owner = attributes.get("ownerkind"), attributes.get("ownerid")
-    return {
+    owner, subject = (attributes.get("ownerkind"), attributes.get("ownerid")), attributes.get("subject")
+    arguments = {
         "type": attributes["type"],
-        "data": attributes.get("data", {}),
+        "data": data.value,
         "tenant": _get_tenant(subscription, attributes),
+        "identity": attributes.get("identityid"),
         "owner": owner if any(owner) else None,
+        # Receivers get the whole subject from the relayed attributes.
+        "subject": (subject[:MAX_SUBJECT_LENGTH] or None) if isinstance(subject, str) else subject,
         "event_id": topic_event_id(subscription.public_id, attributes["source"], attributes["id"]),
         "environment": subscription.environment,
-        **{argument: attributes.get(name) for argument, name in _STRING_ATTRIBUTES.items()},
-        **{
-            argument: _parse_timestamp(name, attributes.get(name))
-            for argument, name in _TIME_ATTRIBUTES.items()
-        },
+        "expires_at": _parse_timestamp("expirytime", attributes.get("expirytime")),
     }
+    relayed = relay.select_attributes(attributes, internal=[subscription.tenant_attribute])
+    return TopicEvent(arguments, relayed | data.attributes, _parse_timestamp("time", attributes.get("time")))
 
 
 def _get_tenant(subscription: TopicSubscription, event: Mapping[str, Any]) -> Any:
@@ -103,5 +165,5 @@ def _parse_timestamp(name: str, value: object) -> datetime | None:
         raise InvalidValue(name, "must be a timestamp with a time zone, such as 2026-10-01T12:00:00Z")
     try:
         return parse_time(value)
-    except InvalidValue as fault:
-        raise InvalidValue(name, fault.message) from None
+    except InvalidValue as error:
+        raise InvalidValue(name, error.message) from None

@@ -3,8 +3,10 @@
 import hashlib
 import logging
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final
+from functools import cache, partial
+from typing import Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
 
@@ -14,12 +16,14 @@ from ..core.untrusted import escape_unprintable
 from ..core.validation import InvalidValue
 from ..db.drivers import sqlstate
 from ..db.transactions import db_now, open_cursor
-from ..events import emit_many
+from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
+from ..pipeline.emit import Draft
+from ..tenancy import load_retention_days
 from .base import IN_USE, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
-from .events import build_emit_arguments
+from .events import build_draft, choose_retention_start
 
 logger = logging.getLogger("webhooks_app.topics")
 
@@ -67,13 +71,15 @@ def _write_batch(
     alias: str, subscription: TopicSubscription, records: Sequence[Record], reasons: Reasons | None = None
 ) -> None:
     rejected = dict(reasons or {})
-    events: dict[int, dict[str, Any]] = {}
+    events: dict[int, Draft] = {}
     for index, record in enumerate(records):
         if index not in rejected:
             try:
-                events[index] = build_emit_arguments(subscription, record)
-            except InvalidValue as fault:
-                rejected[index] = str(fault)
+                events[index] = build_draft(alias, subscription, record)
+            except InvalidValue as error:
+                rejected[index] = str(error)
+            except InvalidEvent as error:
+                rejected[index] = f"{error.path}: {error.message}"
             except Exception as error:
                 logger.exception("Could not convert a record of subscription %s.", subscription)
                 rejected[index] = (
@@ -108,7 +114,7 @@ def _find_stored_before_upgrade(
     alias: str,
     subscription: TopicSubscription,
     records: Sequence[Record],
-    events: Mapping[int, dict[str, Any]],
+    events: Mapping[int, Draft],
 ) -> list[int]:
     """Return the indexes of the records that version 0.2.0 stored under another ID but with the same data."""
     ids = {
@@ -119,7 +125,7 @@ def _find_stored_before_upgrade(
     entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(ids.values()))
     bodies = entries.values_list("event_id", "body")
     data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
-    return [index for index, key in ids.items() if key in data and data[key] == events[index]["data"]]
+    return [index for index, key in ids.items() if key in data and data[key] == events[index].data]
 
 
 def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
@@ -132,7 +138,7 @@ def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
     return [index for index, event_id in sent.items() if event_id in own_ids]
 
 
-def _emit_valid_events(alias: str, events: Mapping[int, dict[str, Any]], rejected: Reasons) -> int:
+def _emit_valid_events(alias: str, events: Mapping[int, Draft], rejected: Reasons) -> int:
     """Emit the events in order, add invalid ones to `rejected`, and return the number of new events."""
     indexes, created = list(events), 0
     while indexes:
@@ -148,8 +154,13 @@ def _emit_valid_events(alias: str, events: Mapping[int, dict[str, Any]], rejecte
     return created
 
 
-def _emit_batch(alias: str, events: Mapping[int, dict[str, Any]], indexes: Sequence[int]) -> int:
-    return sum(event.created for event in emit_many([events[index] for index in indexes], using=alias))
+def _emit_batch(alias: str, events: Mapping[int, Draft], indexes: Sequence[int]) -> int:
+    get_days = cache(partial(load_retention_days, alias))
+    drafts = [
+        replace(events[index], path=f"/{number}", occurred_at=choose_retention_start(events[index], get_days))
+        for number, index in enumerate(indexes)
+    ]
+    return sum(event.created for event in record_drafts(drafts, alias))
 
 
 def _store_rejected(

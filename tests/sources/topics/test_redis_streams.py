@@ -112,7 +112,7 @@ class TestRedisStreams(Topics):
 
         self.subscribe(self.make(server, error.__name__))
         self.add(server, error.__name__, [event(0), event(1)])
-        monkeypatch.setattr(store, "emit_many", fail)
+        monkeypatch.setattr(store, "record_drafts", fail)
         monkeypatch.setattr(reading, "CHECK_INTERVAL_SECONDS", 0)
         with worker():
             until(lambda: TopicSubscription.objects.get().error == status)

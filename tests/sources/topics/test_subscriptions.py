@@ -17,7 +17,7 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.actions.retention.prune import prune
 from webhooks_app.db.transactions import db_now
 from webhooks_app.destinations.config import Login
-from webhooks_app.events import EventRef, emit_many
+from webhooks_app.events import EventRef, record_drafts
 from webhooks_app.exceptions import InvalidRequest, NotFound, PermissionDenied
 from webhooks_app.models import AuditEntry, OutboxEntry, RefusedRecord, TopicSubscription
 from webhooks_app.topics.base import Record
@@ -198,13 +198,13 @@ def test_record_rejected_by_the_database_is_isolated_by_bisection(monkeypatch: p
     """The broker is waiting for the whole batch to be acknowledged."""
     tried, subscription = [], claimed(event_type="order.paid")
 
-    def emit_unless_bad(events: list[dict[str, Any]], using: str) -> list[EventRef]:
+    def emit_unless_bad(events: list[Any], using: str) -> list[EventRef]:
         tried.append(len(events))
-        if {"n": 333} in [each["data"] for each in events]:
+        if {"n": 333} in [each.data for each in events]:
             raise DataError
-        return emit_many(events, using=using)
+        return record_drafts(events, using=using)
 
-    monkeypatch.setattr("webhooks_app.topics.store.emit_many", emit_unless_bad)
+    monkeypatch.setattr("webhooks_app.topics.store.record_drafts", emit_unless_bad)
     store_records("default", subscription, [plain(n, b'{"n": %d}' % n) for n in range(500)])
     assert OutboxEntry.objects.count() == 499
     assert RefusedRecord.objects.get().record_id == "333"

@@ -5,9 +5,10 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Final
+from typing import Any, Final
 
 from ..extensions import NO_ENDPOINT, EndpointInfo
+from ..relay import DATA_ENCODING, restore_bytes
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
@@ -55,6 +56,7 @@ class Event:
     Attributes:
         replay: The JSON of the envelope's final `replay` field, if the event is a replay with a new ID.
         schema_url: The URL of the data's JSON Schema.
+        attributes: A JSON object with the attributes that are not in the envelope.
     """
 
     envelope: bytes
@@ -63,6 +65,20 @@ class Event:
     traceparent: str | None = None
     replay: str | None = None
     schema_url: str = ""
+    attributes: str | None = None
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        """The parsed `attributes`. Names with an underscore are internal, and the others are relayed."""
+        return json.loads(self.attributes) if self.attributes else {}
+
+    @property
+    def raw_content(self) -> Content:
+        """The data with its content type. Data that a topic record did not have as JSON is restored."""
+        metadata, body = self.metadata, self.data
+        if DATA_ENCODING in metadata:
+            body = restore_bytes(json.loads(body), metadata[DATA_ENCODING])
+        return Content(body, metadata.get("datacontenttype", JSON))
 
     @cached_property
     def _head(self) -> re.Match[bytes]:

@@ -5,12 +5,14 @@ omitted, because CloudEvents SDKs fail on null.
 """
 
 import re
+from base64 import b64encode
 from collections.abc import Iterable, Mapping
-from json import dumps, loads
+from json import dumps
 from json.encoder import encode_basestring as _quoted
 from typing import Final
 from urllib.parse import quote
 
+from ..relay import BASE64, DATA_ENCODING, Attributes
 from .base import JSON, Content, Event, FormatOptions
 
 STRUCTURED: Final = "application/cloudevents+json"
@@ -25,16 +27,29 @@ _HEADER_SAFE_CHARACTERS: Final = "".join(chr(code) for code in range(0x21, 0x7F)
 
 def render_structured(event: Event, shape: FormatOptions) -> Content:
     """Render the event as one JSON object with `data` unchanged."""
-    attributes = {**_build_attributes(event, shape), "datacontenttype": JSON}
-    fields = ",".join([f'"{name}":{_quoted(value)}' for name, value in attributes.items()])
-    return Content(b'{%b,"data":%b}' % (fields.encode(), event.data), STRUCTURED)
+    metadata = event.metadata
+    attributes = _build_attributes(event, shape, metadata)
+    attributes.setdefault("datacontenttype", JSON)
+    fields = ",".join(
+        [
+            f'"{name}":{_quoted(value) if isinstance(value, str) else dumps(value)}'
+            for name, value in attributes.items()
+        ]
+    ).encode()
+    if metadata.get(DATA_ENCODING) == BASE64:
+        return Content(b'{%b,"data_base64":"%b"}' % (fields, b64encode(event.raw_content.body)), STRUCTURED)
+    return Content(b'{%b,"data":%b}' % (fields, event.data), STRUCTURED)
 
 
 def render_binary(event: Event, shape: FormatOptions) -> Content:
     """Render the event's data as the body and its attributes as headers."""
-    attributes = _build_attributes(event, shape)
-    headers = tuple((f"ce-{name}", encode_header_value(value)) for name, value in attributes.items())
-    return Content(event.data, JSON, headers)
+    headers = tuple(
+        (f"ce-{name}", encode_header_value(value) if isinstance(value, str) else dumps(value))
+        for name, value in _build_attributes(event, shape, event.metadata).items()
+        if name != "datacontenttype"
+    )
+    content = event.raw_content
+    return Content(content.body, content.media_type, headers)
 
 
 def prepend_attributes(content: Content, attributes: Mapping[str, str | int]) -> Content:
@@ -52,9 +67,9 @@ def render_batch(bodies: Iterable[bytes]) -> Content:
     return Content(b"[%b]" % b",".join(bodies), BATCH)
 
 
-def _build_attributes(event: Event, shape: FormatOptions) -> dict[str, str]:
+def _build_attributes(event: Event, shape: FormatOptions, metadata: Attributes) -> Attributes:
     id, event_type, occurred_at, sequence = event.labels
-    attributes = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
+    attributes: Attributes = {"specversion": "1.0", "id": id, "source": shape.source, "type": event_type}
     if event.schema_url:
         attributes["dataschema"] = event.schema_url
     if event.subject:
@@ -67,6 +82,9 @@ def _build_attributes(event: Event, shape: FormatOptions) -> dict[str, str]:
         attributes["environment"] = event.environment
     if event.traceparent:
         attributes["traceparent"] = event.traceparent
-    if event.replay:
-        attributes["replayof"] = loads(event.replay)["original_event_id"]
+    if metadata:
+        attributes |= {name: value for name, value in metadata.items() if "_" not in name}
+    if original_id := event.original_id:
+        # A receiver would discard the replay as a duplicate if it kept a relayed ID.
+        attributes["id"], attributes["replayof"] = id, metadata.get("id", original_id)
     return attributes

@@ -10,4 +10,4 @@ def render_envelope(event: Event, shape: FormatOptions) -> Content:
 
 def render_raw(event: Event, shape: FormatOptions) -> Content:
     """Return only the data. The request headers identify the event."""
-    return Content(event.data)
+    return event.raw_content

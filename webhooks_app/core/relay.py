@@ -1,0 +1,114 @@
+"""The attributes and data of an event that is relayed from a topic.
+
+Event data is always stored as JSON. Other data becomes a string, and the stored attribute `data_encoding`
+says how to restore its bytes. CloudEvents attribute names have no underscores, so the names cannot collide.
+"""
+
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from .strict_json import PayloadError, encode, loads
+
+DATA_ENCODING: Final = "data_encoding"
+TEXT: Final = "text"
+BASE64: Final = "base64"
+OCTET_STREAM: Final = "application/octet-stream"
+# CloudEvents requires intermediaries to forward events of up to this size.
+MAX_ATTRIBUTES_LENGTH: Final = 65_536
+Attributes = dict[str, str | int]
+
+# The app sets these attributes itself, or uses them only to route the event.
+_NOT_RELAYED: Final = frozenset(
+    {"specversion", "type", "time", "data", "datacontenttype", "environment", "seq", "replayof"}
+    | {"tenantid", "identityid", "ownerkind", "ownerid", "webhookid", "webhookerror", "webhookattempts"}
+)
+ATTRIBUTE_NAME: Final = re.compile(r"[A-Za-z0-9]{1,64}")
+# CloudEvents strings contain no control characters, surrogates or noncharacters.
+_FORBIDDEN: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef\ufffe\uffff]")
+# AMQP limits a content type to 255 bytes.
+_CONTENT_TYPE: Final = re.compile(r"(?=.{3,255}\Z)[\w!#$&^.+-]+/[\w!#$&^.+-]+(?: *;[ -~]*)?", re.ASCII)
+_TEXT_TYPE: Final = re.compile(r"text/.*|.*[/+](?:xml|yaml|x-ndjson|x-www-form-urlencoded)")
+
+
+class Data(NamedTuple):
+    """Event data as a JSON value, with the attributes that describe its original form."""
+
+    value: Any
+    attributes: Attributes
+
+
+def get_media_type(content_type: str) -> str:
+    """Return a content type in lowercase and without parameters."""
+    return content_type.partition(";")[0].strip().lower()
+
+
+def is_json(content_type: str) -> bool:
+    """Return whether a content type describes JSON, which is also the default."""
+    return not content_type or get_media_type(content_type).endswith(("/json", "+json"))
+
+
+def clean_content_type(value: object) -> str:
+    """Return a content type that is safe to send as a header, or an empty string."""
+    text = value.strip() if isinstance(value, str) else ""
+    # A receiver would mistake the data for the event itself.
+    is_event = get_media_type(text).startswith("application/cloudevents")
+    return text if _CONTENT_TYPE.fullmatch(text) and not is_event else ""
+
+
+def convert_bytes(body: bytes, content_type: str) -> Data:
+    """Convert a record's body. Raises PayloadError if it should be JSON and is not."""
+    if is_json(content_type):
+        return convert_value(loads(body), content_type)
+    with suppress(PayloadError):
+        # Many clients label every message as plain text or as bytes.
+        if isinstance(value := loads(body), dict | list):
+            return Data(value, {})
+    if _TEXT_TYPE.fullmatch(get_media_type(content_type)) and b"\0" not in body:
+        with suppress(UnicodeDecodeError):
+            return convert_value(body.decode(), content_type)
+    return Data(b64encode(body).decode(), {"datacontenttype": content_type, DATA_ENCODING: BASE64})
+
+
+def convert_value(value: Any, content_type: str) -> Data:
+    """Convert the `data` field of a structured CloudEvent."""
+    if is_json(content_type):
+        is_default = get_media_type(content_type) in ("", "application/json")
+        return Data(value, {} if is_default else {"datacontenttype": content_type})
+    is_text = isinstance(value, str)
+    return Data(value, {"datacontenttype": content_type, DATA_ENCODING: TEXT} if is_text else {})
+
+
+def restore_bytes(text: str, encoding: object) -> bytes:
+    """Return the original bytes of data that is not JSON. The text may have been truncated."""
+    return b64decode(text[: len(text) // 4 * 4]) if encoding == BASE64 else text.encode()
+
+
+def select_attributes(event: Mapping[str, Any], internal: Collection[str | None]) -> Attributes:
+    """Return the attributes to pass on, in a form that is valid in a CloudEvent."""
+    selected: Attributes = {}
+    for name, value in event.items():
+        key = name.lower()
+        is_shadowed = key != name and key in event
+        if key in _NOT_RELAYED or name in internal or is_shadowed or not ATTRIBUTE_NAME.fullmatch(name):
+            continue
+        if isinstance(value, int) and -(2**31) <= value < 2**31 and key not in ("subject", "dataschema"):
+            selected[key] = value
+        elif value != "":
+            text = value if isinstance(value, str) else encode(value).decode()
+            selected[key] = _FORBIDDEN.sub(" ", text)
+    return _drop_longest(selected)
+
+
+def _drop_longest(attributes: Attributes) -> Attributes:
+    """Remove the longest attributes until the others fit the limit."""
+    lengths = {name: len(name) + len(str(value)) for name, value in attributes.items()}
+    excess = sum(lengths.values()) - MAX_ATTRIBUTES_LENGTH
+    for name in sorted(lengths, key=lengths.__getitem__, reverse=True):
+        if excess <= 0:
+            break
+        excess -= lengths[name]
+        del attributes[name]
+    return attributes

@@ -21,7 +21,7 @@ from webhooks_app.worker import tick
 
 Capacity = load_internal("pipeline.admission:Capacity", "pipeline.gates:Room")
 release_lease = load_internal("pipeline.record.write:release_lease", "pipeline.record.write:give_back")
-poll_database = load_internal("worker.polling:poll_database", "worker.watch:look", "worker.loop:look")
+poll_database = load_internal("worker.polling:poll_database", "worker.watch:look")
 
 ENDPOINTS, LIVE, IDLE = 300, 20, 1_000
 ROUNDS = 30

@@ -167,8 +167,7 @@ def find_tenants(alias: str, text: str, limit: int) -> list[str]:
     method = getattr(get_tenancy_backend(), "find_tenants", None)
     if method is not None:
         return [str(stringify_id(each)) for each in islice(method(text), limit)]
-    prefix = Q(pk__startswith=text) | Q(pk__startswith=text.lower())
-    rows = Tenant.objects.using(alias).filter(prefix).order_by("pk")
+    rows = Tenant.objects.using(alias).filter(pk__istartswith=text).order_by("pk")
     return list(rows.values_list("pk", flat=True)[:limit])
 
 

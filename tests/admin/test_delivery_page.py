@@ -33,7 +33,7 @@ def lost() -> Delivery:
 
 def test_failed_delivery(boss: Client, lost: Delivery) -> None:
     told = text(boss, page_url("delivery", lost.pk))
-    assert "Not delivered: acme's server returned 500 Internal Server Error." in told
+    assert "Failed: acme's server returned 500 Internal Server Error." in told
     assert "order.paid to acme · Order sync" in told
     assert 'Response 500 Internal Server Error Server: nginx { "error":' in told
     assert re.search(r'Request https://\S+ webhook-id: \S+ { "data": { "n": 1 } }', told)

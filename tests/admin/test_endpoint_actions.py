@@ -60,7 +60,11 @@ def test_replay_time_range(boss: Client) -> None:
     about = rows.event(occurred_at=moment, recorded_at=moment)
     job = rows.delivery(endpoint, about, state="exhausted", finished_at=moment)
     url = verb_url(endpoint.pk, "replay")
-    sent = {"since": (moment - timedelta(hours=1)).strftime("%Y-%m-%d %H:%M:%S"), "status": "dead"}
+    sent = {
+        "since": (moment - timedelta(hours=1)).strftime("%Y-%m-%d %H:%M:%S"),
+        "status": "dead",
+        "confirmed": "yes",
+    }
     answer = boss.post(url, sent, follow=True)
     assert said(answer) == ["Queued deliveries: 1."]
     job.refresh_from_db()

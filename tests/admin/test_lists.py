@@ -14,7 +14,7 @@ from tests.admin import rows
 from tests.admin.pages import list_url, listed, page_url
 from tests.plans import explained
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.admin import base, events
+from webhooks_app.admin import base, event_search
 from webhooks_app.models import ApiKey, AuditEntry, Endpoint, Event, Partner, Tenant
 
 pytestmark = pytest.mark.django_db
@@ -220,7 +220,7 @@ def test_events_and_deliveries_are_found_by_order_and_customer(boss: Client, ter
 def test_exact_tenant_id_takes_precedence_over_similar_ids(
     boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "MAX_MATCHES_PER_FIELD", 2)
+    monkeypatch.setattr(event_search, "MAX_MATCHES_PER_FIELD", 2)
     Tenant.objects.bulk_create(Tenant(id=each) for each in ("12", "120"))
     quiet = rows.event(tenant_id="12")
     busy = [rows.event(tenant_id="120") for _ in range(3)]

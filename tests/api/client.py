@@ -59,6 +59,10 @@ class Api:
 
     def checked(self, method: str, path: str, response: HttpResponse) -> HttpResponse:
         assert response["Request-Id"].startswith("req_")
+        if response.streaming:  # Reading an export releases its slot.
+            response = HttpResponse(
+                response.getvalue(), status=response.status_code, headers=response.headers
+            )
         if response.status_code >= 400:
             check_problem(response)
         check_documented(method, path.partition("?")[0], response)
@@ -85,6 +89,9 @@ def check_documented(method: str, path: str, response: HttpResponse) -> None:
     answer = operation["responses"][str(response.status_code)]
     if "content" not in answer:
         assert response.content == b""
+        return
+    if "Content-Disposition" in response:
+        assert response["Content-Type"].partition(";")[0] in answer["content"]
         return
     (media,) = answer["content"].values()
     name = media["schema"]["$ref"].rpartition("/")[2]

@@ -63,7 +63,7 @@ def test_example_request_succeeds(entitled: Api, ids: dict[str, str], call: Call
     if call.method == "GET":
         path = ROOT + call.path.format(id=ids.get(call.noun, ""))
         head = entitled.client.head(path, **entitled.headers)
-        assert (head.status_code, head.content) == (200, b"")
+        assert (head.status_code, head.getvalue()) == (200, b"")
 
 
 @pytest.mark.parametrize("call", POSTS, ids=named)
@@ -71,7 +71,7 @@ def test_a_repeated_request_acts_once(entitled: Api, ids: dict[str, str], call: 
     first = send(entitled, call, ids, **KEY)
     after = rows.snapshot()
     second = send(entitled, call, ids, **KEY)
-    if call.operation == "matchWebhooks":
+    if call.operation in ("matchWebhooks", "getAwsTrustPolicy"):
         assert (second.content, rows.snapshot()) == (first.content, after)
         assert not IdempotencyRecord.objects.exists(), "what only reads needs no key"
         return

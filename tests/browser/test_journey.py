@@ -31,7 +31,7 @@ def test_from_the_overview_to_the_recovery(scene: Scene, inspector: Inspector, o
     inspector.check("webhook-settings")
     operator.opens("Overview")
     operator.opens_the_newest_failure()
-    operator.reads("Not delivered", "database is locked", '"order": 4716')
+    operator.reads("Failed:", "database is locked", '"order": 4716')
     inspector.check("delivery")
     inspector.save_docs_screenshot("delivery")
 

@@ -138,7 +138,7 @@ def test_deliveries_are_found_resent_and_replayed(jo: Client, answers: list[Atte
     assert "Your server did not respond in time" in text_of(
         jo.get(f"{ROOT}deliveries/{results[3].public_id}/")
     )
-    assert jo.post(f"{ROOT}deliveries/", {"id": ids[1]}).status_code == 302
+    assert "no longer stored" in jo.post(f"{ROOT}deliveries/", {"id": ids[1]}).text
     assert "Select the deliveries" in text_of(jo.post(f"{ROOT}deliveries/"))
 
 
@@ -167,7 +167,7 @@ def paths(endpoint: Endpoint) -> dict[str, str]:
         "recovery": rows.job(endpoint).public_id,
     }
     results = {}
-    for pattern in (each for each in urlpatterns if each.name != "enter"):  # It needs no login.
+    for pattern in (each for each in urlpatterns if each.name not in ("enter", "export")):  # Not pages.
         path = str(pattern.pattern).replace("<str:id>", ids.get(pattern.name or "", endpoint.public_id))
         results[pattern.name or ""] = ROOT + path.replace("<slug:verb>", "test")
     return results

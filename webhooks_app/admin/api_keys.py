@@ -63,7 +63,7 @@ class ApiKeyAdmin(ReadOnlyAdmin):
         """Search by key ID, tenant or partner ID, or name."""
         if parse_id("key", term) is not None:
             return queryset.filter(public_id=term)
-        return queryset.filter(Q(scope_id=term) | Q(name__icontains=term))
+        return queryset.filter(Q(scope_id__iexact=term) | Q(name__icontains=term))
 
     # Unlike the other read-only models, API keys can be added.
     has_add_permission = WebhooksAdmin.has_add_permission

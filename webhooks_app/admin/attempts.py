@@ -11,28 +11,34 @@ from ..core.ids import parse_delivery_id, parse_id
 from ..models import Attempt, Delivery, Endpoint
 from ..pages import texts
 from . import display
-from .base import ReadOnlyAdmin, make_recent_filter
+from .base import make_recent_filter
+from .delivery_list import PeriodFilter
+from .exports import ExportAdmin
 
-MAX_SEARCHED_DELIVERIES = 1_000
+STATUS_LABELS = {
+    "succeeded": "Delivered",
+    "awaiting_receipt": "Awaiting receipt",
+    "failed": "Attempt failed",
+    "dead": "Final attempt failed",
+}
 
 
-class AttemptAdmin(ReadOnlyAdmin):
+class AttemptPeriodFilter(PeriodFilter):
+    """Filters attempts by time, in the admin's sidebar."""
+
+    template = "admin/filter.html"
+
+
+class AttemptAdmin(ExportAdmin):
     """Shows each request and its response."""
 
     hide_from_menu = True
-    list_display = (
-        "public_id",
-        "status",
-        "result",
-        "event_type",
-        "number",
-        "trigger",
-        "duration_ms",
-        "created_at",
-        "endpoint_link",
-    )
+    exports = ("attempts",)
+    change_list_template = "admin/webhooks_app/attempt_change_list.html"
+    list_display = ("created_at", "status_name", "result", "event_type", "number", "endpoint_link")
     list_filter = (
-        make_recent_filter("status", Attempt.Status.choices),
+        AttemptPeriodFilter,
+        make_recent_filter("status", STATUS_LABELS.items()),
         make_recent_filter("trigger", Attempt.Trigger.choices),
     )
     search_help_text = "Search by attempt, delivery, webhook or event ID."
@@ -40,7 +46,7 @@ class AttemptAdmin(ReadOnlyAdmin):
         ("public_id", "number", "trigger"),
         ("delivery_link", "endpoint_link"),
         ("event_link", "event_type"),
-        ("status", "result", "detail"),
+        ("status_name", "result", "detail"),
         ("created_at", "duration_ms", "next_attempt_at"),
         ("host", "target_ip"),
         "digest",
@@ -72,9 +78,7 @@ class AttemptAdmin(ReadOnlyAdmin):
             return queryset.filter(endpoint=endpoint) if endpoint else queryset.none()
         # Attempts are not indexed by event, so look up the event's deliveries first.
         deliveries = Delivery.objects.using(alias).filter(event__public_id=term)
-        return queryset.filter(
-            delivery_id__in=list(deliveries.values_list("pk", flat=True)[:MAX_SEARCHED_DELIVERIES])
-        )
+        return queryset.filter(delivery__in=deliveries)
 
     @admin.display(description="delivery")
     def delivery_link(self, attempt: Attempt) -> str:
@@ -90,6 +94,11 @@ class AttemptAdmin(ReadOnlyAdmin):
     def event_link(self, attempt: Attempt) -> str:
         """Return a link to the event."""
         return display.search_link(self.admin_site, "event", attempt.event_id, attempt.event_id)
+
+    @admin.display(description="status")
+    def status_name(self, attempt: Attempt) -> str:
+        """Return the name of the attempt's status."""
+        return STATUS_LABELS.get(attempt.status, attempt.status)
 
     @admin.display(description="result")
     def result(self, attempt: Attempt) -> str:

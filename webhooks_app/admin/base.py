@@ -1,7 +1,7 @@
 """Base classes that use the delivery database and keep searches and lists fast on large tables."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, reduce
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.apps import apps
@@ -24,6 +24,7 @@ from django.views.decorators.debug import sensitive_post_parameters, sensitive_v
 from .. import conf
 from ..actions.access.actor import APP_LABEL, VIEW_EVENT, Actor
 from ..actions.access.actor import staff_actor as build_staff_actor
+from ..core.search import normalize_id, split_words
 from ..core.trimming import trim
 from ..core.untrusted import escape_unprintable
 from ..exceptions import ActionError
@@ -179,6 +180,7 @@ class BoundedChangeList(ChangeList):
     """
 
     scanned_rows: int | None = None
+    limits_scan = True
 
     def get_results(self, request: HttpRequest) -> None:
         """Load the current page and escape unprintable characters."""
@@ -196,8 +198,8 @@ class BoundedChangeList(ChangeList):
         condition = Q()
         for each in self.filter_specs:
             condition &= each.condition() if isinstance(each, RecentFilter) else Q()
-        if not condition:
-            return rows
+        if not condition or not self.limits_scan:
+            return rows.filter(condition)
         # Use a range condition. With a sliced subquery, the query planner scans the whole table.
         ordering = str(rows.query.order_by[0])
         column = ordering.lstrip("-")
@@ -223,6 +225,8 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     list_select_related = ()
     # This only makes Django show the search box. `search()` implements the search.
     search_fields = ("pk",)
+    # Whether a search also finds the rows that match each of its words separately.
+    combines_search_words = True
 
     # Rarely used models are linked from the overview but left out of the admin's menus.
     hide_from_menu = False
@@ -306,7 +310,12 @@ class WebhooksAdmin(ModelAdmin):  # type: ignore[type-arg]
     ) -> tuple[QuerySet[Any], bool]:
         """Delegate to `search()`, which never returns duplicates."""
         term = trim(search_term)
-        return (self.search(queryset, term) if term else queryset), False
+        if not term:
+            return queryset, False
+        matches, words = self.search(queryset, normalize_id(term)), split_words(term)
+        if self.combines_search_words and len(words) > 1:
+            matches |= reduce(self.search, map(normalize_id, words), queryset)
+        return matches, False
 
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
         """Return the rows that match the term. Overrides must use indexed lookups."""

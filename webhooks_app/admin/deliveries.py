@@ -20,6 +20,7 @@ from ..actions.deliveries.replay import replay
 from ..actions.jobs.bulk_retry import STATUSES, bulk_retry, count_retryable
 from ..actions.jobs.job import MAX_TOTAL
 from ..core.ids import parse_delivery_id, parse_id
+from ..core.search import normalize_id, split_words
 from ..core.states import ERRORS
 from ..core.trimming import trim
 from ..db import transactions
@@ -30,10 +31,12 @@ from ..pages.deliveries import ERROR_LABELS
 from ..pages.forms import TimestampField, TrimMixin
 from ..tenancy import attach_owner_names
 from . import display
-from .base import ReadOnlyAdmin, get_selected_rows, may_read_events, run_for_each, staff_actor
+from .base import get_selected_rows, may_read_events, run_for_each, staff_actor
 from .delivery_list import LastErrorFilter, PeriodFilter, StateFilter, build_delivery_rows, get_time_column
-from .events import MAX_MATCHES_PER_FIELD, find_events
+from .event_search import find_events
+from .exports import ExportAdmin, is_export
 from .pages import Action, handle_action_page
+from .replay import format_skipped
 
 MAX_REPLAYED = 100
 # The limit is low because the view waits for each response.
@@ -101,9 +104,10 @@ RETRY = Action(
 )
 
 
-class DeliveryAdmin(ReadOnlyAdmin):
+class DeliveryAdmin(ExportAdmin):
     """Shows the delivery of each event to each endpoint."""
 
+    exports = ("deliveries", "attempts")
     list_filter = (StateFilter, PeriodFilter, LastErrorFilter)
     change_list_template = "admin/webhooks_app/delivery_change_list.html"
     change_form_template = "admin/webhooks_app/delivery_change_form.html"
@@ -126,15 +130,20 @@ class DeliveryAdmin(ReadOnlyAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Delivery], search_term: str
     ) -> tuple[QuerySet[Delivery], bool]:
-        """Search by ID. Users who can view events can also search by type, subject or tenant."""
-        term = trim(search_term)
-        is_id = parse_delivery_id(term) is not None or parse_id("whk", term) is not None
-        if not term or is_id or not may_read_events(request):
-            return super().get_search_results(request, queryset, search_term)
-        events = find_events(Event.objects.using(self.alias(request)), term)
-        event_ids = list(events.values_list("pk", flat=True))
-        request.found_events = len(event_ids)  # type: ignore[attr-defined]
-        return queryset.filter(event_id__in=event_ids), False
+        """Search by ID. Users who can view events can add a subject, an owner, a customer or a type."""
+        may_read, words = may_read_events(request), []
+        for word in map(normalize_id, split_words(search_term)):
+            if parse_delivery_id(word) is not None or parse_id("whk", word) is not None or not may_read:
+                queryset = self.search(queryset, word)
+            else:
+                words.append(word)
+        if not words:
+            return queryset, False
+        found = find_events(Event.objects.using(self.alias(request)), " ".join(words))
+        if is_export(request):
+            return queryset.filter(event__in=found.everything), False
+        request.found_events = found  # type: ignore[attr-defined]
+        return queryset.filter(event_id__in=found.ids), False
 
     def search(self, queryset: QuerySet[Delivery], term: str) -> QuerySet[Delivery]:
         """Search by delivery, endpoint or event ID."""
@@ -162,9 +171,8 @@ class DeliveryAdmin(ReadOnlyAdmin):
         changelist: Any = super().get_changelist_instance(request)
         changelist.now = transactions.db_now(self.alias(request))
         changelist.rows = build_delivery_rows(request, changelist.result_list)
-        found = getattr(request, "found_events", 0)
-        if found >= MAX_MATCHES_PER_FIELD:  # The search results may be truncated.
-            changelist.scanned_rows = found
+        if (found := getattr(request, "found_events", None)) and found.is_truncated:
+            changelist.scanned_rows = len(found.ids)
         term = trim(changelist.query)
         if parse_id("whk", term) is not None and request.user.has_perm("webhooks_app.view_endpoint"):
             changelist.about = Endpoint.objects.using(self.alias(request)).filter(public_id=term).first()
@@ -213,10 +221,11 @@ class DeliveryAdmin(ReadOnlyAdmin):
             except ActionError as error:
                 messages.error(request, f"{texts.get_display_name(endpoint)}: {error.told}")
             else:
-                skipped = "".join(f" {each.event_id} was skipped: {each.reason}." for each in result.skipped)
-                messages.success(
-                    request, f"{texts.get_display_name(endpoint)}: {result.queued} queued.{skipped}"
-                )
+                add_message = messages.warning if result.skipped else messages.success
+                summary = f"{texts.get_display_name(endpoint)}: {result.queued} queued."
+                add_message(request, summary + format_skipped(result.skipped))
+        if pruned := len(rows) - len(replayable):
+            messages.warning(request, f"Skipped {pruned}: The event or its webhook is no longer stored.")
 
     def has_resend_permission(self, request: HttpRequest) -> bool:
         """Return whether the user can change endpoints and view requests and responses."""

@@ -14,10 +14,12 @@ from ..db import transactions
 from ..models import Delivery, Endpoint, Event
 from ..pages.deliveries import (
     ERROR_LABELS,
+    STATUS_LABELS,
     STATUS_STYLES,
     build_status_filter,
     fetch_last_attempts,
     get_display_status,
+    get_event_title,
     get_hold_reason,
     summarize_response,
 )
@@ -44,7 +46,7 @@ class StateFilter(RecentFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
         """Return the names of the states."""
-        return [(name, "canceled" if name == "cancelled" else name) for name in STATUS_STYLES]
+        return [(name, str(label)) for name, label in STATUS_LABELS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """Apply the partial index's condition. `condition()` then filters the newest matches."""
@@ -116,7 +118,7 @@ class DeliveryRow:
     """Display data for one delivery.
 
     `endpoint` and `event` are None if they were pruned or are hidden from the user. `about` is the event's
-    subject, or its ID if there is no subject or the user cannot view events.
+    subject or owner, or its ID if it has neither or the user cannot view events.
     """
 
     delivery: Delivery
@@ -130,7 +132,7 @@ class DeliveryRow:
     @property
     def state_label(self) -> str:
         """The text of the state badge."""
-        return "Canceled" if self.state == "cancelled" else self.state.capitalize()
+        return str(STATUS_LABELS[self.state])
 
     @property
     def look(self) -> str:
@@ -148,7 +150,7 @@ def build_delivery_rows(request: HttpRequest, deliveries: Sequence[Delivery]) ->
     rows = []
     for row in deliveries:
         endpoint, event = get_visible_endpoint(request, row), getattr(row, "event", None)
-        about = event and ((may_read and event.subject) or event.public_id)
+        about = event and ((may_read and get_event_title(event)) or event.public_id)
         state = get_display_status(row)
         response = (
             get_hold_reason(row.endpoint.state)

@@ -16,7 +16,9 @@ from ..db import transactions
 from ..models import Attempt, Delivery, Event
 from ..ops.health import format_owner_possessive
 from ..pages import texts
-from ..pages.attempts import describe_attempt, preview_request
+from ..pages.attempts import describe_attempt
+from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
+from ..pages.sent_requests import RequestDisplay
 from ..tenancy import attach_owner_names
 from .base import get_visible_endpoint, may_read_events, staff_actor
 from .deliveries import RESEND_PERMISSIONS
@@ -39,9 +41,18 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
     endpoint = get_visible_endpoint(request, delivery)
     attach_owner_names([endpoint] if endpoint else [])
     possessive = format_owner_possessive(endpoint) if endpoint else "The receiver's"
-    attempt_views = [describe_attempt(row, possessive, may_read=row.pk not in hidden) for row in attempts]
+    requests = None
+    if may_read and hasattr(delivery, "endpoint"):
+        requests = RequestDisplay(delivery.endpoint, delivery, show_settings=endpoint is not None)
+    attempt_views = [
+        describe_attempt(row, possessive, may_read=row.pk not in hidden, requests=requests)
+        for row in attempts
+    ]
     row, *others = build_delivery_rows(request, [delivery, *_get_related_deliveries(alias, delivery)])
-    sent = preview_request(alias, delivery, ()) if may_read else None
+    unsendable = explain_unsendable_event(actor, delivery)
+    resend_error = unsendable or explain_unavailable_endpoint(delivery)
+    may_resend = not find_missing_permissions(actor, RESEND_PERMISSIONS)
+    may_replay = request.user.has_perm("webhooks_app.change_endpoint")
     last_result = AttemptResult(error=delivery.last_error)
     event = row.event
     return {
@@ -62,14 +73,14 @@ def build_delivery_context(context: RequestContext, delivery: Delivery) -> dict[
             (each.cause for each in attempt_views if each.cause),
             explain_failure(last_result, whose=possessive),
         ),
-        # The signature is shown even if the body has been removed.
-        "sent": sent.body if sent else may_read and texts.render_body(None),
+        "preview": requests and requests.preview(attempts, may_sign=may_resend and not unsendable),
+        "resend_error": resend_error if may_replay else "",
         "is_delivered": delivery.state == DELIVERED,
         "is_missing": delivery.state != DELIVERED,
         "here": request.get_full_path(),
         "is_open": delivery.state == PENDING,
-        "may_resend": not find_missing_permissions(actor, RESEND_PERMISSIONS),
-        "may_replay": request.user.has_perm("webhooks_app.change_endpoint"),
+        "may_resend": may_resend and not resend_error,
+        "may_replay": may_replay and not resend_error and delivery.event.replay_of is None,
         "now": transactions.db_now(alias),
         "csrf_token": context.get("csrf_token"),
     }

@@ -12,8 +12,6 @@ from ..actions.access.actor import Actor
 from ..actions.deliveries.attempt import send_test
 from ..actions.deliveries.cancel import cancel_pending
 from ..actions.deliveries.missed import MissedPage, list_missed_events
-from ..actions.deliveries.replay import replay
-from ..actions.deliveries.replay_selection import STATUSES
 from ..actions.endpoints.lifecycle import disable, enable, ignore, pause, resume
 from ..actions.endpoints.secrets import rotate_secret
 from ..actions.jobs.recover import count_recoverable, recover
@@ -22,12 +20,13 @@ from ..db import transactions
 from ..exceptions import ActionError
 from ..models import Endpoint
 from ..pages import texts
-from ..pages.deliveries import ERROR_LABELS
+from ..pages.deliveries import ERROR_LABELS, STATUS_LABELS, get_display_status
+from ..pages.endpoint_form.delivery import SigningField, build_keep_secret_field, build_secret_field
 from ..pages.forms import TimestampField, TrimMixin, add_action_errors
 from . import display
 from .base import WebhooksAdmin, may_read_events, staff_actor
-from .forms import SigningField
 from .pages import Action, Preset, render
+from .replay import REPLAY
 
 
 class RotateForm(TrimMixin, forms.Form):
@@ -43,6 +42,8 @@ class RotateForm(TrimMixin, forms.Form):
         ),
     )
     signing = SigningField("Leave unselected to keep the current signature schemes.")
+    keep_secret = build_keep_secret_field()
+    secret = build_secret_field()
 
 
 class RecoverForm(TrimMixin, forms.Form):
@@ -50,23 +51,6 @@ class RecoverForm(TrimMixin, forms.Form):
 
     since = TimestampField(help_text="Events that occurred at or after this time.")
     until = TimestampField(required=False, help_text="Events that occurred before this time.")
-
-
-class ReplayForm(RecoverForm):
-    """Selects the events to replay."""
-
-    status = forms.ChoiceField(
-        required=False,
-        choices=[("", "any"), *((name, name) for name in STATUSES)],
-        help_text=(
-            "dead: finished without being delivered. failed: waiting for a retry. succeeded: delivered."
-        ),
-    )
-
-
-def _replay(actor: Actor, endpoint: Endpoint, values: dict[str, Any]) -> str:
-    window = {name: value or None for name, value in values.items()}
-    return f"Queued deliveries: {replay(actor, endpoint, **window).queued}."
 
 
 def _build_recovery_presets(actor: Actor, endpoint: Endpoint) -> list[Preset]:
@@ -194,13 +178,7 @@ ACTIONS = {
         form=RotateForm,
         run=lambda actor, endpoint, values: rotate_secret(actor, endpoint, **values).keys,
     ),
-    "replay": Action(
-        title="Replay events",
-        text="Sends up to 1,000 past events to this webhook again, each with the same ID and body.",
-        button="Replay",
-        form=ReplayForm,
-        run=_replay,
-    ),
+    "replay": REPLAY,
     "recover": Action(
         title="Recover events",
         text=(
@@ -253,7 +231,12 @@ def render_missed_page(page: WebhooksAdmin, request: HttpRequest, endpoint: Endp
             "tenant": escape_unprintable(each.event.tenant_id or texts.EMPTY_VALUE),
             "occurred": texts.format_timestamp(each.event.occurred_at, seconds=True),
             "delivery": each.delivery
-            and display.link(page.admin_site, "delivery", each.delivery.pk, "Failed"),
+            and display.link(
+                page.admin_site,
+                "delivery",
+                each.delivery.pk,
+                str(STATUS_LABELS[get_display_status(each.delivery)]),
+            ),
             "answer": ERROR_LABELS.get(each.delivery.last_error, "") if each.delivery else "",
         }
         for each in missed_events.rows

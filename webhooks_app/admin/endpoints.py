@@ -151,9 +151,8 @@ class EndpointAdmin(EndpointColumns, WebhooksAdmin):
         """Search by endpoint ID, tenant, partner, URL or description."""
         if parse_id("whk", term) is not None:
             return queryset.filter(public_id=term)
-        owned = Q(tenant_id__in=[term, *find_tenants(queryset.db, term, MAX_MATCHED_TENANTS)]) | Q(
-            partner_id=term
-        )
+        named = Q(tenant_id__in=find_tenants(queryset.db, term, MAX_MATCHED_TENANTS))
+        owned = named | Q(tenant_id__iexact=term) | Q(partner_id__iexact=term)
         return queryset.filter(owned | Q(url__icontains=term) | Q(description__icontains=term))
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:

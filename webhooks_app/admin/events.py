@@ -9,61 +9,17 @@ from django.http import HttpRequest
 
 from .. import conf
 from ..actions.retention.erase_outbox import release_entries
-from ..core.trimming import trim
 from ..core.untrusted import escape_unprintable
 from ..db import transactions
-from ..db.keyset import fetch_newest_per_owner
 from ..models import Event, OutboxEntry
 from ..pages import texts
 from ..pipeline.payloads import read_payloads
-from ..tenancy import find_tenants, load_tenant_names
-from . import display
-from .base import MAX_SCANNED_ROWS, ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
+from ..tenancy import load_tenant_names
+from . import display, event_search
+from .base import ConditionFilter, ReadOnlyAdmin, match_prefix, staff_actor
 
 COLUMNS_BY_PREFIX = {"tenant:": "tenant_id", "partner:": "partner_id"}
 MAX_RELEASED = 1_000
-MAX_SEARCHED_TYPES = 100
-# Limits on the tenants that a name can match and the events returned per searched field.
-MAX_MATCHED_TENANTS, MAX_MATCHES_PER_FIELD = 10, 250
-
-
-def _match_types(term: str) -> Q:
-    """Match an event type, a pattern such as `order.*`, or a comma-separated list of them."""
-    condition = Q()
-    for name in map(trim, term.split(",", MAX_SEARCHED_TYPES)):
-        condition |= Q(type__startswith=name[:-1]) if name.endswith("*") else Q(type=name)
-    return condition
-
-
-def find_events(rows: QuerySet[Event], term: str) -> QuerySet[Event]:
-    """Search events by type, ID, subject or tenant. Types are matched among recent events only.
-
-    The newest matches for each field are combined. Customers choose types and subjects, so a match in one
-    field must not hide matches in another. The term's last word is also tried as a subject: "Order 4711"
-    finds the subject "4711".
-    """
-    min_pk = next(
-        iter(rows.order_by("-pk").values_list("pk", flat=True)[MAX_SCANNED_ROWS - 1 : MAX_SCANNED_ROWS]), 0
-    )
-    by_type = rows.filter(_match_types(term), pk__gte=min_pk).order_by("-pk")
-    # This ordering matches the index.
-    by_id = rows.filter(match_prefix("public_id", term)).order_by("-public_id")
-    matches = {
-        pk for kind in (by_type, by_id) for pk in kind.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]
-    }
-    # Try the exact value first, so that a busier tenant with a similar ID cannot crowd it out.
-    for key, column, choices in (
-        ("id", "subject", ([term], [term.rpartition(" ")[2]])),
-        ("occurred_at", "tenant_id", ([term], find_tenants(rows.db, term, MAX_MATCHED_TENANTS))),
-    ):
-        for values in choices:
-            newest, _ = fetch_newest_per_owner(
-                rows.db, Event, {column: values}, key=key, last=None, count=MAX_MATCHES_PER_FIELD
-            )
-            matches |= {pk for _, pk in newest[:MAX_MATCHES_PER_FIELD]}
-            if newest:
-                break
-    return rows.filter(pk__in=matches)
 
 
 class EventAdmin(ReadOnlyAdmin):
@@ -71,6 +27,7 @@ class EventAdmin(ReadOnlyAdmin):
 
     change_list_template = "admin/webhooks_app/event_change_list.html"
     search_help_text = "Order, customer or event type"
+    combines_search_words = False  # `find_events()` combines them.
     fields = (
         ("public_id", "type", "subject"),
         ("tenant_id", "partner_id", "identity_id", "environment"),
@@ -91,7 +48,7 @@ class EventAdmin(ReadOnlyAdmin):
                 matches = queryset.filter(**{column: term.removeprefix(prefix)})
                 # This ordering matches the index.
                 return matches.order_by("-occurred_at", "-pk")
-        return find_events(queryset, term)
+        return queryset.filter(pk__in=event_search.find_events(queryset, term).ids)
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
         """Add each event's customer name to the changelist."""
@@ -99,7 +56,7 @@ class EventAdmin(ReadOnlyAdmin):
         changelist.now = transactions.db_now(self.alias(request))
         is_searched = changelist.query and not changelist.query.startswith(tuple(COLUMNS_BY_PREFIX))
         if (
-            is_searched and changelist.result_count >= MAX_MATCHES_PER_FIELD
+            is_searched and changelist.result_count >= event_search.MAX_MATCHES_PER_FIELD
         ):  # The search results may be truncated.
             changelist.scanned_rows = changelist.result_count
         events = changelist.result_list

@@ -20,7 +20,7 @@ from ..models import ApiKey, Endpoint, Partner, Tenant
 from ..pages import texts
 from ..pages.forms import SplitTimestampField, TrimMixin
 from . import display
-from .base import WebhooksAdmin, match_prefix, may_read_events, staff_actor
+from .base import WebhooksAdmin, may_read_events, staff_actor
 
 # Maximum number of objects of each model that are listed as preventing a deletion.
 MAX_LISTED_DEPENDENTS = 20
@@ -48,7 +48,7 @@ class OwnerAdmin(WebhooksAdmin):
 
     def search(self, queryset: QuerySet[Any], term: str) -> QuerySet[Any]:
         """Search by ID prefix."""
-        return queryset.filter(match_prefix("id", term))
+        return queryset.filter(id__istartswith=term)
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
         """Make the ID read-only on existing rows, because changing it would create a new row."""
@@ -150,7 +150,7 @@ class TenantAdmin(OwnerAdmin):
 
     def search(self, queryset: QuerySet[Tenant], term: str) -> QuerySet[Tenant]:
         """Search by tenant ID prefix or partner ID."""
-        return queryset.filter(match_prefix("id", term) | Q(partner_id=term))
+        return queryset.filter(Q(id__istartswith=term) | Q(partner__id__iexact=term))
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
         """Require permission to view events to set the partner, which gains access to the tenant's events."""

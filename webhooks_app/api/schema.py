@@ -23,6 +23,7 @@ from ..actions.access.actor import (
     WEBHOOKS_REPLAY,
     WEBHOOKS_SECRETS,
 )
+from ..core.export_formats import MEDIA_TYPES
 from ..event_types.spectacular import isolated_settings
 from .errors import ERROR_CATALOG
 from .exceptions import MEDIA_TYPE
@@ -75,6 +76,7 @@ class Operation:
         query: The serializer of a list's query parameters. None if the action is not a list.
         response: The serializer of a successful response, or of each list item. None for no content.
         alternate_response: The serializer of a second possible successful response.
+        is_export: Whether a successful response is a CSV or JSON Lines file.
         status: The HTTP status of a successful response.
         errors: Error codes in addition to those that every operation can return.
         etag: Whether the action returns an ETag and supports conditional requests.
@@ -93,6 +95,7 @@ class Operation:
     status: int = 200
     errors: tuple[str, ...] = ()
     etag: bool = False
+    is_export: bool = False
     is_expensive: bool = False
     shown_once: frozenset[str] = frozenset()
     staff: tuple[str, ...] = ()
@@ -155,12 +158,15 @@ class Operation:
             name = f"{self.response.__name__}Or{self.alternate_response.__name__}"
             success = PolymorphicProxySerializer(name, [self.response, self.alternate_response], None)
         responses: dict[Any, Any] = {self.status: OpenApiResponse(success, description="Success.")}
+        if self.is_export:
+            file = OpenApiResponse({"type": "string"}, description="The file.")
+            responses = {(self.status, media_type): file for media_type in MEDIA_TYPES.values()}
         if self.etag and verb == "get":
             responses[304] = OpenApiResponse(description="Not modified.")
         return responses | _error_responses(
             *_COMMON_ERRORS,
             *self.errors,
-            *(("cursor_expired",) if self.query else ()),
+            *(("cursor_expired",) if self.query and not self.is_export else ()),
             *(_BODY_ERRORS if self.request else ()),
             *(_IDEMPOTENCY_ERRORS if verb == "post" else ()),
             *(() if self.is_read_only else ("storage_quota_exceeded",)),

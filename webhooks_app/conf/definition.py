@@ -91,6 +91,8 @@ class Settings:
         ),
     )
     MAX_WAITING_REQUESTS: int = field(default=4, metadata=_read(parse.integer(1, 10_000)))
+    MAX_EXPORT_ROWS: int = field(default=1_000_000, metadata=_read(parse.integer(1, 100_000_000)))
+    MAX_CONCURRENT_EXPORTS: int = field(default=4, metadata=_read(parse.integer(1, 1_000)))
     URL_CHANGE: str = field(default="keep", metadata=_read(parse.choice(*URL_CHANGES)))
     TENANCY: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
     ACTOR_RESOLVER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))

@@ -9,7 +9,7 @@ from django.utils.translation import gettext_lazy as _
 from .. import conf
 from ..core.causes import explain_failure
 from ..core.states import CANCELLED, DELIVERED, EXPIRED, PENDING, UNDELIVERED_STATES, AttemptResult
-from ..models import Attempt, Delivery, EndpointState
+from ..models import Attempt, Delivery, EndpointState, Event
 from .texts import format_number, translated
 
 # The CSS style of each display status, most important first.
@@ -69,6 +69,11 @@ def get_display_status(delivery: Delivery) -> str:
             return "held"
         return "retrying" if delivery.last_error else "waiting"
     return delivery.state if delivery.state in {DELIVERED, CANCELLED} else "failed"
+
+
+def get_event_title(event: Event) -> str:
+    """Return an event's subject, or otherwise its owner. Return "" if it has neither."""
+    return event.subject or (f"{event.owner_kind}/{event.owner_id}" if event.owner_id else "")
 
 
 def get_hold_reason(state: EndpointState) -> str:

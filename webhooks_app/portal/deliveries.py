@@ -1,71 +1,76 @@
-"""Views for listing, inspecting, resending and replaying deliveries."""
+"""Views for listing, inspecting, exporting and resending deliveries."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
-from django.db.models import QuerySet, prefetch_related_objects
+from django.db.models import prefetch_related_objects
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import redirect
 from django.utils import timezone
 from django.utils.http import urlencode
+from django.utils.translation import gettext_lazy as _
 
 from .. import conf
-from ..actions.access.actor import Actor
+from ..actions.access.actor import WEBHOOKS_REPLAY, WEBHOOKS_SECRETS, Actor
 from ..actions.access.visible import (
     MAX_MERGED_OWNERS,
     find_hidden_responses,
     get_delivery,
     get_endpoint,
     get_forbidden_types,
-    visible_deliveries,
+    not_found,
     visible_endpoints,
-    visible_events,
 )
-from ..actions.deliveries.attempt import resend
-from ..actions.deliveries.newest import limit_delivery_scan
-from ..actions.deliveries.replay import replay
-from ..actions.endpoints.change import check_enabled
+from ..actions.deliveries.attempt import is_gap_notice, resend
+from ..actions.deliveries.listing import DeliverySelection
+from ..actions.deliveries.search import get_readable_event_ids
 from ..core.causes import explain_failure
-from ..core.ids import parse_delivery_id
 from ..core.states import DELIVERED, PENDING, AttemptResult
-from ..core.texts import say
 from ..db.keyset import build_range_filter
+from ..event_types import event_types
 from ..exceptions import Conflict, InvalidRequest
-from ..models import Attempt, Delivery, Endpoint, Event
+from ..models import Attempt, Delivery
 from ..pages import texts
-from ..pages.attempts import describe_attempt, preview_request
+from ..pages.attempts import describe_attempt
 from ..pages.deliveries import (
     STATUS_LABELS,
     STATUS_STYLES,
-    build_status_filter,
     fetch_last_attempts,
     get_display_status,
+    get_event_title,
     get_hold_reason,
     summarize_response,
 )
+from ..pages.exports import select_attempts, stream_export
+from ..pages.resending import explain_unavailable_endpoint, explain_unsendable_event
+from ..pages.sent_requests import RequestDisplay
 from ..routing import reverse_url
+from .delivery_filters import DeliveryFilterForm
 from .idempotency import submit_once
 from .page import customer_view, render
+from .replay import replay_selected
 
 PAGE_SIZE: Final = 25
 MAX_ATTEMPTS_SHOWN: Final = 50
+EXPORT_LABELS: Final = {"deliveries": _("Deliveries"), "attempts": _("Attempts")}
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
 
 
 @dataclass(frozen=True, slots=True)
 class DeliveryRow:
-    """A row of the delivery list. `about` is the event's subject or ID."""
+    """A row of the delivery list. `about` is the event's subject, owner or ID."""
 
     delivery: Delivery
     name: str
     about: str
     state: str
-    answer: str
+    response: str
+    is_readable: bool
 
     @property
-    def look(self) -> str:
+    def style(self) -> str:
         """The CSS style of the status pill."""
         return STATUS_STYLES[self.state]
 
@@ -73,6 +78,15 @@ class DeliveryRow:
     def state_name(self) -> str:
         """The translated status label."""
         return str(STATUS_LABELS[self.state])
+
+    @property
+    def is_selectable(self) -> bool:
+        """Whether the delivery can be selected for a replay."""
+        return not is_gap_notice(self.delivery)
+
+    # Aliases for templates that projects have overridden.
+    look = style
+    answer = property(lambda self: self.response)
 
 
 def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[DeliveryRow]:
@@ -83,67 +97,62 @@ def build_delivery_rows(actor: Actor, deliveries: Sequence[Delivery]) -> list[De
     for row in deliveries:
         state, event = get_display_status(row), row.event
         held = get_hold_reason(row.endpoint.state) if state == "held" else ""
-        about = (event.subject or "") if event.pk in readable else ""
-        answer = held or summarize_response(row, last.get(row.pk), whose="Your")
+        about = get_event_title(event) if event.pk in readable else ""
+        response = held or summarize_response(row, last.get(row.pk), whose="Your")
         results.append(
             DeliveryRow(
-                row, texts.get_endpoint_names(row.endpoint).label, about or event.public_id, state, answer
+                row,
+                texts.get_endpoint_names(row.endpoint).label,
+                about or event.public_id,
+                state,
+                response,
+                event.pk in readable,
             )
         )
     return results
 
 
-def get_readable_event_ids(actor: Actor, events: Iterable[Event]) -> set[int]:
-    """Return the primary keys of the events that are in the actor's scope and not of a restricted type."""
-    hidden = set(get_forbidden_types(actor))
-    keys = {event.pk for event in events if event.type not in hidden}
-    return set(visible_events(actor).filter(pk__in=keys).values_list("pk", flat=True)) if keys else set()
-
-
 @customer_view
 def index(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """List deliveries, newest first. A POST request replays the selected deliveries."""
+    """List or search deliveries, newest first. A POST request replays the selected deliveries."""
     if request.method == "POST":
-        return _replay_selected(request, actor)
-    state, selected = request.GET.get("state", ""), request.GET.get("webhook", "")
-    state = state if state in STATUS_STYLES else ""
-    endpoints = visible_endpoints(actor).order_by("-pk")
-    filtered = endpoints.filter(pk=get_endpoint(actor, selected).pk) if selected else endpoints
-    results, next_cursor = _fetch_page(filtered, state, request.GET.get("before", ""))
-    query = {"state": state, "webhook": selected}
+        return replay_selected(request, actor)
+    form, results, next_cursor = DeliveryFilterForm(request.GET), list[Delivery](), ""
+    if form.is_valid():
+        results, next_cursor = _fetch_page(form.select(actor), request.GET.get("before", ""))
+    state, selected = form.cleaned_data.get("state", ""), form.cleaned_data.get("webhook", "")
+    query = {name: request.GET[name] for name in form.fields if name != "state" and request.GET.get(name)}
+    endpoints = list(visible_endpoints(actor).order_by("-pk")[:MAX_MERGED_OWNERS])
+    if selected and all(each.public_id != selected for each in endpoints):
+        endpoints.append(get_endpoint(actor, selected))
+    forbidden = get_forbidden_types(actor)
     return render(
         request,
         "deliveries",
+        form=form,
         rows=build_delivery_rows(actor, results),
         states=STATUS_LABELS,
         state=state,
-        webhooks=[
-            (each.public_id, texts.get_endpoint_names(each).label) for each in endpoints[:MAX_MERGED_OWNERS]
-        ],
+        types=[each.name for each in event_types() if each.name not in forbidden],
+        webhooks=[(each.public_id, texts.get_endpoint_names(each).label) for each in endpoints],
         chosen=selected,
         now=timezone.now(),
-        older=next_cursor and urlencode({**query, "before": next_cursor}),
-        query=urlencode({"webhook": selected}),
+        older=next_cursor and urlencode({**query, "state": state, "before": next_cursor}),
+        query=urlencode(query),
+        exports=EXPORT_LABELS,
+        export_limit=conf.current().MAX_EXPORT_ROWS,
     )
 
 
-def _fetch_page(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple[list[Delivery], str]:
+def _fetch_page(selection: DeliverySelection, before: str) -> tuple[list[Delivery], str]:
     """Return a page of deliveries and the cursor of the next page, which is "" on the last page.
 
     A filtered query scans a limited number of rows, so a short page can still have a next page.
     """
     keys, cursor = ("event_id", "pk"), _CURSOR.fullmatch(before)
     last = [int(part) for part in cursor.groups()] if cursor else None
-    candidates, lowest = limit_delivery_scan(endpoints, is_dead=state == "failed", is_filtered=bool(state))(
-        last, PAGE_SIZE
-    )
-    rows = Delivery.objects.using(conf.current().DATABASE)
-    rows = rows.filter(
-        candidates,
-        build_range_filter(keys, last, lowest),
-        build_status_filter(state),
-        endpoint__in=endpoints.order_by(),
-    )
+    candidates, lowest = selection.limit_scan(*keys)(last, PAGE_SIZE)
+    rows = selection.select_page().filter(candidates, build_range_filter(keys, last, lowest))
     results = list(rows.order_by("-event_id", "-pk")[: PAGE_SIZE + 1])
     if len(results) > PAGE_SIZE:
         lowest = [results[PAGE_SIZE - 1].event_id, results[PAGE_SIZE - 1].pk]
@@ -151,56 +160,57 @@ def _fetch_page(endpoints: QuerySet[Endpoint], state: str, before: str) -> tuple
     return results[:PAGE_SIZE], next_cursor
 
 
-def _replay_selected(request: HttpRequest, actor: Actor) -> HttpResponse:
-    """Queue the selected deliveries again with the full retry schedule."""
-    parsed_ids = map(parse_delivery_id, request.POST.getlist("id")[:PAGE_SIZE])
-    ids = {key for key in parsed_ids if key is not None}
-    rows = visible_deliveries(actor).filter(pk__in=ids).select_related("endpoint__state", "event")
-    selected = list(rows)
-    if not selected:
-        raise InvalidRequest([("id", say("Select the deliveries to replay."))])
-    endpoints = {row.endpoint for row in selected}
-    for endpoint in endpoints:  # Check all endpoints before queuing anything.
-        check_enabled(endpoint.state)
-    queued = 0
-    with submit_once(request, actor):
-        for endpoint in endpoints:
-            events = [row.event.public_id for row in selected if row.endpoint_id == endpoint.pk]
-            queued += replay(actor, endpoint, event_ids=events).queued
-    done = "replayed" if queued == len(ids) else "partly"
-    return redirect(f"{reverse_url('webhooks_portal:deliveries', request=request)}?done={done}")
+@customer_view
+def export(request: HttpRequest, actor: Actor, table: str, file_format: str) -> Any:
+    """Download the deliveries that match the list's filters, or their attempts."""
+    if table not in EXPORT_LABELS:
+        raise not_found("route_not_found")
+    form = DeliveryFilterForm(request.GET)
+    if not form.is_valid():
+        raise InvalidRequest(
+            [(each.name, f"{each.label}: {error}") for each in form for error in each.errors]
+        )
+    deliveries = form.select(actor).select_all()
+    rows = select_attempts(deliveries) if table == "attempts" else deliveries
+    return stream_export(actor, rows, file_format, for_spreadsheet=True)
 
 
 @customer_view
 def detail(request: HttpRequest, actor: Actor, id: str) -> HttpResponse:
     """Show a delivery's status, the cause of any failure, and its attempts."""
-    delivery, alias = get_delivery(actor, id), conf.current().DATABASE
-    rows = Attempt.objects.using(alias).filter(delivery=delivery).prefetch_related("endpoint")
+    delivery = get_delivery(actor, id)
+    rows = Attempt.objects.using(conf.current().DATABASE).filter(delivery=delivery)
     attempts = list(rows.order_by("-number")[:MAX_ATTEMPTS_SHOWN])
-    hidden = find_hidden_responses(actor, attempts)
-    attempt_details = [describe_attempt(each, "Your", may_read=each.pk not in hidden) for each in attempts]
+    for attempt in attempts:
+        attempt.endpoint = delivery.endpoint
+    hidden, requests = find_hidden_responses(actor, attempts), RequestDisplay(delivery.endpoint, delivery)
+    details = [
+        describe_attempt(each, "Your", may_read=each.pk not in hidden, requests=requests) for each in attempts
+    ]
     fallback_cause = explain_failure(AttemptResult(error=delivery.last_error), whose="Your")
     (row,) = build_delivery_rows(actor, [delivery])
-    preview = (
-        preview_request(alias, delivery, attempts)
-        if get_readable_event_ids(actor, [delivery.event])
-        else None
+    unsendable = explain_unsendable_event(actor, delivery)
+    may_sign = not unsendable and actor.may(WEBHOOKS_REPLAY) and actor.may(WEBHOOKS_SECRETS)
+    preview = requests.preview(attempts, may_sign=may_sign) if row.is_readable else None
+    excerpt = next(
+        (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden), ""
     )
     return render(
         request,
         "delivery",
         row=row,
         delivery=delivery,
-        tries=attempt_details,
-        cause=next((each.cause for each in attempt_details if each.cause), fallback_cause),
-        said=next(
-            (texts.extract_error_message(each.reply_body) for each in attempts[:1] if each.pk not in hidden),
-            "",
-        ),
-        shown=preview,
+        tries=details,
+        cause=next((each.cause for each in details if each.cause), fallback_cause),
+        response_excerpt=excerpt,
+        preview=preview,
+        resend_error=unsendable or explain_unavailable_endpoint(delivery),
         is_open=delivery.state == PENDING,
         is_delivered=delivery.state == DELIVERED,
         now=timezone.now(),
+        # Aliases for templates that projects have overridden.
+        said=excerpt,
+        shown=preview,
     )
 
 

@@ -64,11 +64,8 @@ RESULT_MESSAGES: Final = {
     "resent": _("Resent successfully."),
     "refused": _("The event was resent, but the attempt failed."),
     "replayed": _("The deliveries are queued and will be retried if they fail."),
-    "partly": _(
-        "Some deliveries were skipped because they are too old or the webhook no longer subscribes to them."
-    ),
 }
-WARNING_RESULTS: Final = {"refused", "partly"}
+WARNING_RESULTS: Final = {"refused"}
 
 _MENU: Final = {
     "deliveries": "deliveries",
@@ -160,11 +157,11 @@ def add_security_headers(response: HttpResponse) -> HttpResponse:
 
 
 def _enforce_rate_limit(request: HttpRequest, actor: Actor) -> None:
-    """Apply the REST API's rate limits. Every POST also counts as an expensive operation."""
+    """Apply the REST API's rate limits. POST requests and exports also count as expensive operations."""
     match = request.resolver_match
     operation = (
         f"portal {match.url_name} {match.kwargs.get('verb', '')}"
-        if match and request.method == "POST"
+        if match and (request.method == "POST" or match.url_name == "export")
         else ""
     )
     limit = count_requests(actor, operation=operation)

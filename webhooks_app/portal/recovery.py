@@ -11,6 +11,7 @@ from .. import conf
 from ..actions.access.actor import WEBHOOKS_REPLAY, Actor, require
 from ..actions.access.visible import get_endpoint, get_job
 from ..actions.deliveries.missed import list_missed_events
+from ..actions.deliveries.search import get_readable_event_ids
 from ..actions.jobs.job import cancel_job
 from ..actions.jobs.recover import count_recoverable, count_recoverable_since, recover
 from ..core.incidents import ATTEMPT_DELAY
@@ -21,7 +22,6 @@ from ..pages import texts
 from ..pages.deliveries import fetch_last_attempts, summarize_response
 from ..pages.forms import add_action_errors
 from ..routing import reverse_url
-from .deliveries import get_readable_event_ids
 from .drafts import pop_draft
 from .errors import describe_error
 from .forms import SinceForm

@@ -2,13 +2,14 @@
 
 from django.urls import path
 
-from . import deliveries, guide, links, onboarding, recovery, webhooks
+from . import deliveries, guide, links, onboarding, recovery, replay, webhooks
 
 app_name = "webhooks_portal"
 urlpatterns = [
     path("", webhooks.index, name="webhooks"),
     path("add/", onboarding.add_endpoint, name="add"),
     path("deliveries/", deliveries.index, name="deliveries"),
+    path("export/<slug:table>.<slug:file_format>", deliveries.export, name="export"),
     path("deliveries/<str:id>/", deliveries.detail, name="delivery"),
     path("deliveries/<str:id>/resend/", deliveries.resend_delivery, name="resend"),
     path("events/", guide.events, name="events"),
@@ -22,6 +23,7 @@ urlpatterns = [
     path("<str:id>/settings/", webhooks.settings, name="settings"),
     path("<str:id>/secret/", onboarding.rotate_endpoint_secret, name="secret"),
     path("<str:id>/recover/", recovery.recover_events, name="recover"),
+    path("<str:id>/replay/", replay.replay_period, name="replay"),
     path("<str:id>/missed/", recovery.missed_events, name="missed"),
     path("<str:id>/<slug:verb>/", webhooks.run_action, name="act"),
 ]

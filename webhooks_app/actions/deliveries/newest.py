@@ -22,18 +22,17 @@ DEAD_CONDITION_SQL: Final = (
 
 
 def limit_delivery_scan(
-    endpoints: QuerySet[Endpoint], *, is_dead: bool = False, is_filtered: bool = False
+    endpoints: QuerySet[Endpoint], *keys: str, is_dead: bool = False, is_filtered: bool = False
 ) -> ScanLimiter:
-    """Return the scan bounds for pages of these endpoints' deliveries, ordered by event and primary key.
+    """Return the scan bounds for pages of these endpoints' deliveries.
 
     Args:
+        keys: The ordering, by default `event_id` and `pk`.
         is_dead: Select only permanently failed deliveries, which have their own index.
         is_filtered: Scan more rows because the page has additional filters.
     """
-    ids, keys = (
-        list(endpoints.order_by().values_list("pk", flat=True)[: MAX_MERGED_OWNERS + 1]),
-        ("event_id", "pk"),
-    )
+    keys = keys or ("event_id", "pk")
+    ids = list(endpoints.order_by().values_list("pk", flat=True)[: MAX_MERGED_OWNERS + 1])
     if len(ids) > MAX_MERGED_OWNERS:
         return limit_scan(Delivery.objects.using(conf.current().DATABASE).all(), *keys)
     return limit_scan_per_endpoint(ids, *keys, is_dead=is_dead, is_filtered=is_filtered)

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
 from django.db import transaction
 
@@ -34,6 +35,7 @@ from .replay_selection import (
     clean_request,
     create_copies,
     find_pending_copies,
+    list_requested_ids,
     select_events,
 )
 
@@ -52,7 +54,7 @@ class SkippedEvent:
 def explain_skipped(
     actor: Actor,
     endpoint: Endpoint,
-    request: ReplayRequest,
+    requested: Sequence[str],
     *,
     found: Mapping[int, str],
     busy: Collection[int],
@@ -64,9 +66,8 @@ def explain_skipped(
         busy: The primary keys of the events that are in flight.
     """
     in_flight_ids = {found[key] for key in busy if key in found}
-    missing = [
-        name for name in request.event_ids or () if name in in_flight_ids or name not in found.values()
-    ]
+    queued_ids = set(found.values()) - in_flight_ids
+    missing = [name for name in dict.fromkeys([*requested, *sorted(in_flight_ids)]) if name not in queued_ids]
     if not missing:
         return ()
     alias = conf.current().DATABASE
@@ -151,18 +152,49 @@ def replay(
         return _queue_replay(actor, endpoint, to, request, found=found)
 
 
+def preview_replay(
+    actor: Actor,
+    endpoint: Endpoint,
+    *,
+    since: datetime,
+    until: datetime | None = None,
+    status: str | None = None,
+) -> Replayed:
+    """Return the result that `replay()` would have if no delivery were in flight. Nothing is queued."""
+    check_replayable(actor, get_endpoint(actor, endpoint.public_id))
+    request = clean_request(event_ids=None, since=since, until=until, status=status, webhook_id=None)
+    with limit_search(actor, "since"):
+        found = _find_events(actor, endpoint, None, request)
+    names = {event.pk: event.public_id for event in found.events}
+    return Replayed(len(names), explain_skipped(actor, endpoint, found.requested_ids, found=names, busy=()))
+
+
+def check_replayable(actor: Actor, endpoint: Endpoint) -> None:
+    """Raise the PermissionDenied or Conflict that any replay to this endpoint would raise."""
+    require(actor, WEBHOOKS_REPLAY)
+    require_event_type_permissions(actor, endpoint.events)
+    _check_replay_allowed(endpoint, endpoint.state)
+
+
+class _FoundEvents(NamedTuple):
+    """The events that can be replayed, and the IDs to report as skipped unless they are queued."""
+
+    events: Sequence[Event]
+    requested_ids: Sequence[str]
+
+
 def _queue_replay(
-    actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: ReplayRequest, *, found: Sequence[Event]
+    actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: ReplayRequest, *, found: _FoundEvents
 ) -> Replayed:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         target = _lock_target(actor, endpoint, to)
         require_event_type_permissions(actor, target.events)
         # Copying can be slow, so do it before locking the state row, which blocks the endpoint's deliveries.
-        events = _prepare_events(actor, target, request, found)
+        events = _prepare_events(actor, target, request, found.events)
         _check_replay_allowed(target, lock_state(alias, target.pk))
         plan = _plan_replay(alias, target, events, request, source_id=endpoint.pk)
-        skipped = explain_skipped(actor, target, request, found=events.names, busy=plan.busy)
+        skipped = explain_skipped(actor, target, found.requested_ids, found=events.names, busy=plan.busy)
         details = _build_audit_details(request, plan.count, endpoint if to else None)
         audit.record(actor, "webhook.replayed", target, details=details)
         publisher.wake_on_commit(alias)
@@ -174,11 +206,13 @@ def _queue_replay(
 
 def _find_events(
     actor: Actor, endpoint: Endpoint, to: Endpoint | None, request: ReplayRequest
-) -> Sequence[Event]:
+) -> _FoundEvents:
     """Return the events that match the request, without taking any locks."""
     alias, target = conf.current().DATABASE, get_endpoint(actor, (to or endpoint).public_id)
     eligible = EligibleEvents(alias, target, transactions.db_now(alias), partner_id=get_partner_id(actor))
-    return select_events(alias, eligible, request, source_id=endpoint.pk)
+    events = select_events(alias, eligible, request, source_id=endpoint.pk)
+    in_scope = visible_events(actor) & eligible.select_in_scope()
+    return _FoundEvents(events, list_requested_ids(in_scope, request, source_id=endpoint.pk))
 
 
 def _lock_target(actor: Actor, endpoint: Endpoint, to: Endpoint | None) -> Endpoint:
@@ -233,24 +267,24 @@ def _prepare_events(
 
 @dataclass(frozen=True, slots=True)
 class _ReplayPlan:
-    """The deliveries to restart (`waiting`) and to queue (`places`), and the events in flight (`busy`)."""
+    """The deliveries to restart (`waiting`) and to queue (`items`), and the events in flight (`busy`)."""
 
     now: datetime
     waiting: Sequence[PendingDelivery]
-    places: Sequence[QueueItem]
+    items: Sequence[QueueItem]
     busy: set[int]
 
     @property
     def count(self) -> int:
         """The number of deliveries to restart or queue."""
-        return len(self.waiting) + len(self.places)
+        return len(self.waiting) + len(self.items)
 
     def queue(self, alias: str, target: Endpoint) -> None:
         """Make the deliveries due now."""
         priority = requeue.RETRY if self.count <= MAX_RETRY_PRIORITY_EVENTS else requeue.BULK
         with open_cursor(alias) as tx:
             requeue.restart(tx, target.pk, self.waiting, self.now)
-            requeue.queue(tx, target.pk, self.places, priority=priority, now=self.now, include_delivered=True)
+            requeue.queue(tx, target.pk, self.items, priority=priority, now=self.now, include_delivered=True)
 
 
 def _plan_replay(
@@ -267,15 +301,15 @@ def _plan_replay(
     available = [event for event in events if event.pk not in busy]
     if events and not available and request.event_ids is not None and len(request.event_ids) == 1:
         raise build_in_flight_error()
-    places: list[QueueItem] = []
+    items: list[QueueItem] = []
     waiting: list[PendingDelivery] = []
     for event in available:
         row = existing.get(event.pk)
         if row is not None and row.state == PENDING:
             waiting.append(PendingDelivery(row.pk, row.lane))
         elif row is None or not selected.are_copies:
-            places.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
-    return _ReplayPlan(now, waiting, places, busy)
+            items.append(QueueItem.from_event(event, target.ordering, row.pk if row else None))
+    return _ReplayPlan(now, waiting, items, busy)
 
 
 def _load_deliveries(alias: str, endpoint: Endpoint, events: Sequence[Event]) -> dict[int, Delivery]:

@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from ...core.envelope import encode, format_timestamp
 from ...core.ids import EVENT_ID
 from ...core.states import PENDING, UNDELIVERED_STATES
+from ...core.texts import say
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
@@ -113,9 +114,28 @@ def select_events(
             events.append(event)
         if len(events) > MAX_EVENTS:
             raise InvalidRequest(
-                [("since", f"selects more than {MAX_EVENTS} events; choose a narrower window")]
+                [
+                    (
+                        "since",
+                        say("selects more than {limit} events; choose a narrower window", limit=MAX_EVENTS),
+                    )
+                ]
             )
     return events
+
+
+def list_requested_ids(events: QuerySet[Event], request: ReplayRequest, *, source_id: int) -> Sequence[str]:
+    """Return the IDs of the events that the caller expects to be replayed, whether or not they can be.
+
+    For a time range, these are the events that have a delivery at the source endpoint, up to a limit.
+    """
+    if request.event_ids is not None:
+        return request.event_ids
+    deliveries = Delivery.objects.using(events.db).filter(endpoint_id=source_id, event_id=OuterRef("pk"))
+    rows = events.filter(
+        _build_request_filter(events.db, request, source_id), Exists(deliveries), replay_of__isnull=True
+    )
+    return list(rows.order_by("occurred_at", "pk").values_list("public_id", flat=True)[: 2 * MAX_EVENTS])
 
 
 def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) -> Q:

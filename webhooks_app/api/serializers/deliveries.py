@@ -9,7 +9,9 @@ from ...actions.deliveries.replay import SKIP_REASONS
 from ...actions.deliveries.replay_selection import MAX_IDS, NEW, SAME, STATUSES
 from ...actions.endpoints.fields import MAX_ID_LENGTH
 from ...actions.jobs.bulk_retry import STATUSES as RETRYABLE_STATUSES
+from ...core.export_formats import CSV, MEDIA_TYPES
 from ...core.matching import MAX_PATTERN_LENGTH
+from ...core.search import MAX_SEARCH_LENGTH
 from ...core.states import ERRORS, UNDELIVERED_STATES, State
 from ...models import Attempt as AttemptRow
 from ...models import Job as JobRow
@@ -43,6 +45,14 @@ class DeliveryQuery(TimeQuery):
     )
     error = Choice(choices=sorted(ERRORS), source="last_error", help_text="Only deliveries with this error.")
     event_type = EventTypeFilter(max_length=128, help_text="Only deliveries of events of this type.")
+    q = Text(
+        max_length=MAX_SEARCH_LENGTH,
+        help_text="Search by event ID, delivery ID, subject or owner, such as `order 4711`. Case is ignored.",
+    )
+    event_id = Text(max_length=64, help_text="Only deliveries of this event.")
+    subject = ExactText(max_length=256, help_text="Only deliveries of events with exactly this subject.")
+    owner_kind = ExactText(max_length=64, help_text="Only deliveries of events of this kind of owner.")
+    owner_id = ExactText(max_length=128, help_text="Only deliveries of events whose owner has this ID.")
 
 
 class AllDeliveriesQuery(DeliveryQuery):
@@ -78,6 +88,30 @@ class AttemptQuery(TimeQuery):
     http_status = QueryInteger(min_value=100, max_value=999, help_text="Only attempts with this HTTP status.")
     trigger = Choice(choices=AttemptRow.Trigger.values, help_text="Only attempts with this trigger.")
     event_type = EventTypeFilter(max_length=128, help_text="Only attempts with events of this type.")
+
+
+class _ExportQuery(StrictSerializer):
+    """Replaces a list's pagination parameters with the file format."""
+
+    required_fields = ()
+
+    def get_fields(self) -> dict[str, Any]:
+        """Return the filters and `format`."""
+        fields = {
+            name: each for name, each in super().get_fields().items() if name not in ("limit", "cursor")
+        }
+        return {
+            **fields,
+            "format": Choice(choices=list(MEDIA_TYPES), default=CSV, help_text="CSV or JSON Lines."),
+        }
+
+
+class DeliveryExportQuery(_ExportQuery, AllDeliveriesQuery):
+    """The filters and the format of an export of deliveries or of their attempts."""
+
+
+class AttemptExportQuery(_ExportQuery, AttemptQuery):
+    """The filters and the format of an export of a webhook's attempts."""
 
 
 class ReplyHeader(serializers.Serializer):
@@ -239,7 +273,7 @@ class Replay(StrictSerializer):
 
 
 class Skipped(serializers.Serializer):
-    """An event in `event_ids` that was not queued."""
+    """An event in `event_ids`, or with a delivery in the time range, that was not queued."""
 
     event_id = serializers.CharField()
     reason = serializers.ChoiceField(

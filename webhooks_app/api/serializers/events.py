@@ -77,6 +77,7 @@ class EventQuery(TimeQuery):
     type = EventTypeFilter(max_length=128, help_text="Only events of this type.")
     tenant_id = ExactText(max_length=128, help_text="Only events of this tenant.")
     identity_id = ExactText(max_length=128, help_text="Only events of this identity.")
+    subject = ExactText(max_length=256, help_text="Only events with exactly this subject.")
     owner_kind = ExactText(max_length=64, help_text="Only events of this kind of owner.")
     owner_id = ExactText(
         max_length=128, help_text="Only events for the object with this ID; requires `owner_kind`."

@@ -6,19 +6,20 @@ event.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 from uuid import UUID
 
-from django.db.models import OuterRef, Q, Subquery
-from django.db.models.lookups import Exact
+from django.db.models import Q
+from django.http import HttpResponseBase
 from drf_spectacular.utils import extend_schema
 from rest_framework.decorators import action
 from rest_framework.request import Request
 from rest_framework.response import Response
 
 from ... import conf
-from ...actions.access.actor import WEBHOOKS_REPLAY
+from ...actions.access.actor import WEBHOOKS_REPLAY, Actor
 from ...actions.access.visible import (
     find_hidden_responses,
     get_attempt,
@@ -31,15 +32,17 @@ from ...actions.access.visible import (
 )
 from ...actions.deliveries.attempt import resend
 from ...actions.deliveries.cancel import cancel
+from ...actions.deliveries.listing import DeliverySelection
 from ...actions.deliveries.missed import list_missed_events
-from ...actions.deliveries.newest import limit_delivery_scan, limit_scan_per_endpoint
 from ...actions.deliveries.replay_selection import STATUSES
+from ...actions.deliveries.search import find_exact_matches, readable_events
 from ...actions.jobs.bulk_retry import bulk_retry
 from ...actions.jobs.job import cancel_job
 from ...actions.jobs.recover import recover
 from ...core.states import UNDELIVERED_STATES
 from ...db.keyset import Key, limit_scan_per_owner
-from ...models import Attempt, Delivery, Event, Job
+from ...models import Attempt, Event, Job
+from ...pages.exports import select_attempts, stream_export
 from ..schema import Operation
 from ..serializers import deliveries as serializers
 from .base import ApiViewSet
@@ -63,19 +66,28 @@ class DeliveryViewSet(ApiViewSet):
     )
     def list(self, request: Request) -> Response:
         """List deliveries."""
-        filters = self.filters
-        columns = {"webhook_id": "public_id", "tenant_id": "tenant_id"}
-        lookups = {columns[name]: filters.pop(name) for name in columns if name in filters}
-        endpoints = visible_endpoints(self.actor).filter(**lookups)
-        self.paginator.scan_limiter = limit_delivery_scan(
-            endpoints, is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
-        )
-        rows = Delivery.objects.using(conf.current().DATABASE).filter(
-            build_delivery_filter(filters), endpoint__in=endpoints
-        )
-        rows = rows.order_by("-event_id", "-pk")
+        selection = _select_deliveries(self.actor, self.filters)
+        self.paginator.scan_limiter = selection.limit_scan("event_id", "pk")
+        rows = selection.select_page().order_by("-event_id", "-pk")
         page = self.paginate_queryset(rows.select_related("endpoint").prefetch_related("event"))
         return self.respond_with_page(page)
+
+    @Operation(
+        "exportDeliveries",
+        staff=("view_delivery",),
+        query=serializers.DeliveryExportQuery,
+        is_export=True,
+        is_expensive=True,
+    )
+    @action(detail=False)
+    def export(self, request: Request) -> HttpResponseBase:
+        """Export deliveries.
+
+        Streams all deliveries that match the filters. If there are more than the limit, by default a million,
+        the request fails.
+        """
+        rows = _select_deliveries(self.actor, self.filters).select_all()
+        return stream_export(self.actor, rows, self.query["format"])
 
     @Operation(
         "getDelivery", staff=("view_delivery",), response=serializers.Delivery, errors=("delivery_not_found",)
@@ -163,13 +175,13 @@ class WebhookDeliveryViewSet(ApiViewSet):
     @action(detail=True)
     def deliveries(self, request: Request, id: str) -> Response:
         """List a webhook's deliveries."""
-        endpoint, filters = get_endpoint(self.actor, id), self.filters
-        self.paginator.scan_limiter = limit_scan_per_endpoint(
-            [endpoint.pk], "event_id", is_dead=_selects_dead_deliveries(filters), is_filtered=bool(filters)
-        )
-        rows = endpoint.deliveries.using(conf.current().DATABASE)
-        rows = rows.filter(build_delivery_filter(filters)).order_by("-event_id")
-        return self.respond_with_page(self.paginate_queryset(rows.prefetch_related("event")))
+        endpoint = get_endpoint(self.actor, id)
+        selection = replace(_select_deliveries(self.actor, self.filters), endpoint_id=endpoint.pk)
+        self.paginator.scan_limiter = selection.limit_scan("event_id")
+        page = self.paginate_queryset(selection.select_page().order_by("-event_id").prefetch_related("event"))
+        for delivery in page:
+            delivery.endpoint = endpoint
+        return self.respond_with_page(page)
 
     @Operation(
         "listWebhookAttempts",
@@ -197,6 +209,25 @@ class WebhookDeliveryViewSet(ApiViewSet):
         rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
         page = self.paginate_queryset(rows.select_related("delivery"))
         return self.respond_with_page(page, withheld=find_hidden_responses(self.actor, page))
+
+    @Operation(
+        "exportWebhookAttempts",
+        staff=_ATTEMPT_PERMISSIONS,
+        query=serializers.AttemptExportQuery,
+        errors=("webhook_not_found",),
+        is_export=True,
+        is_expensive=True,
+    )
+    @action(detail=True, url_path="attempts/export")
+    def export_attempts(self, request: Request, id: str) -> HttpResponseBase:
+        """Export a webhook's attempts.
+
+        Streams all attempts that match the filters, including tests.
+        """
+        endpoint, filters = get_endpoint(self.actor, id), self.filters
+        file_format = filters.pop("format")
+        rows = endpoint.attempts.using(conf.current().DATABASE).filter(**filters)
+        return stream_export(self.actor, rows, file_format)
 
     @Operation(
         "listMissedEvents",
@@ -245,7 +276,24 @@ class WebhookDeliveryViewSet(ApiViewSet):
 
 @extend_schema(tags=["Deliveries"])
 class AttemptViewSet(ApiViewSet):
-    """Retrieve individual attempts."""
+    """Retrieve and export attempts."""
+
+    @Operation(
+        "exportAttempts",
+        staff=(*_ATTEMPT_PERMISSIONS, "view_delivery"),
+        query=serializers.DeliveryExportQuery,
+        is_export=True,
+        is_expensive=True,
+    )
+    @action(detail=False)
+    def export(self, request: Request) -> HttpResponseBase:
+        """Export attempts.
+
+        The filters select deliveries, as in the list of deliveries. All attempts of those deliveries are
+        streamed.
+        """
+        deliveries = _select_deliveries(self.actor, self.filters).select_all()
+        return stream_export(self.actor, select_attempts(deliveries), self.query["format"])
 
     @Operation(
         "getAttempt", staff=_ATTEMPT_PERMISSIONS, response=serializers.Attempt, errors=("attempt_not_found",)
@@ -293,20 +341,28 @@ class JobViewSet(ApiViewSet):
         return self.respond(cancel_job(self.actor, job))
 
 
-def build_delivery_filter(filters: Mapping[str, Any]) -> Q:
-    """Combine the filters of a delivery list into a Q object."""
-    columns = {name: value for name, value in filters.items() if name not in ("status", "event_type")}
-    lookups = Q(**columns) & STATUSES.get(filters.get("status", ""), Q())
-    if "event_type" in filters:
-        # Use a correlated subquery. With a join, the planner may read every event in the page's range, which
-        # is slow for an endpoint that receives few of them.
-        events = Event.objects.using(conf.current().DATABASE).filter(pk=OuterRef("event_id"))
-        lookups &= Q(Exact(Subquery(events.values("type")), filters["event_type"]))
-    return lookups
+def _select_deliveries(actor: Actor, filters: Mapping[str, Any]) -> DeliverySelection:
+    """Return the actor's deliveries that match the validated query parameters."""
 
+    def pick(*names: str) -> dict[str, Any]:
+        return {name: filters[name] for name in names if name in filters}
 
-def _selects_dead_deliveries(filters: Mapping[str, Any]) -> bool:
-    return filters.get("status") == "dead" or filters.get("state") in UNDELIVERED_STATES
+    endpoints = visible_endpoints(actor).filter(**pick("tenant_id"))
+    if "webhook_id" in filters:
+        endpoints = endpoints.filter(public_id=filters["webhook_id"])
+    status = filters.get("status", "")
+    selection = DeliverySelection(
+        endpoints=endpoints,
+        condition=Q(**pick("state", "last_error", "created_at__gte")) & STATUSES.get(status, Q()),
+        until=filters.get("created_at__lt"),
+        is_dead=status == "dead" or filters.get("state") in UNDELIVERED_STATES,
+    )
+    if "event_id" in filters:
+        events = Event.objects.using(conf.current().DATABASE)
+        selection = selection.filter_events(find_exact_matches(events, public_id=filters["event_id"]))
+    if values := pick("subject", "owner_kind", "owner_id"):
+        selection = selection.filter_events(find_exact_matches(readable_events(actor), **values))
+    return selection.filter_type(filters.get("event_type")).search(actor, filters.get("q"))
 
 
 def _get_min_attempt_id(time: datetime, shift: timedelta) -> UUID:

@@ -12,6 +12,7 @@ from ... import conf
 from ...actions.access.actor import EVENTS_WRITE, Actor
 from ...actions.access.visible import get_event, require_event_type_permissions, visible_events
 from ...actions.deliveries.evidence import export_evidence
+from ...actions.deliveries.search import find_exact_matches
 from ...core.envelope import max_input_bytes
 from ...core.ids import EVENT_ID
 from ...core.json_numbers import loads_exact
@@ -58,6 +59,10 @@ class EventViewSet(ApiViewSet):
         self.paginator.scan_limiter = limit_scan(scan, *keys)
         # Exclude the copies that replays create.
         rows = visible_events(self.actor).filter(replay_of__isnull=True, **self.filters).defer("body")
+        if indexed := {name: self.filters[name] for name in ("subject", "owner_id") if name in self.filters}:
+            matches = find_exact_matches(visible_events(self.actor), **indexed)
+            if matches.ids is not None:
+                rows, self.paginator.scan_limiter = rows.filter(pk__in=matches.ids), None
         return self.respond_with_page(self.paginate_queryset(rows.order_by(*(f"-{key}" for key in keys))))
 
     @Operation(

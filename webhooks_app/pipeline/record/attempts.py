@@ -37,8 +37,8 @@ _NO_RESPONSE: Final[StoredResponse] = ("[]", b"")
 _TYPES = get_column_types(
     Attempt,
     """id, delivery_id, endpoint_id, event_id, event_type, number, trigger, status, error, detail,
-    http_status, duration_ms, url, target_ip, body_sha256, signature, reply_headers, reply_body,
-    next_attempt_at, created_at""",
+    http_status, duration_ms, url, target_ip, body_sha256, signature, request_summary, reply_headers,
+    reply_body, next_attempt_at, created_at""",
 )
 
 
@@ -152,6 +152,7 @@ def _build_row(
         result.target_ip,
         sent.body_sha256 if sent else None,
         sent.signature if sent else "",
+        attempt.done.sent.summary if attempt.done.sent else None,
         *response,
         dialect.adapt_datetime(outcome.due_at),
         dialect.adapt_datetime(attempt.done.finished_at),

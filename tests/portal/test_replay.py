@@ -1,0 +1,110 @@
+"""Replays show their count first and report the deliveries that they skip."""
+
+import re
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+from uuid import uuid4
+
+import pytest
+from django.test import Client
+from django.utils import timezone
+
+from tests.admin.pages import page_url, verb_url
+from tests.api import rows
+from webhooks_app.models import Delivery, Endpoint
+
+Visitor = Callable[[str], Client]
+
+
+def add_delivery(endpoint: Endpoint, state: str = "exhausted", **event_fields: Any) -> Delivery:
+    now = timezone.now()
+    event = rows.event("acme", occurred_at=now, **event_fields)
+    return rows.delivery(
+        endpoint, event, state=state, first_delivered_at=now if state == "delivered" else None
+    )
+
+
+def count_pending() -> int:
+    return Delivery.objects.filter(state="pending").count()
+
+
+@pytest.fixture
+def endpoint() -> Endpoint:
+    """An endpoint with three failed deliveries and a successful one."""
+    endpoint = rows.endpoint("acme", events=["order.*"])
+    for state in ("exhausted", "exhausted", "failed_permanent", "delivered"):
+        add_delivery(endpoint, state)
+    return endpoint
+
+
+def test_portal_replays_the_counted_events_once(visitor: Visitor, endpoint: Endpoint) -> None:
+    client, url = visitor("jo@acme"), f"/portal/{endpoint.public_id}/replay/"
+    page = client.post(url, {"since": "1h"}).text
+    assert "Replay 4 events?" in page
+    assert count_pending() == 0
+    add_delivery(endpoint)
+    confirmation = dict(re.findall(r'name="(\w+)" value="([^"]*)"', page))
+    assert visitor("jo@acme!").post(url, confirmation).status_code == 403
+    assert visitor("jo@birch").post(url, confirmation).status_code == 404
+    assert client.post(url, confirmation).status_code == 302
+    assert count_pending() == 4
+    assert "already been submitted" in client.post(url, confirmation).text
+
+
+def test_admin_choice_named_failed_selects_failed_deliveries(
+    admin_client: Client, endpoint: Endpoint
+) -> None:
+    url = verb_url(endpoint.pk, "replay")
+    (status,) = re.findall(r'(?i)<option value="(\w+)">failed', admin_client.get(url).text)
+    page = admin_client.post(url, {"since": "1h", "status": status}).text
+    assert "Selected deliveries: 3." in page
+    assert "State: Failed or canceled" in page
+    assert count_pending() == 0
+    admin_client.post(url, {"since": "1h", "status": status, "confirmed": "yes"})
+    assert count_pending() == 3
+
+
+def test_skipped_deliveries_are_reported(visitor: Visitor, admin_client: Client, endpoint: Endpoint) -> None:
+    skipped = {
+        "event_unavailable": add_delivery(endpoint, body=None),
+        "not_subscribed": add_delivery(endpoint, type="user.created"),
+        "delivery_in_flight": add_delivery(endpoint, "pending"),
+    }
+    lease_until = timezone.now() + timedelta(hours=1)
+    Delivery.objects.filter(state="pending").update(lease_token=uuid4(), lease_until=lease_until)
+    rows.event("acme", type="user.created", occurred_at=timezone.now())  # This event has no delivery.
+    client, period = visitor("jo@acme"), {"since": "1h", "confirmed": "yes"}
+    result = client.post(
+        f"/webhooks/v1/webhooks/{endpoint.public_id}/replay", {"since": "1h"}, "application/json"
+    )
+    expected = [{"event_id": row.event.public_id, "reason": reason} for reason, row in skipped.items()]
+    assert result.json() == {"queued": 4, "skipped": expected}
+    for page in (
+        client.post(f"/portal/{endpoint.public_id}/replay/", period),
+        client.post("/portal/deliveries/", {"id": [row.public_id for row in skipped.values()]}),
+        admin_client.post(verb_url(endpoint.pk, "replay"), period, follow=True),
+    ):
+        assert all(row.event.public_id in page.text for row in skipped.values())
+        assert all(text in page.text for text in ("no longer stored", "does not subscribe", "in progress"))
+
+
+def test_resend_is_offered_only_if_it_is_possible(
+    visitor: Visitor, admin_client: Client, endpoint: Endpoint
+) -> None:
+    client = visitor("jo@acme")
+    gap = add_delivery(endpoint, type="webhook.attempt_exhausted", about_endpoint_id=endpoint.pk)
+    for reason, row in {
+        "": add_delivery(endpoint),
+        "notice about missed events": gap,
+        "no longer stored": add_delivery(endpoint, body=None),
+        "does not subscribe": add_delivery(endpoint, type="user.created"),
+        "webhook is disabled": add_delivery(rows.endpoint("acme", enabled=False)),
+    }.items():
+        for page in (
+            client.get(f"/portal/deliveries/{row.public_id}/"),
+            admin_client.get(page_url("delivery", row.pk)),
+        ):
+            assert reason in page.text
+            assert (">Resend<" in page.text) == (not reason)
+    assert f'value="{gap.public_id}"' not in client.get("/portal/deliveries/").text

@@ -1,0 +1,129 @@
+"""Select the deliveries of a list or an export in the portal and the API."""
+
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Final, Self
+
+from django.db.models import F, OuterRef, Q, QuerySet, Subquery
+from django.db.models.lookups import IsNull
+
+from ... import conf
+from ...core.ids import parse_delivery_id
+from ...core.search import normalize_id
+from ...db.keyset import InArray, Key, ScanLimiter, build_range_filter
+from ...db.transactions import open_cursor
+from ...models import Delivery, Endpoint, Event
+from ..access.actor import Actor
+from .newest import limit_delivery_scan, limit_scan_per_endpoint
+from .search import EventMatches, search_events
+
+# Bisects the primary keys until 32 remain. The result is NULL if no event is known to be that recent.
+_LATER_EVENT_SQL: Final = """WITH RECURSIVE step(low, size) AS (
+SELECT (SELECT min(id) FROM webhooks_app_event),
+(SELECT max(id) FROM webhooks_app_event) - (SELECT min(id) FROM webhooks_app_event)
+UNION ALL SELECT CASE WHEN (SELECT recorded_at >= %s FROM webhooks_app_event WHERE id >= low + size / 2
+ORDER BY id LIMIT 1) THEN low ELSE low + size / 2 END, size - size / 2 FROM step WHERE size > 32)
+SELECT min((SELECT CASE WHEN recorded_at >= %s AND fanned_out_at >= %s THEN id END
+FROM webhooks_app_event WHERE id >= low + size ORDER BY id LIMIT 1)) FROM step"""
+# A delivery's creation time is read shortly before its event is inserted.
+_CLOCK_MARGIN: Final = timedelta(seconds=2)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeliverySelection:
+    """A filtered list of deliveries.
+
+    Attributes:
+        endpoints: The endpoints whose deliveries are listed. The actor must be allowed to see them.
+        endpoint_id: The primary key of one of these endpoints, to list only its deliveries.
+        condition: A filter on the deliveries' own columns.
+        until: The exclusive upper bound of `created_at`.
+        is_dead: Whether `condition` selects only undelivered final states, which have their own index.
+        events: Searches that the event must match.
+    """
+
+    endpoints: QuerySet[Endpoint]
+    endpoint_id: int | None = None
+    condition: Q = field(default_factory=Q)
+    until: datetime | None = None
+    is_dead: bool = False
+    events: tuple[EventMatches, ...] = ()
+
+    def filter_events(self, matches: EventMatches) -> Self:
+        """Keep the deliveries of these events."""
+        return replace(self, events=(*self.events, matches))
+
+    def filter_type(self, event_type: str | None) -> Self:
+        """Keep the deliveries of one event type. An empty type keeps all."""
+        if not event_type:
+            return self
+        events = Event.objects.using(conf.current().DATABASE)
+        return self.filter_events(EventMatches(events.filter(type=event_type)))
+
+    def search(self, actor: Actor, text: str | None) -> Self:
+        """Keep the deliveries that match a search. An empty search keeps all."""
+        if not text:
+            return self
+        if (pk := parse_delivery_id(normalize_id(text))) is None:
+            return self.filter_events(search_events(actor, text))
+        selection = replace(self, condition=self.condition & Q(pk=pk))
+        ids = list(selection.select_all().values_list("event_id", flat=True))
+        events = Event.objects.using(conf.current().DATABASE).filter(pk__in=ids)
+        return selection.filter_events(EventMatches(events, ids))
+
+    def select_all(self) -> QuerySet[Delivery]:
+        """Return the deliveries, in a form that is efficient for reading all of them."""
+        return self._filter(*(Q(event__in=each.rows) for each in self.events if each.ids is None))
+
+    def select_page(self) -> QuerySet[Delivery]:
+        """Return the deliveries, in a form that is efficient within the bounds of `limit_scan()`."""
+        # With a join instead of a correlated subquery, the planner may read every event in the page's range,
+        # which is slow for an endpoint that receives few of them.
+        scanned = (each.rows.filter(pk=OuterRef("event_id")) for each in self.events if each.ids is None)
+        return self._filter(*(Q(IsNull(Subquery(rows.values("pk")), False)) for rows in scanned))
+
+    def limit_scan(self, *keys: str) -> ScanLimiter:
+        """Return the scan bounds for pages that are ordered by `keys`, which start with `event_id`."""
+        if any(each.ids is not None for each in self.events):
+            return lambda last, limit: (Q(), None)
+        is_filtered = bool(self.condition or self.events or self.until)
+        if self.endpoint_id:
+            limiter = limit_scan_per_endpoint(
+                [self.endpoint_id], *keys, is_dead=self.is_dead, is_filtered=is_filtered
+            )
+        else:
+            limiter = limit_delivery_scan(
+                self.endpoints, *keys, is_dead=self.is_dead, is_filtered=is_filtered
+            )
+
+        def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+            if last is None and self.until and (event_id := _find_later_event(self.until)):
+                start = [event_id, 0][: len(keys)]
+                scanned, lowest = limiter(start, limit)
+                return scanned & build_range_filter(keys, start, None), lowest
+            return limiter(last, limit)
+
+        return bound_scan
+
+    def _filter(self, *conditions: Q) -> QuerySet[Delivery]:
+        return Delivery.objects.using(conf.current().DATABASE).filter(
+            self.condition,
+            Q(created_at__lt=self.until) if self.until else Q(),
+            *(InArray(F("event_id"), each.ids) for each in self.events if each.ids is not None),
+            *conditions,
+            Q(endpoint=self.endpoint_id) if self.endpoint_id else Q(endpoint__in=self.endpoints.order_by()),
+        )
+
+
+def _find_later_event(time: datetime) -> int | None:
+    """Return the primary key of one of the first events that were recorded after `time`.
+
+    Neither this event nor one with a higher key can have a delivery from before `time`. A list can therefore
+    start here, without an index on the creation time.
+    """
+    if time.year == datetime.max.year:  # Adding the margin could overflow.
+        return None
+    with open_cursor(conf.current().DATABASE) as tx:
+        tx.execute(_LATER_EVENT_SQL, [tx.dialect.adapt_datetime(time + _CLOCK_MARGIN)] * 3)
+        event_id: int | None = tx.fetchall()[0][0]
+    return event_id

@@ -1,0 +1,126 @@
+"""Search events by ID, subject and sequence owner.
+
+Payloads are never searched, because they can contain fields that an endpoint may not receive.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from django.db.models import F, Q, QuerySet, TextField, Value
+from django.db.models.functions import Concat
+from django.db.models.lookups import GreaterThanOrEqual, IContains, LessThan
+
+from ...core.ids import EVENT_ID
+from ...core.search import has_digit, normalize_id, split_words
+from ...db.keyset import InArray
+from ...models import Event
+from ...models.search_key import SearchKey, match_exactly
+from ..access.actor import VIEW_EVENT, Actor, find_missing_permissions
+from ..access.visible import get_forbidden_types, visible_events
+
+# A word with more matches than this is so common that scanning the newest rows finds it faster.
+MAX_INDEX_MATCHES: Final = 500
+_INDEXED_COLUMNS: Final = ("subject", "owner_id")
+_LAST_CHARACTER: Final = "\U0010ffff"
+# Spaces and separators such as "-" and "/" sort before this character.
+_WORD_END: Final = "0"
+_EVENT_TYPE: Final = re.compile(r"[A-Za-z][\w-]*\.[A-Za-z]")
+
+
+@dataclass(frozen=True, slots=True)
+class EventMatches:
+    """The result of a search.
+
+    Attributes:
+        rows: All matching events. Unless `ids` is set, evaluating this queryset can scan the table.
+        ids: The primary keys of all matches, or None if they could not be read from an index.
+    """
+
+    rows: QuerySet[Event]
+    ids: Sequence[int] | None = None
+
+
+def readable_events(actor: Actor) -> QuerySet[Event]:
+    """Return the events whose subject, owner and payload the actor may read."""
+    if find_missing_permissions(actor, [VIEW_EVENT]):
+        return visible_events(actor).none()
+    forbidden = get_forbidden_types(actor)
+    return visible_events(actor).exclude(type__in=forbidden) if forbidden else visible_events(actor)
+
+
+def get_readable_event_ids(actor: Actor, events: Iterable[Event]) -> set[int]:
+    """Return the primary keys of the events that the actor may read."""
+    keys = {event.pk for event in events}
+    return set(readable_events(actor).filter(pk__in=keys).values_list("pk", flat=True))
+
+
+def search_events(actor: Actor, text: str) -> EventMatches:
+    """Find the event with the ID `text`, and the events whose subject, owner and type contain every word."""
+    visible, words = visible_events(actor), split_words(text)
+    by_id: list[int] = []
+    if EVENT_ID.fullmatch(text):
+        by_id += visible.filter(public_id__in={text, normalize_id(text)}).values_list("pk", flat=True)
+    if not words or (by_id and text.lower().startswith("evt_")):
+        return _select(visible, by_id)
+    condition = Q(*(match_word(word) | Q(type__icontains=word) for word in words))
+    matches = match_keys(readable_events(actor), words, condition)
+    return _select(visible, [*by_id, *(matches.ids or ())]) if by_id else matches
+
+
+def find_exact_matches(events: QuerySet[Event], **values: str) -> EventMatches:
+    """Find the events with exactly these column values."""
+    rows = events.filter(match_exactly(**values))
+    if values.keys().isdisjoint({"public_id", *_INDEXED_COLUMNS}):
+        return EventMatches(rows)
+    ids = list(rows.values_list("pk", flat=True)[: MAX_INDEX_MATCHES + 1])
+    return EventMatches(rows) if len(ids) > MAX_INDEX_MATCHES else _select(events, ids)
+
+
+def match_word(word: str) -> Q:
+    """Return the condition that the subject or the owner, written as `kind/ID`, contains the word."""
+    owner = Concat("owner_kind", Value("/"), "owner_id", output_field=TextField())
+    if "/" in word:
+        return Q(subject__icontains=word) | Q(IContains(owner, word), owner_id__isnull=False)
+    return Q(subject__icontains=word) | Q(owner_id__icontains=word) | Q(owner_kind__icontains=word)
+
+
+def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> EventMatches:
+    """Look up words in the subject and owner indexes, and return the events that also meet `condition`.
+
+    Whole words take precedence over prefixes, so "order 12" finds order 123 only if there is no order 12.
+    """
+    numbers = [word for word in words if has_digit(word)]
+    lookups = [(column, word) for word in numbers or words for column in _INDEXED_COLUMNS]
+    for end in (_WORD_END, _LAST_CHARACTER):
+        ids, common = list[int](), Q()
+        for column, word in lookups:
+            key, start = SearchKey(column), SearchKey(Value(word))
+            in_range = Q(
+                GreaterThanOrEqual(key, start),
+                LessThan(key, Concat(start, Value(end), output_field=TextField())),
+                **{f"{column}__isnull": False},
+            )
+            # The ordering keeps the planner from scanning the table in the hope of early matches.
+            rows = events.filter(in_range).order_by(key).values_list("pk", flat=True)
+            found = list(rows[: MAX_INDEX_MATCHES + 1])
+            if len(found) > MAX_INDEX_MATCHES:
+                common |= in_range
+            else:
+                ids += found
+        if ids:
+            ids = list(events.filter(InArray(F("pk"), ids), condition).values_list("pk", flat=True))
+        # A rare word decides the result. A single word, however, can be rare in only one of the columns.
+        if ids and (not common or len(numbers or words) > 1):
+            return _select(events, ids)
+        if common:
+            return EventMatches(events.filter(common | Q(pk__in=ids), condition))
+    # Labels, such as "order", and event types are not indexed.
+    if all(_EVENT_TYPE.match(word) for word in numbers):
+        return EventMatches(events.filter(condition))
+    return _select(events, [])
+
+
+def _select(events: QuerySet[Event], ids: Sequence[int]) -> EventMatches:
+    return EventMatches(events.filter(InArray(F("pk"), ids)), ids)

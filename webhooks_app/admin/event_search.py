@@ -1,0 +1,92 @@
+"""Search events by any combination of ID, subject, owner, customer and type, ignoring case."""
+
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from django.db.models import Max, Q, QuerySet
+
+from ..actions.deliveries.search import match_keys, match_word
+from ..core.search import MAX_SEARCH_LENGTH, has_digit, normalize_id, split_words
+from ..models import Endpoint, Event
+from ..tenancy import find_tenants
+from .base import MAX_SCANNED_ROWS, match_prefix
+
+# Limits on the tenants that a name can match and the events returned per searched field.
+MAX_MATCHED_TENANTS: Final = 10
+MAX_MATCHES_PER_FIELD: Final = 250
+
+
+class FoundEvents(NamedTuple):
+    """The primary keys of the newest matches, and a queryset of all matches that can scan the table."""
+
+    ids: Sequence[int]
+    everything: QuerySet[Event]
+    is_truncated: bool = False
+
+
+def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
+    """Return the events in which every word matches one of the fields.
+
+    The newest matches for each field are combined. Customers choose types and subjects, so a match in one
+    field must not hide matches in another.
+    """
+    words = split_words(re.sub(r",\s+(?=[\w-]+\.)", ",", text[:MAX_SEARCH_LENGTH]))
+    if not words:
+        return FoundEvents([], rows.none())
+    tenants = {name: resolve_tenants(rows.db, name) for name in {text, *words}}
+    # `labels` requires every word to name the tenant or the type, and `anywhere` accepts any field.
+    labels, anywhere, by_id = Q(), Q(), Q()
+    for word in words:
+        label = Q(tenant_id__in=tenants[word]) | _match_types(word, match_group=len(words) > 1)
+        has_id = match_prefix("public_id", normalize_id(word))
+        labels &= label
+        anywhere &= label | has_id | match_word(word)
+        by_id |= has_id
+    matches = match_keys(rows, words, anywhere)
+    # A search without a number can also name the label of a subject, which is not indexed.
+    is_numbered = any(map(has_digit, words))
+    unindexed = (labels if is_numbered else anywhere) | Q(tenant_id__in=tenants[text])
+    scanned = rows.filter(unindexed) | matches.rows if matches.ids is None else rows.filter(unindexed)
+    newest = rows.aggregate(newest=Max("pk", default=0))["newest"]
+    searches = [
+        rows.filter(by_id, anywhere).order_by("-public_id"),
+        scanned.filter(pk__gt=newest - MAX_SCANNED_ROWS).order_by("-pk"),
+        *(_limit_to_tenant(rows, scanned, each) for each in set[str]().union(*tenants.values())),
+    ]
+    results = [list(each.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]) for each in searches]
+    return FoundEvents(
+        list(set(matches.ids or ()).union(*results)),
+        rows.filter((by_id & anywhere) | unindexed) | matches.rows,
+        is_truncated=MAX_MATCHES_PER_FIELD in map(len, results),
+    )
+
+
+def resolve_tenants(alias: str, name: str) -> list[str]:
+    """Return the tenant with exactly this ID if it has events, and otherwise those with a similar name."""
+    if Event.objects.using(alias).filter(tenant_id=name).order_by("-occurred_at").values("pk")[:1]:
+        return [name]
+    # A tenant needs no Tenant row.
+    owners = Endpoint.objects.using(alias).filter(tenant_id__iexact=name).values_list("tenant_id", flat=True)
+    similar = [str(each) for each in owners.distinct()[:MAX_MATCHED_TENANTS]]
+    return similar or find_tenants(alias, name, MAX_MATCHED_TENANTS)
+
+
+def _limit_to_tenant(rows: QuerySet[Event], matches: QuerySet[Event], tenant_id: str) -> QuerySet[Event]:
+    """Restrict a search to a tenant's newest events, which can be older than those of other tenants."""
+    times = rows.filter(tenant_id=tenant_id).order_by("-occurred_at").values_list("occurred_at", flat=True)
+    bounds = [Q(occurred_at__gte=time) for time in times[MAX_SCANNED_ROWS - 1 : MAX_SCANNED_ROWS]]
+    return matches.filter(*bounds, tenant_id=tenant_id).order_by("-occurred_at", "-pk")
+
+
+def _match_types(word: str, *, match_group: bool) -> Q:
+    """Match an event type, a pattern such as `order.*`, or a comma-separated list of them.
+
+    With `match_group`, "order" means `order.*`, so that "Order 4711" finds the subject "4711".
+    """
+    if word.isdigit():  # This avoids converting the case of every scanned row.
+        return Q(type=word)
+    condition = Q(type__istartswith=f"{word}.") if match_group else Q()
+    for name in word.split(","):
+        condition |= Q(type__istartswith=name[:-1]) if name.endswith("*") else Q(type__iexact=name)
+    return condition

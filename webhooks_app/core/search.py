@@ -1,0 +1,28 @@
+"""Parse the text that a user enters in a search box."""
+
+import re
+from typing import Final
+
+from .ids import PREFIXES, parse_id
+from .trimming import trim
+
+MAX_SEARCH_LENGTH: Final = 256
+MAX_SEARCH_WORDS: Final = 6
+
+
+def split_words(text: str) -> list[str]:
+    """Split a search into words, without quotes or a leading "#". Excess words form one final phrase."""
+    words = (trim(word).strip("\"'“”„").removeprefix("#") for word in text.split(None, MAX_SEARCH_WORDS - 1))
+    return list(dict.fromkeys(filter(None, words)))
+
+
+def has_digit(word: str) -> bool:
+    """Return whether a word contains an ASCII digit."""
+    return re.search("[0-9]", word) is not None
+
+
+def normalize_id(text: str) -> str:
+    """Restore the letter case of a generated ID, such as `evt_01J…`. Return other text unchanged."""
+    prefix, _, body = text.lower().partition("_")
+    normalized = f"{prefix}_{body.upper()}"
+    return normalized if prefix in PREFIXES and parse_id(prefix, normalized) is not None else text

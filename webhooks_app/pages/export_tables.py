@@ -1,0 +1,115 @@
+"""The columns of exported deliveries and attempts. They include no payloads, responses or URLs."""
+
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from django.db.models import Case, F, QuerySet, Value, When
+from django.utils import translation
+
+from ..actions.access.actor import Actor, find_missing_permissions
+from ..actions.deliveries.search import readable_events
+from ..core.envelope import format_timestamp
+from ..core.export_formats import Row
+from ..core.ids import delivery_id, format_id
+from ..db.chunks import ChunkPlan, read_chunks
+from ..db.keyset import InArray
+from ..models import Attempt, Delivery, Endpoint, Event
+from .deliveries import STATUS_LABELS, build_status_filter
+
+
+class Table(NamedTuple):
+    """An export's file name, its columns, and the function that yields its rows in chunks."""
+
+    name: str
+    columns: Sequence[str]
+    read: Callable[[Actor, QuerySet[Any], ChunkPlan], Iterator[list[Row]]]
+
+
+def _read_deliveries(actor: Actor, rows: QuerySet[Delivery], plan: ChunkPlan) -> Iterator[list[Row]]:
+    with translation.override("en"):
+        labels = [
+            When(build_status_filter(key), then=Value(str(name))) for key, name in STATUS_LABELS.items()
+        ]
+    columns = ("endpoint_id", "event_id", "state", "state_name", "attempts", "last_error")
+    times = ("occurred_at", "created_at", "due_at", "first_delivered_at", "finished_at")
+    readable = readable_events(actor)
+    for chunk in read_chunks(rows.annotate(state_name=Case(*labels)), plan, *columns, *times):
+        endpoints, event_ids = _load_endpoints(actor, rows.db, chunk), {row.event_id for row in chunk}
+        events = _load(Event.objects.using(rows.db), event_ids, "public_id", "type")
+        subjects = _load(readable, event_ids, "subject", "owner_kind", "owner_id")
+        yield [
+            (
+                delivery_id(row.id, row.created_at),
+                *endpoints[row.endpoint_id],
+                *events[row.event_id],
+                *subjects[row.event_id],
+                row.state,
+                row.state_name,
+                row.attempts,
+                row.last_error or None,
+                *(_format_time(getattr(row, name)) for name in times),
+            )
+            for row in chunk
+        ]
+
+
+_ATTEMPT_COLUMNS: Final = (
+    *("event_id", "event_type", "number", "trigger", "status"),
+    *("error", "detail", "http_status", "duration_ms"),
+)
+
+
+def _read_attempts(actor: Actor, rows: QuerySet[Attempt], plan: ChunkPlan) -> Iterator[list[Row]]:
+    times = ("created_at", "next_attempt_at")
+    for chunk in read_chunks(rows, plan, "endpoint_id", "delivery_id", *_ATTEMPT_COLUMNS, *times):
+        endpoints = _load_endpoints(actor, rows.db, chunk)
+        keys = {row.delivery_id for row in chunk} - {None}
+        created = _load(Delivery.objects.using(rows.db), keys, "created_at")
+        deliveries = {key: delivery_id(key, time) for key, (time,) in created.items() if time}
+        yield [
+            (
+                format_id("att", row.id.int),
+                *endpoints[row.endpoint_id],
+                deliveries.get(row.delivery_id),
+                *(None if (value := getattr(row, name)) == "" else value for name in _ATTEMPT_COLUMNS),
+                *(_format_time(getattr(row, name)) for name in times),
+            )
+            for row in chunk
+        ]
+
+
+def _load_endpoints(actor: Actor, alias: str, chunk: Sequence[Any]) -> dict[int, Sequence[Any]]:
+    keys = {row.endpoint_id for row in chunk}
+    endpoints = _load(Endpoint.objects.using(alias), keys, "public_id", "tenant_id")
+    if find_missing_permissions(actor, ["view_endpoint"]):
+        return {key: (public_id, None) for key, (public_id, _) in endpoints.items()}
+    return endpoints
+
+
+def _load(rows: QuerySet[Any], keys: set[int], *columns: str) -> dict[int, Sequence[Any]]:
+    """Return column values by primary key. The values of a pruned or hidden row are None."""
+    found = rows.filter(InArray(F("pk"), list(keys))).values_list("pk", *columns)
+    return {**dict.fromkeys(keys, (None,) * len(columns)), **{key: values for key, *values in found}}
+
+
+def _format_time(time: datetime | None) -> str | None:
+    return format_timestamp(time) if time else None
+
+
+TABLES: Final = {
+    Delivery: Table(
+        "deliveries",
+        (
+            *("id", "webhook_id", "tenant_id", "event_id", "event_type", "subject", "owner_kind", "owner_id"),
+            *("state", "state_name", "attempts", "last_error"),
+            *("occurred_at", "created_at", "due_at", "first_delivered_at", "finished_at"),
+        ),
+        _read_deliveries,
+    ),
+    Attempt: Table(
+        "attempts",
+        ("id", "webhook_id", "tenant_id", "delivery_id", *_ATTEMPT_COLUMNS, "created_at", "next_attempt_at"),
+        _read_attempts,
+    ),
+}

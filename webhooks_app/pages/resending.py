@@ -1,0 +1,65 @@
+"""Explanations of why a delivery cannot be resent or replayed, and the choices of the replay forms."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from django.utils.translation import gettext
+from django.utils.translation import gettext_lazy as _
+
+from .. import conf
+from ..actions.access.actor import Actor
+from ..actions.access.visible import get_forbidden_types
+from ..actions.deliveries.attempt import check_event_sendable, is_gap_notice
+from ..actions.deliveries.replay import SkippedEvent
+from ..exceptions import Conflict
+from ..models import Delivery
+from ..tenancy import check_not_suspended
+from .deliveries import STATUS_LABELS
+
+# The names that the user interfaces give to the API's `status` values.
+REPLAY_STATUS_LABELS: Final = {
+    "dead": _("Failed or canceled"),
+    "failed": STATUS_LABELS["retrying"],
+    "succeeded": STATUS_LABELS["delivered"],
+}
+SKIP_REASON_LABELS: Final = {
+    "event_not_found": _("The event does not exist, or you do not have access to it."),
+    "not_subscribed": _("The webhook does not subscribe to this event."),
+    "event_unavailable": _("The event has expired or is no longer stored."),
+    "is_copy": _("This event is a copy from an earlier replay. Replay the original instead."),
+    "delivery_in_flight": _("This delivery is in progress."),
+}
+
+
+def explain_unsendable_event(actor: Actor, delivery: Delivery) -> str:
+    """Return why the actor cannot send a delivery's event again, or "" if the event can be sent."""
+    if not hasattr(delivery, "endpoint") or delivery.endpoint.deleted_at:
+        return gettext("The webhook was deleted.")
+    if not hasattr(delivery, "event"):
+        return str(SKIP_REASON_LABELS["event_unavailable"])
+    if is_gap_notice(delivery):
+        return gettext("This is a notice about missed events. Resend those events instead.")
+    if delivery.event.type in get_forbidden_types(actor):
+        return gettext("You do not have permission to send events of this type.")
+    try:
+        check_event_sendable(actor, delivery)
+    except Conflict as error:
+        return str(SKIP_REASON_LABELS[error.code])
+    return ""
+
+
+def explain_unavailable_endpoint(delivery: Delivery) -> str:
+    """Return why a delivery's endpoint accepts no resends at the moment, or "" if it does."""
+    try:
+        check_not_suspended(conf.current().DATABASE, delivery.endpoint)
+    except Conflict:
+        return gettext("The customer is suspended.")
+    return "" if delivery.endpoint.state.enabled else gettext("The webhook is disabled.")
+
+
+def describe_skipped(skipped: Sequence[SkippedEvent]) -> dict[str, list[str]]:
+    """Group the IDs of skipped events by their translated reason."""
+    groups: dict[str, list[str]] = {}
+    for each in skipped:
+        groups.setdefault(str(SKIP_REASON_LABELS[each.reason]), []).append(each.event_id)
+    return groups

@@ -1,0 +1,211 @@
+"""Reconstruct an attempt's request for display, and build a curl command that repeats it."""
+
+import hashlib
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final
+
+from django.utils import timezone
+from django.utils.safestring import SafeString
+from django.utils.translation import gettext
+
+from .. import conf
+from ..core import headers as names
+from ..core.curl_command import format_curl_command
+from ..core.extensions import ExtensionError
+from ..core.formats import Content, add_attributes
+from ..core.formats.traits import get_traits
+from ..core.request_summary import RequestSummary, parse_summary
+from ..core.signing import SigningError
+from ..core.untrusted import escape_unprintable
+from ..destinations import https
+from ..destinations.base import Message, run_steps
+from ..destinations.config import EndpointConfig, load_configs
+from ..destinations.lookups import CredentialError
+from ..destinations.references import resolve_config
+from ..exceptions import OutOfResources
+from ..models import Attempt, Delivery, Endpoint
+from ..pipeline.payloads import read_payloads
+from . import texts
+
+MASK: Final = "********"
+# The value of a secret or unknown header is None.
+Header = tuple[str, str | None]
+
+
+@dataclass(frozen=True, slots=True)
+class RequestPreview:
+    """A delivery's body and curl command, which is "" if none can be offered, with notes about both."""
+
+    body: SafeString | str
+    body_note: str = ""
+    command: str = ""
+    command_note: str = ""
+
+
+class RequestDisplay:
+    """Shows the requests of a delivery, or the test requests of an endpoint if `delivery` is None.
+
+    The user must be allowed to read the event. Without `show_settings`, the URL's path and the values of all
+    custom headers are hidden.
+    """
+
+    def __init__(self, endpoint: Endpoint, delivery: Delivery | None, *, show_settings: bool = True) -> None:
+        self._endpoint, self._delivery, self._show_settings = endpoint, delivery, show_settings
+        self._config = load_configs(conf.current().DATABASE, [endpoint.pk])[endpoint.pk]
+        self._content = _render_content(self._config, delivery) if delivery else None
+
+    def format_head(self, attempt: Attempt) -> str:
+        """Return the request line and the headers, with secrets masked."""
+        summary = self._get_summary(attempt)
+        message, signatures = self._build_message(attempt, summary), _parse_signatures(attempt)
+        headers: Sequence[Header]
+        if self._config.is_http:
+            first_line = f"{summary.method} {self._format_url(attempt)}"
+            custom = self._list_custom_headers(summary.header_names, is_known=self._is_current(attempt))
+            headers = self._list_headers(message, signatures, custom)
+        else:
+            first_line = texts.host(attempt.url)
+            headers = (
+                *https.build_webhook_headers(self._config, message, signatures),
+                *message.content.headers,
+            )
+        lines = [f"{name}: {MASK if value is None else value}" for name, value in headers if value != ""]
+        return "\n".join(map(escape_unprintable, [first_line, *lines]))
+
+    def describe_omissions(self, attempt: Attempt) -> str:
+        """Return how `format_head()` can differ from the request that was sent, or "" if it does not."""
+        summary = parse_summary(attempt.request_summary)
+        if summary is None:
+            return gettext("These headers were not recorded. They are estimated from the current settings.")
+        if not attempt.signature:
+            return gettext("The signature of this attempt is not stored.")
+        if summary.header_names and not self._is_current(attempt):
+            return gettext("The webhook was edited after this attempt, so custom header values are hidden.")
+        return ""
+
+    def preview(self, attempts: Sequence[Attempt], *, may_sign: bool) -> RequestPreview | None:
+        """Return the body and the curl command, or None if the event is no longer stored.
+
+        Args:
+            attempts: The delivery's attempts, newest first.
+            may_sign: Give the command a new signature. Otherwise it has the last stored signature.
+        """
+        if self._content is None:
+            return None
+        preview = RequestPreview(texts.render_body(self._content.body))
+        attempt = next((each for each in attempts if each.body_sha256), None)
+        if attempt is None or not self._config.is_http:
+            return preview
+        is_same_body = bytes(attempt.body_sha256 or b"") == hashlib.sha256(self._content.body).digest()
+        if not is_same_body:
+            note = gettext("The payload rules have changed. This is the body that would be sent now.")
+            preview = replace(preview, body_note=note)
+        if not self._show_settings or self._endpoint.deleted_at:
+            return preview
+        message = self._build_message(attempt, self._get_summary(attempt))
+        if may_sign and (command := self._build_signed_command(message)):
+            note = gettext(
+                "Most servers accept this signature for five minutes. Reload the page for a new one."
+            )
+            return replace(preview, command=command, command_note=note)
+        is_complete = attempt.signature and attempt.request_summary and "…" not in attempt.signature
+        if not (is_complete and is_same_body and self._is_current(attempt)):
+            return preview
+        note = gettext(
+            "Most servers reject signatures older than five minutes. Resend the event to get a new signature."
+        )
+        command = self._build_command(message, _parse_signatures(attempt))
+        return replace(preview, command=command, command_note=note)
+
+    def _build_signed_command(self, message: Message) -> str:
+        message = replace(message, timestamp=int(timezone.now().timestamp()))
+        try:
+            config = self._config
+            if config.secret_scope is not None:
+                config = run_steps(resolve_config(config, message.timestamp), https.transport().post)
+            signatures = https.sign_message(config, message)
+        except (CredentialError, ExtensionError, OutOfResources, SigningError):
+            return ""
+        # The values of a custom scheme are never shown, because they can contain the secret itself.
+        is_custom = ": …" in https.serialize_signatures(signatures)
+        return "" if is_custom else self._build_command(message, signatures)
+
+    def _build_command(self, message: Message, signatures: https.Headers) -> str:
+        custom = self._list_custom_headers([name for name, _ in self._config.headers], is_known=True)
+        headers = self._list_headers(replace(message, traceparent=None), signatures, custom)
+        url = None if self._endpoint.sealed_url else self._endpoint.url
+        return format_curl_command(self._config.method, url, headers, message.content.body)
+
+    def _is_current(self, attempt: Attempt) -> bool:
+        """Return whether the endpoint has not been edited since the attempt."""
+        return self._endpoint.updated_at <= attempt.created_at
+
+    def _get_summary(self, attempt: Attempt) -> RequestSummary:
+        started_at = attempt.created_at - timedelta(milliseconds=attempt.duration_ms)
+        header_names = tuple(name for name, _ in self._config.headers)
+        estimate = RequestSummary(int(started_at.timestamp()), self._config.method, header_names)
+        return parse_summary(attempt.request_summary) or estimate
+
+    def _format_url(self, attempt: Attempt) -> str:
+        if not self._show_settings:
+            return texts.host(attempt.url)
+        if not self._is_current(attempt):
+            return attempt.url
+        # The attempt has only the start of a long URL.
+        url, _, query = self._endpoint.url.partition("?")
+        return f"{url}?{MASK}" if query else url
+
+    def _build_message(self, attempt: Attempt, summary: RequestSummary) -> Message:
+        message_id = attempt.event_id
+        if self._delivery is not None:
+            options = self._config.format_options_at(self._delivery.created_at.timestamp())
+            message_id = get_traits(options.format).get_message_id(
+                attempt.event_id, attempt.event_type, self._config.public_id, self._delivery.pk
+            )
+        # Without the body, only the default format's media type is known.
+        unknown = Content(b"") if self._endpoint.format == "envelope" else Content(b"", "")
+        return Message(
+            event_id=message_id,
+            event_type=attempt.event_type,
+            content=self._content or unknown,
+            attempt_id=attempt.public_id,
+            number=attempt.number,
+            timestamp=summary.timestamp,
+            traceparent=summary.traceparent,
+        )
+
+    def _list_custom_headers(self, header_names: Sequence[str], *, is_known: bool) -> list[Header]:
+        values = {
+            header["name"]: header.get("value")
+            for header in self._endpoint.headers
+            if is_known and self._show_settings and not names.is_secret(header["name"], header.get("secret"))
+        }
+        token: list[Header] = [("Authorization", None)] if is_known and self._config.oauth else []
+        return [*((name, values.get(name)) for name in header_names), *token]
+
+    def _list_headers(
+        self, message: Message, signatures: https.Headers, custom: list[Header]
+    ) -> list[Header]:
+        built_in = https.build_request_headers(replace(self._config, headers=()), message, signatures)
+        reserved = {name.lower() for name, _ in built_in}
+        return [*built_in, *((name, value) for name, value in custom if name.lower() not in reserved)]
+
+
+def _parse_signatures(attempt: Attempt) -> https.Headers:
+    lines = (line.partition(": ") for line in https.format_signature_headers(attempt.signature))
+    return tuple((name, value) for name, _, value in lines)
+
+
+def _render_content(config: EndpointConfig, delivery: Delivery) -> Content | None:
+    """Return the body with only the fields that the endpoint may receive, or None if it is not stored."""
+    payload = read_payloads(conf.current().DATABASE, [delivery.event_id]).get(delivery.event_id)
+    if payload is None:
+        return None
+    try:
+        content = payload.content(config.format_options_at(delivery.created_at.timestamp()))
+    except (ExtensionError, ValueError):
+        return None
+    return add_attributes(content, json.loads(delivery.dead_letter)) if delivery.dead_letter else content

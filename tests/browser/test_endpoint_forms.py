@@ -68,7 +68,7 @@ def test_customer_fixes_a_401_with_a_header_and_recovers(
     customer.presses("Remove")
     customer.presses("Save changes")
     customer.reads("Saved.")
-    expect(page.get_by_role("status")).to_be_in_viewport()
+    expect(page.get_by_role("status").first).to_be_in_viewport()
     customer.presses("Send test event")
     customer.presses("Go to Order sync")
     customer.reads("3 events")

@@ -71,7 +71,11 @@ class Section:
     @property
     def is_open(self) -> bool:
         """Whether the section has an error, unsaved input or the field that a link points to."""
-        names = (self.form.focus, *self.form.errors, *(self.form.changed_data if self.is_submitted else ()))
+        names = (
+            self.form.focus,
+            *self.form.errors,
+            *(self.form.changed_data if self.is_submitted else self.form.restored),
+        )
         return any(name in self.fields for name in names)
 
 
@@ -99,6 +103,8 @@ class SectionedForm(TrimMixin, forms.Form):
         self.instance, self.options, self.focus = instance, options, focus
         # Maps the paths in an action's errors to field names.
         self.error_fields: dict[str, str] = {}
+        # The names of the fields that display unsaved input from a draft.
+        self.restored: list[str] = []
         # The arguments that the user has changed. Validating an edit form sets them.
         self.changes: Values = {}
         self.basic_sections = self._add_sections(self.basic_section_classes)

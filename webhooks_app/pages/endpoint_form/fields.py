@@ -38,7 +38,8 @@ class TextField(forms.CharField):
 class SecretField(TextField):
     """A value that is never rendered. Its name must match `secrets.SECRET_SUFFIXES`."""
 
-    widget = forms.PasswordInput(attrs={"autocomplete": "new-password"})
+    # CSS masks the input. With the type "password", browsers would offer to save it as the site's login.
+    widget = forms.TextInput({"class": "wh-input wh-masked", "spellcheck": "false", "autocapitalize": "off"})
     is_secret = True
 
     def __init__(self, label: Any, help_text: Any = "", *, is_stored: bool = False, **options: Any) -> None:

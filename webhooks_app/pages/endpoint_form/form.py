@@ -70,7 +70,10 @@ class EndpointForm(SectionedForm):
             )
         for name, field in self.fields.items():
             if draft is not None and (name in draft or name == "events"):
-                self.initial[name] = field.widget.value_from_datadict(draft, self.files, name)
+                value = field.widget.value_from_datadict(draft, self.files, name)
+                if field.has_changed(self.get_initial_for_field(field, name), value):
+                    self.restored.append(name)
+                    self.initial[name] = value
 
     @property
     def chosen(self) -> list[str]:

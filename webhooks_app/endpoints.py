@@ -84,6 +84,7 @@ class _Options(TypedDict, total=False):
     ordering: Literal["none", "fifo", "subject"]
     rate_limit: Mapping[str, float] | None
     format: str
+    api_version: str | None
     source: str | None
     payload_mode: Literal["thin", "snapshot", "fat"]
     fields: Sequence[str]

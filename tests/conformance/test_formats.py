@@ -269,7 +269,9 @@ def test_new_type_version_does_not_change_existing_events(
     consumer.answer(reply("500 Oops"))
     emit({"email": "x"})
     monkeypatch.setattr(event_types, "_types", {})
-    event_types.event_type("order.paid", schema=schema, personal=["email"], version=2)
+    event_types.event_type(
+        "order.paid", schema=schema, personal=["email"], version=2, previous_schemas={1: schema}
+    )
     let_due(clock)
     first, second = (json.loads(each.body) for each in consumer.requests)
     assert first == second

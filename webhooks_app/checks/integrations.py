@@ -16,6 +16,7 @@ _REQUIRED_METHODS = {
     "ACTOR_RESOLVER": ("__call__",),
     "OWNER_EMAILS": ("__call__",),
     "SECRET_RESOLVER": ("__call__",),
+    "PAYLOAD_CONVERTER": ("__call__",),
     "KEY_SERVICE": ("create_key", "sign"),
     "INBOUND_SECRETS": ("__call__",),
 }

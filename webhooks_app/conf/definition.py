@@ -66,6 +66,7 @@ class Settings:
     REQUIRE_TENANT: bool = field(default=False, metadata=_read(parse.boolean))
     SUBJECT_SEQUENCES: bool = field(default=True, metadata=_read(parse.boolean))
     API_VERSION: str = field(default="2026-10-01", metadata=_read(parse.string))
+    PAYLOAD_CONVERTER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
     MAX_BODY_BYTES: int = field(default=262_144, metadata=_read(parse.integer(1_000, 4_000_000)))
     WARN_BODY_BYTES: int = field(default=20_000, metadata=_read(parse.integer(1_000, 4_000_000)))
     RETENTION_DAYS: int = field(default=30, metadata=_read(parse.integer(1, 3_650)))

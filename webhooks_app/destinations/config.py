@@ -18,6 +18,7 @@ from ..core.policies import Policy
 from ..core.secret_references import SecretScope, is_stored_reference
 from ..core.signing import KEY_CLASSES, SigningError, SigningKey
 from ..core.signing.keys import RANDOM_BYTES, SecretError
+from ..core.versions import read_pinned_versions
 from ..models import Endpoint, EndpointSecret
 from ..net.request import Certificates
 from .encryption import decrypt_credential, decrypt_header, decrypt_secret
@@ -257,6 +258,7 @@ def _parse_format_history(endpoint: Any) -> Iterator[tuple[float, FormatOptions]
             fields=frozenset(entry["fields"]),
             acknowledged=frozenset(history[0]["acknowledged_fields"]),
             endpoint=_build_info(endpoint) if body_format and body_format.uses_endpoint else NO_ENDPOINT,
+            pinned=read_pinned_versions(entry.get("api_version"), entry.get("schema_versions")),
         )
         yield entry["since"], options
 

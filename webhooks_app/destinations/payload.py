@@ -1,38 +1,74 @@
 """Build an endpoint's payload by applying field selection, personal data rules and redaction."""
 
+import json
 from dataclasses import replace
 from functools import lru_cache
 
 from django.urls import NoReverseMatch
+from django.utils.module_loading import import_string
 
 from ..conf import Settings, current
 from ..core.formats import ENVELOPE, Content, Event, FormatOptions, render
+from ..core.json_numbers import loads_exact
 from ..core.matching import RESERVED_TYPE_PREFIX, matches
 from ..core.payload import Rules, apply_rules
 from ..core.relay import DATA_ENCODING
+from ..core.strict_json import encode
 from ..core.type_names import url_name
+from ..core.versions import SCHEMA_VERSION, PayloadVersion
 from ..event_types import get_event_type
 from ..routing import reverse_url
 from .encryption import get_fingerprints
-from .extensions import get_format
+from .extensions import get_format, isolate_errors
 
 NO_RULES = Rules()
 
 
-def render_content(event_type: str, event: Event, shape: FormatOptions, cache: dict[Rules, Event]) -> Content:
+def render_content(
+    event_type: str, event: Event, options: FormatOptions, cache: dict[Rules, Event]
+) -> Content:
     """Render an event in an endpoint's format.
 
     The current rules apply, so a field that has since been marked as personal or redacted is also withheld
     from retries. `cache` shares the filtered versions of this event between endpoints. Raises ValueError if
     the stored body is not a valid envelope.
     """
-    rules = get_payload_rules(event_type, shape, current())
+    rules = get_payload_rules(event_type, options, current())
+    if options.pinned is not None:
+        event = _convert_event(event, options.pinned.get(event_type), rules, cache)
+    else:
+        event = _get_filtered_event(event, rules, cache)
+    if options.format.startswith("cloudevents"):
+        event = replace(event, schema_url=get_schema_url(event_type, event.metadata.get(SCHEMA_VERSION)))
+    return render(event, options, get_format(options.format))
+
+
+def _get_filtered_event(event: Event, rules: Rules, cache: dict[Rules, Event]) -> Event:
     if rules not in cache:
         cache[rules] = event if rules is NO_RULES else _filter_event(event, rules)
-    event = cache[rules]
-    if shape.format.startswith("cloudevents"):
-        event = replace(event, schema_url=get_schema_url(event_type))
-    return render(event, shape, get_format(shape.format))
+    return cache[rules]
+
+
+def _convert_event(event: Event, target: PayloadVersion, rules: Rules, cache: dict[Rules, Event]) -> Event:
+    """Filter an event and convert it to the version that an endpoint is pinned to."""
+    metadata, converter = event.metadata, current().PAYLOAD_CONVERTER
+    source = PayloadVersion(event.api_version, metadata.get(SCHEMA_VERSION, target.schema))
+    if source == target:
+        return _get_filtered_event(event, rules, cache)
+    if converter is None or event.type.startswith(RESERVED_TYPE_PREFIX) or DATA_ENCODING in metadata:
+        event = _get_filtered_event(event, rules, cache)
+    else:
+        # Privacy rules use the current field names, but a snapshot uses those of the pinned version.
+        event = _get_filtered_event(event, replace(rules, only=None), cache)
+        with isolate_errors("payload_converter", converter):
+            data = import_string(converter)(event.type, loads_exact(event.data), source, target)
+            if data is None and event.data != b"null":
+                raise TypeError("The converter must return the data.")
+            event = event.with_data(encode(data))
+        event = _filter_event(event, Rules(only=rules.only))
+    if SCHEMA_VERSION in metadata:
+        event = replace(event, attributes=json.dumps({**metadata, SCHEMA_VERSION: target.schema}))
+    return event.with_api_version(target.api)
 
 
 def is_sent_as_stored(event_type: str) -> bool:
@@ -53,15 +89,16 @@ def _filter_event(event: Event, rules: Rules) -> Event:
     return event if filtered is data else event.with_data(filtered)
 
 
-def get_schema_url(event_type: str) -> str:
+def get_schema_url(event_type: str, version: int | None = None) -> str:
     """Return the URL of an event type's schema, or an empty string if there is no schema or no SITE_URL.
 
-    The URL has no version, so that a retry has the same body even if the schema has changed.
+    Without a version, the URL refers to the current schema.
     """
     definition, site = get_event_type(event_type), current().SITE_URL
     if definition is None or definition.schema is None or site is None or not _get_schema_prefix():
         return ""
-    return f"{site}{_get_schema_prefix()}{url_name(definition.name)}.json"
+    suffix = "" if version is None else f"@v{version}"
+    return f"{site}{_get_schema_prefix()}{url_name(definition.name)}{suffix}.json"
 
 
 @lru_cache(maxsize=1)
@@ -72,20 +109,20 @@ def _get_schema_prefix() -> str:
         return ""
 
 
-def get_payload_rules(event_type: str, shape: FormatOptions, settings: Settings) -> Rules:
+def get_payload_rules(event_type: str, options: FormatOptions, settings: Settings) -> Rules:
     """Return the payload rules for an event type, which are usually NO_RULES."""
-    definition, is_snapshot = get_event_type(event_type), shape.payload == "snapshot"
+    definition, is_snapshot = get_event_type(event_type), options.payload == "snapshot"
     is_changed = is_snapshot or settings.REDACT or settings.MAX_TEXT_BYTES is not None
     if event_type.startswith(RESERVED_TYPE_PREFIX) or not (
         is_changed or (definition and definition.personal)
     ):
         return NO_RULES
-    acknowledged = () if shape.payload == "thin" else shape.acknowledged
+    acknowledged = () if options.payload == "thin" else options.acknowledged
     return Rules(
         without=frozenset(path for path in definition.personal if f"{event_type}:{path}" not in acknowledged)
         if definition
         else frozenset(),
-        only=shape.fields if is_snapshot else None,
+        only=options.fields if is_snapshot else None,
         redact=tuple(
             rule
             for pattern, paths in settings.REDACT.items()

@@ -3,6 +3,7 @@
 Register types in `AppConfig.ready()`. Unregistered types can be emitted too.
 """
 
+import json
 import logging
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -11,6 +12,7 @@ from functools import cached_property
 from typing import Any
 
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, EVERYTHING, MAX_PATTERN_LENGTH, WILDCARDS
+from ..core.versions import SCHEMA_VERSION
 from ..exceptions import ConfigurationError
 from .examples import as_sent
 from .schemas import (
@@ -43,6 +45,7 @@ class EventType:
     schema: Schema | None = field(default=None, hash=False)
     personal: tuple[str, ...] = ()
     validator: Validator | None = field(default=None, repr=False, compare=False)
+    previous_schemas: Mapping[int, Schema] = field(default_factory=dict, hash=False)
 
     @cached_property
     def published_schema(self) -> Schema:
@@ -67,6 +70,7 @@ def event_type(
     version: int = 1,
     schema: Any = None,
     personal: Collection[str] = (),
+    previous_schemas: Mapping[int, Any] | None = None,
 ) -> EventType:
     """Register an event type and return it.
 
@@ -80,6 +84,7 @@ def event_type(
         version: The version of the schema. Raise it with each breaking change.
         schema: A JSON Schema (2020-12), dataclass, DRF serializer or pydantic model for the data.
         personal: Paths in the data, such as `customer.email`, that endpoints receive only on request.
+        previous_schemas: The schemas of earlier versions by number, so that their URLs keep working.
 
     Raises:
         ConfigurationError: An argument is invalid, the example or a personal path does not match the
@@ -103,11 +108,23 @@ def event_type(
         schema=json_schema,
         personal=tuple(personal),
         validator=validator,
+        previous_schemas=_build_previous_schemas(name, version, previous_schemas or {}),
     )
     _check_personal(definition)
     if _types.setdefault(name, definition) != definition:
         raise ConfigurationError(f"the event type {name} is registered twice, with different arguments")
     return definition
+
+
+def _build_previous_schemas(name: str, version: int, schemas: Mapping[int, Any]) -> dict[int, Schema]:
+    if not isinstance(schemas, Mapping) or any(number not in range(1, version) for number in schemas):
+        raise ConfigurationError(
+            f"the previous_schemas of {name} must map versions below {version} to schemas"
+        )
+    built = {number: build_schema(name, schema) or {} for number, schema in schemas.items()}
+    for schema in built.values():
+        compile_schema(name, schema)
+    return built
 
 
 def _validate_example(name: str, example: Any, validator: Validator | None) -> Any:
@@ -161,6 +178,19 @@ def event_types() -> tuple[EventType, ...]:
 def get_event_type(name: str) -> EventType | None:
     """Return the event type with this name, or None if it is not registered."""
     return _types.get(name)
+
+
+def add_schema_version(name: str, attributes: str | None = None) -> str | None:
+    """Add a type's current version to the JSON attributes that are stored with a new event."""
+    definition = _types.get(name)
+    if definition is None or (definition.schema is None and definition.version == 1):
+        return attributes
+    return json.dumps({**(json.loads(attributes) if attributes else {}), SCHEMA_VERSION: definition.version})
+
+
+def get_schema_versions() -> dict[str, int]:
+    """Return the version of each event type that is past version 1."""
+    return {each.name: each.version for each in event_types() if each.version > 1}
 
 
 def match_event_types(patterns: Collection[str]) -> tuple[EventType, ...]:

@@ -160,6 +160,11 @@ class Endpoint(TolerantJsonModel):
         return self.formats[0]["source"] if self.formats else ""
 
     @property
+    def api_version(self) -> str | None:
+        """The API version that the endpoint is pinned to, or None if it follows the current one."""
+        return self.formats[0].get("api_version") if self.formats else None
+
+    @property
     def payload_mode(self) -> str:
         """How much data is sent for new events: `thin`, `fat` or `snapshot`."""
         return self.formats[0]["payload_mode"] if self.formats else "thin"

@@ -25,7 +25,7 @@ from ..core.trimming import trim
 from ..core.untrusted import format_field_name
 from ..db.dialect import Dialect, get_column_types
 from ..db.transactions import Tx, open_cursor
-from ..event_types import get_event_type
+from ..event_types import add_schema_version, get_event_type
 from ..exceptions import EventTooLarge, InvalidEvent
 from ..ids import new_id
 from ..models import OutboxEntry
@@ -303,7 +303,12 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     event_id = new_id("evt")
     before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
-    rest = (draft.occurred_at, draft.expires_at, draft.traceparent, draft.attributes)
+    rest = (
+        draft.occurred_at,
+        draft.expires_at,
+        draft.traceparent,
+        add_schema_version(draft.type, draft.attributes),
+    )
     owner = draft.owner_columns(settings)
     tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
     (sequence,) = tx.fetchone()
@@ -436,7 +441,7 @@ def _build_row(
         dialect.adapt_datetime(draft.expires_at),
         0,
         draft.traceparent,
-        draft.attributes,
+        add_schema_version(draft.type, draft.attributes),
     )
 
 

@@ -14,7 +14,7 @@ from ...destinations import batches
 from ...destinations.base import Message, SentRequest
 from ...destinations.config import EndpointConfig, load_configs
 from ...destinations.payload import render_content
-from ...event_types import get_event_type
+from ...event_types import add_schema_version, get_event_type
 from ...exceptions import ActionError, Conflict, InvalidRequest, NotFound
 from ...ids import new_id, new_token
 from ...models import Attempt, Delivery, Endpoint, EndpointState
@@ -211,7 +211,10 @@ def _prepare_test(
     """Return the configuration and the message for a test event, which is not stored in the outbox."""
     event_id, (event_type, data), now = new_id("evt"), type_and_data, attempt.created_at
     body = build_operational_body(event_id, event_type, data, tenant_id=endpoint.tenant_id, at=now)
-    event, shape = Event(body, environment=endpoint.environment), config.format_options_at(now.timestamp())
+    event, shape = (
+        Event(body, environment=endpoint.environment, attributes=add_schema_version(event_type)),
+        config.format_options_at(now.timestamp()),
+    )
     try:
         content = render_content(event_type, event, shape, {})
     except ExtensionError as error:

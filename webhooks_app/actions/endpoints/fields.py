@@ -368,6 +368,7 @@ def clean_fields(data: Mapping[str, Any], endpoint: Endpoint, errors: ErrorColle
     cleaned = {
         name: errors.check(rule, data[name]) for name, rule in FIELD_VALIDATORS.items() if name in data
     }
+    errors.check(formats.check_api_version, cleaned.get("api_version"), endpoint)
     if data.keys() & {"policy", "policy_overrides"}:
         name = data.get("policy", endpoint.policy)
         pair = errors.check(clean_policy, name, data.get("policy_overrides", endpoint.policy_overrides))

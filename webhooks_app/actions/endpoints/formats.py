@@ -8,10 +8,11 @@ from ...core.formats import FORMATS
 from ...core.formats.cloudevents import SOURCE
 from ...core.validation import InvalidValue, check_choice
 from ...destinations.extensions import get_formats
-from ...event_types import event_types, match_event_types
+from ...event_types import event_types, get_schema_versions, match_event_types
 from ...models import Endpoint
 
 THIN, FAT, SNAPSHOT = PAYLOAD_MODES = ("thin", "fat", "snapshot")
+LATEST = "latest"
 MAX_FIELDS = 100
 MAX_ACKNOWLEDGED = 500
 MAX_PATH_LENGTH = 300
@@ -36,6 +37,29 @@ def _clean_source(value: object) -> str:
     return value
 
 
+def _clean_api_version(value: object) -> str | None:
+    if value is not None and not isinstance(value, str):
+        raise InvalidValue("api_version", f'must be "{LATEST}" or null')
+    return value
+
+
+def check_api_version(value: str | None, endpoint: Endpoint) -> None:
+    """Raise InvalidValue for an earlier version, because its schema versions are not known."""
+    version = conf.current().API_VERSION
+    if value not in (None, LATEST, version, endpoint.api_version):
+        raise InvalidValue("api_version", f'must be "{LATEST}", "{version}" or null')
+
+
+def _pin_versions(columns: Mapping[str, Any], endpoint: Endpoint) -> dict[str, Any]:
+    """Return the versions for a new history entry. An endpoint is pinned when it becomes a snapshot."""
+    becomes_snapshot = columns.get("payload_mode") == SNAPSHOT and endpoint.api_version is None
+    if columns.get("api_version") or becomes_snapshot:
+        return {"api_version": conf.current().API_VERSION, "schema_versions": get_schema_versions()}
+    if endpoint.formats and endpoint.api_version and "api_version" not in columns:
+        return {"schema_versions": endpoint.formats[0].get("schema_versions")}
+    return {}
+
+
 def _clean_payload_mode(value: object) -> str:
     return check_choice("payload_mode", value, PAYLOAD_MODES)
 
@@ -58,6 +82,7 @@ def _build_paths_validator(name: str, max_count: int) -> Callable[[object], list
 
 VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     "format": _clean_format,
+    "api_version": _clean_api_version,
     "source": _clean_source,
     "payload_mode": _clean_payload_mode,
     "fields": _build_paths_validator("fields", MAX_FIELDS),
@@ -122,6 +147,7 @@ def apply_format_history(columns: Mapping[str, Any], endpoint: Endpoint, *, sinc
     if not result.keys() & VALIDATORS.keys():
         return result
     first = {"since": since} | {name: result.pop(name, getattr(endpoint, name)) for name in VALIDATORS}
+    first |= _pin_versions(columns, endpoint)
     default = {"since": 0.0} | {name: getattr(Endpoint(), name) for name in VALIDATORS}
     if first["format"] not in FORMATS:
         first["custom"] = True

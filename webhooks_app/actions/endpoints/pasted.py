@@ -12,6 +12,7 @@ logger = logging.getLogger("webhooks_app.api")
 _TRIMMED_FIELDS: Final = frozenset(
     {
         "acknowledged_fields",
+        "api_version",
         "authentication",
         "dead_letter_to",
         "events",

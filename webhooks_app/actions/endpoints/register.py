@@ -83,6 +83,7 @@ def register_endpoint(
     earliest: bool = False,
     external_id: str | None = None,
     metadata: Mapping[str, str] | None = None,
+    api_version: str | None = None,
     enabled: bool = True,
     existing_secrets: Sequence[str] | None = None,
 ) -> RegistrationResult:
@@ -111,6 +112,7 @@ def register_endpoint(
         earliest: Start a job that queues all retained matching events. By default, only new ones are sent.
         external_id: The endpoint's ID in another system. It is unique per owner and environment.
         metadata: Key-value pairs for the owner's own use.
+        api_version: `latest` pins the current payload versions. A snapshot is pinned automatically.
         enabled: Whether the endpoint receives events immediately.
         existing_secrets: Instead of `secret`, all secrets from another system, oldest first. It can be empty.
 
@@ -142,6 +144,7 @@ def register_endpoint(
         "expires_at": expires_at,
         "signing": signing,
         "external_id": external_id,
+        "api_version": api_version,
         "metadata": metadata,
     }
     data = trim_fields(data)

@@ -45,6 +45,8 @@ from .policies import PolicyOverrides
 EARLIEST, LATEST = "earliest", "latest"
 _IMMUTABLE_HINT = "Cannot be changed. Create another webhook instead."
 
+# The remaining rules depend on the signature schemes. A secret reference can be shorter.
+_SECRET = rf"(?:[\s\S]{{{TextSecret.MIN_LENGTH},}}|\s*\$\{{.+\}}\s*)"
 _MAX_SCHEMES = 20
 _SIGNING_KEY_HELP = (
     "Your own `whsec_…`, `whsk_…` for `v1a` and `rfc9421`, or plain text of at least 12 characters for "
@@ -142,7 +144,13 @@ class WebhookInput(StrictSerializer):
     rate_limit = RateLimit(allow_null=True, help_text="The maximum rate of requests. Null means no limit.")
     format = ConfiguredChoice(
         get_formats,
-        help_text="The body format. Applies to new events. Default: set by the policy.",
+        help_text="The body format. Applies to new events. Default: depends on the URL and the policy.",
+    )
+    api_version = Text(
+        max_length=200,
+        allow_null=True,
+        help_text="`latest` pins the webhook to the current payload versions, and null follows new versions. "
+        "A webhook is pinned automatically when it becomes a `snapshot`.",
     )
     source = Text(
         max_length=500,
@@ -184,7 +192,7 @@ class WebhookCreate(WebhookInput):
     partner_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="The partner that the webhook belongs to."
     )
-    secret = Text(max_length=TextSecret.MAX_LENGTH, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
@@ -255,7 +263,7 @@ class RotateSecret(StrictSerializer):
     overlap_hours = Integer(
         min_value=0, max_value=168, default=24, help_text="How long the old secret stays valid."
     )
-    secret = Text(max_length=TextSecret.MAX_LENGTH, help_text=_SIGNING_KEY_HELP)
+    secret = Text(max_length=TextSecret.MAX_LENGTH, pattern=_SECRET, help_text=_SIGNING_KEY_HELP)
     signing = Array(
         child=ConfiguredChoice(get_schemes),
         max_length=_MAX_SCHEMES,
@@ -296,7 +304,7 @@ class Webhook(serializers.Serializer):
     scope = serializers.ChoiceField(choices=["tenant", "partner", "platform"])
     tenant_id = serializers.CharField(allow_null=True)
     partner_id = serializers.CharField(allow_null=True)
-    url = serializers.CharField()
+    url = serializers.CharField(help_text="The URL. A chat service's URL is masked.")
     kind = serializers.CharField(help_text="`https`, or the kind of broker that the URL names.")
     method = serializers.ChoiceField(choices=METHODS)
     events = serializers.ListField(child=serializers.CharField())
@@ -315,6 +323,7 @@ class Webhook(serializers.Serializer):
     rate_limit = RateLimitShown(allow_null=True)
     signing = serializers.SerializerMethodField(help_text="The signature schemes, the newest first.")
     format = ConfiguredChoice(get_formats)
+    api_version = serializers.CharField(allow_null=True, help_text="The pinned API version, or null.")
     source = TextOrNull(help_text="The `source` of its CloudEvents. Null for other formats.")
     dead_letter_to = serializers.CharField(
         allow_null=True, help_text="The webhook that receives permanently failed events."

@@ -4,6 +4,7 @@ These URLs need no login. Their content is cached by registered event type, neve
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
 
@@ -34,11 +35,16 @@ class EventDataSchema(PublicView):
     """The JSON Schema of an event type's data, to which CloudEvents refer."""
 
     def get(self, request: Request, name: str) -> HttpResponse:
-        """Return the schema, or a 404 if the type is unknown or has no schema."""
+        """Return the schema, or a 404 if it is unknown. `name` can end with a version, as in `@v2`."""
+        name, separator, suffix = name.partition("@")
         event_type = get_event_type(from_url_name(name))
         if event_type is None or event_type.schema is None:
             raise ApiError("not_found")
-        return self.respond(_render_schema(event_type), "application/schema+json")
+        versions = {f"v{number}": number for number in (event_type.version, *event_type.previous_schemas)}
+        version = versions.get(suffix) if separator else event_type.version
+        if version is None:
+            raise ApiError("not_found")
+        return self.respond(_render_schema(event_type, version), "application/schema+json")
 
 
 class EventCatalog(PublicView):
@@ -61,7 +67,9 @@ class EventCatalog(PublicView):
 
 
 @cache
-def _render_schema(event_type: EventType) -> bytes:
+def _render_schema(event_type: EventType, version: int) -> bytes:
+    if version != event_type.version:
+        event_type = replace(event_type, schema=event_type.previous_schemas[version])
     rendered: bytes = ApiRenderer().render(event_type.published_schema)
     return rendered
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ..extensions import NO_ENDPOINT, EndpointInfo
 from ..relay import DATA_ENCODING, restore_bytes
+from ..versions import PinnedVersions
 
 JSON: Final = "application/json"
 _JSON_STRING: Final = rb'"(?:[^"\\]|\\.)*"'
@@ -30,6 +31,7 @@ class FormatOptions:
         payload: `thin` omits personal fields, `fat` includes them, and `snapshot` sends only `fields`.
         acknowledged: The personal fields that may be sent, each qualified with its event type.
         endpoint: The endpoint, if the format sets `uses_endpoint`.
+        pinned: The payload versions that the endpoint expects, or None if it follows the current ones.
     """
 
     format: str = "envelope"
@@ -38,6 +40,7 @@ class FormatOptions:
     fields: frozenset[str] = frozenset()
     acknowledged: frozenset[str] = frozenset()
     endpoint: EndpointInfo = NO_ENDPOINT
+    pinned: PinnedVersions | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +141,22 @@ class Event:
     def data(self) -> bytes:
         """The JSON of `data`, exactly as it was emitted."""
         return self.envelope[self._head.end() : self._data_end]
+
+    @property
+    def _api_version_span(self) -> slice:
+        return slice(
+            self._head.end(2) + len(b'","api_version":'), self._head.start(3) - len(b',"occurred_at":"')
+        )
+
+    @property
+    def api_version(self) -> str:
+        """The envelope's `api_version`."""
+        return str(json.loads(self.envelope[self._api_version_span]))
+
+    def with_api_version(self, version: str) -> "Event":
+        """Return a copy of the event with its `api_version` replaced."""
+        span, encoded = self._api_version_span, json.dumps(version, ensure_ascii=False).encode()
+        return replace(self, envelope=self.envelope[: span.start] + encoded + self.envelope[span.stop :])
 
     def with_data(self, data: bytes) -> "Event":
         """Return a copy of the event with its data replaced."""

@@ -1,0 +1,34 @@
+"""The payload versions that an endpoint is pinned to."""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+# The stored event attribute that holds the version of the type's schema at the time of `emit()`.
+SCHEMA_VERSION: Final = "schema_version"
+
+
+class PayloadVersion(NamedTuple):
+    """The project's API_VERSION and an event type's `version`."""
+
+    api: str
+    schema: int
+
+
+@dataclass(frozen=True, slots=True)
+class PinnedVersions:
+    """The versions at the time an endpoint was pinned. `schemas` omits the types that had version 1."""
+
+    api: str
+    schemas: frozenset[tuple[str, int]] = frozenset()
+
+    def get(self, event_type: str) -> PayloadVersion:
+        """Return the version that the endpoint expects for a type."""
+        return PayloadVersion(self.api, dict(self.schemas).get(event_type, 1))
+
+
+def read_pinned_versions(api_version: object, schemas: object) -> PinnedVersions | None:
+    """Parse stored versions and ignore malformed values. Return None if the endpoint is not pinned."""
+    if not isinstance(api_version, str):
+        return None
+    pairs = schemas.items() if isinstance(schemas, dict) else ()
+    return PinnedVersions(api_version, frozenset(pair for pair in pairs if isinstance(pair[1], int)))

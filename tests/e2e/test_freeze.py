@@ -9,8 +9,8 @@ from scripts.processes import signal_tree
 from tests.e2e.invariants import check
 from tests.e2e.receiver import Reply
 
-SHORT_GUARD = "SET LOCAL idle_in_transaction_session_timeout = '2s'"
-GUARD = "webhooks_app.db.dialect:_TIMEOUTS_SQL"
+SHORT_GUARD = "2s"
+GUARD = "webhooks_app.db.dialect:IDLE_TRANSACTION_TIMEOUT"
 
 
 def test_results_of_expired_lease_are_rejected(stage):

@@ -234,7 +234,7 @@ def test_buffered_deliveries_are_not_reread_for_each_new_event():
     alarm = EndpointState.objects.get().next_at
     emit_for(endpoint)
     with CaptureQueriesContext(connection) as queries:
-        done = fan_out_batch(ALIAS, ALIAS, lambda states: claim_due(states, Capacity(10, 10)))
+        done = fan_out_batch(ALIAS, ALIAS, lambda lock, now: claim_due(lock, Capacity(10, 10), due_at=now))
     assert done.lease is not None
     assert [each["sql"] for each in queries if "FROM webhooks_app_delivery" in each["sql"]] == []
     assert EndpointState.objects.get().next_at == alarm

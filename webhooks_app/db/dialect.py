@@ -6,6 +6,7 @@ pass parameters through `adapt_datetime()` and `adapt_uuid()`, and read datetime
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
+from functools import cache
 from json import dumps
 from typing import Any, Protocol
 from uuid import UUID
@@ -73,6 +74,9 @@ class Dialect(Protocol):
     def in_condition(self, column: str, values: Collection[Any]) -> tuple[str, list[Any]]:
         """Return the condition that `column` is one of `values`, and its parameters."""
 
+    def in_subquery_sql(self, column: str, subquery: str) -> str:
+        """Return the condition that `column` is among the few values that a subquery selects."""
+
     def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         """Return SQL and parameters that reduce a JSON array column to the strings found in `values`.
 
@@ -112,7 +116,7 @@ class Dialect(Protocol):
         """Return SQL that reads a timestamp as Unix time, which is much cheaper to parse than a datetime."""
 
     def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
-        """Return the statements that set a transaction's timeouts, or "" if none are needed.
+        """Return the statement that sets a transaction's timeouts, or "" if none are needed.
 
         If `durable` is false, the commit does not wait for the disk.
         """
@@ -143,6 +147,9 @@ class PostgreSQL:
             return "FALSE", []
         kind = "text" if any(isinstance(value, str) for value in values) else "bigint"
         return f"{column} = ANY(%s::{kind}[])", [format_array_literal(kind, values)]
+
+    def in_subquery_sql(self, column: str, subquery: str) -> str:
+        return f"{column} = ANY(ARRAY({subquery}))"
 
     def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         if len(values) <= MAX_INDIVIDUAL_LOOKUPS:
@@ -193,10 +200,7 @@ class PostgreSQL:
         return f"extract(epoch FROM {column})::float8"
 
     def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
-        # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
-        timeout = SHORT_LOCK_TIMEOUT if short_lock_timeout else LOCK_TIMEOUT
-        statements = f"SET LOCAL lock_timeout = '{timeout}'; {_TIMEOUTS_SQL}"
-        return statements if durable else statements + "; SET LOCAL synchronous_commit = off"
+        return _get_timeouts_sql(SHORT_LOCK_TIMEOUT if short_lock_timeout else LOCK_TIMEOUT, durable=durable)
 
     def statement_timeout_sql(self, seconds: float) -> str:
         return f"SET LOCAL statement_timeout = {round(seconds * 1000)}"
@@ -210,9 +214,25 @@ def _build_column_arrays(types: dict[str, str], rows: Sequence[Row]) -> list[str
 
 
 LOCK_TIMEOUT, SHORT_LOCK_TIMEOUT = "2s", "250ms"
-_TIMEOUTS_SQL = (
-    """SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL statement_timeout = '30s'"""
-)
+IDLE_TRANSACTION_TIMEOUT = "10s"
+
+
+def set_local_sql(**settings: str) -> str:
+    """Return one statement that changes PostgreSQL settings until the transaction ends.
+
+    Behind a transaction pooler, a session setting would leak to other clients.
+    """
+    return "SELECT " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in settings.items())
+
+
+@cache
+def _get_timeouts_sql(lock_timeout: str, *, durable: bool) -> str:
+    return set_local_sql(
+        lock_timeout=lock_timeout,
+        idle_in_transaction_session_timeout=IDLE_TRANSACTION_TIMEOUT,
+        statement_timeout="30s",
+        **({} if durable else {"synchronous_commit": "off"}),
+    )
 
 
 class SQLite:
@@ -232,6 +252,9 @@ class SQLite:
         if not values:
             return "FALSE", []
         return f"{column} IN ({', '.join(['%s'] * len(values))})", list(values)
+
+    def in_subquery_sql(self, column: str, subquery: str) -> str:
+        return f"{column} IN ({subquery})"
 
     def filter_json_array(self, column: str, values: Collection[str]) -> tuple[str, list[Any]]:
         condition, parameters = self.in_condition("value", values)

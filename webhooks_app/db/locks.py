@@ -4,7 +4,7 @@ from datetime import datetime
 from typing import Any
 
 from . import transactions
-from .transactions import Tx
+from .transactions import Deferred, Tx
 
 # The lock for the periodic sweep. Its value is the time of the last sweep.
 SWEEP_LOCK = "tick"
@@ -15,20 +15,27 @@ def get_fan_out_lock_name(outbox_alias: str) -> str:
     return f"fan_out:{outbox_alias}"
 
 
+def request_lock(tx: Tx, name: str) -> Deferred[datetime | None]:
+    """Queue an attempt to acquire a lock.
+
+    The result is the current time, or None if another transaction holds the lock or its row does not exist.
+    """
+    rows = tx.query(
+        f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
+        WHERE name = %s {tx.dialect.try_lock_sql}""",
+        [name],
+    )
+    return lambda: next((transactions.parse_db_time(now) for (now,) in rows), None)
+
+
 def try_lock(tx: Tx, name: str) -> datetime | None:
     """Try to acquire a lock for the rest of the transaction.
 
     Return the current time, or None if another transaction holds the lock.
     """
     for _ in range(2):
-        tx.execute(
-            f"""SELECT {tx.dialect.now_sql} FROM webhooks_app_pipelinelock
-            WHERE name = %s {tx.dialect.try_lock_sql}""",
-            [name],
-        )
-        row = tx.fetchone()
-        if row:
-            return transactions.parse_db_time(row[0])
+        if now := request_lock(tx, name)():
+            return now
         tx.execute("SELECT 1 FROM webhooks_app_pipelinelock WHERE name = %s", [name])
         if tx.fetchone():
             return None

@@ -2,22 +2,26 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 from django.db import InterfaceError, InternalError, OperationalError, connections, transaction
 from django.utils import timezone
 
 from ..conf import current
+from .batching import BatchCursor, Result, can_batch
 from .dialect import Dialect, Row, get_dialect
 from .drivers import execute_directly, sqlstate
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
 T = TypeVar("T")
+# Returns the result of a queued query. Statements that are queued before the call share its round trip.
+Deferred: TypeAlias = Callable[[], T]
 
 # PostgreSQL, Appendix A: serialization failure, deadlock, lock not available.
 _LOCK_NOT_AVAILABLE = "55P03"
@@ -67,8 +71,24 @@ class Tx:
         )
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
-        """Run one statement."""
+        """Run one statement. In a batched transaction, it is queued until a result is needed."""
         self.cursor.execute(statement, params)
+
+    def query(self, statement: str, params: Sequence[Any] = ()) -> Iterable[Any]:
+        """Run a query. In a batched transaction, it is queued until its rows are iterated over."""
+        if isinstance(self.cursor, BatchCursor):
+            return self.cursor.query(statement, params)
+        self.execute(statement, params)
+        return self.fetchall()
+
+    def prefetch(self, statement: str, params: Sequence[Any]) -> Result:
+        """Try to run a query right after the commit, in the same round trip.
+
+        If that is not possible or the query fails, the result's `rows` remain None.
+        """
+        if not isinstance(self.cursor, BatchCursor):
+            return Result()
+        return self.cursor.query_after_commit(statement, params)
 
     def insert(self, table: str, types: dict[str, str], rows: Sequence[Row], *, suffix: str = "") -> None:
         """Insert rows in their order; see `Dialect.insert`."""
@@ -91,8 +111,22 @@ def open_cursor(alias: str, *, skip_locked: bool = False) -> Iterator[Tx]:
         yield Tx(alias, cursor, get_dialect(connection), skip_locked)
 
 
+def fetch_rows(alias: str, statement: str, params: Sequence[Any] = ()) -> list[Any]:
+    """Return the rows of a frequent query. On the worker's connection, the query is prepared."""
+    connection = connections[alias]
+    if can_batch(connection) and connection.autocommit:
+        return list(BatchCursor(connection).query(statement, params))
+    with open_cursor(alias) as tx:
+        return list(tx.query(statement, params))
+
+
 def run_transaction(
-    alias: str, work: Callable[[Tx], T], *, durable: bool = True, skip_locked: bool = False
+    alias: str,
+    work: Callable[[Tx], T],
+    *,
+    durable: bool = True,
+    skip_locked: bool = False,
+    batched: bool = False,
 ) -> T:
     """Run `work(tx)` in a transaction and return its result.
 
@@ -106,16 +140,16 @@ def run_transaction(
         durable: Pass False for changes that are safe to lose in a database crash.
         skip_locked: Use a short lock timeout and then retry with `tx.skip_locked` set, so that one locked row
             does not delay the others.
+        batched: Queue statements until a result is needed, to save round trips. See `db.batching`.
 
     Raises:
         DatabaseError: The error is not transient, or the last retry failed.
     """
+    run = partial(_run_once, alias, work, durable=durable, short_lock_timeout=skip_locked, batched=batched)
     timed_out = False
     for delay in _RETRY_DELAYS_SECONDS:
         try:
-            return _run_once(
-                alias, work, durable=durable, short_lock_timeout=skip_locked, skip_locked=timed_out
-            )
+            return run(skip_locked=timed_out)
         except (OperationalError, InterfaceError, InternalError) as error:
             if not is_transient_error(alias, error):
                 raise
@@ -123,14 +157,23 @@ def run_transaction(
             timed_out = timed_out or (skip_locked and sqlstate(error) == _LOCK_NOT_AVAILABLE)
             logger.info("Retrying a transaction after %s.", type(error.__cause__ or error).__name__)
             time.sleep(delay)
-    return _run_once(alias, work, durable=durable, short_lock_timeout=skip_locked, skip_locked=timed_out)
+    return run(skip_locked=timed_out)
 
 
 def _run_once(
-    alias: str, work: Callable[[Tx], T], *, durable: bool, short_lock_timeout: bool, skip_locked: bool
+    alias: str,
+    work: Callable[[Tx], T],
+    *,
+    durable: bool,
+    short_lock_timeout: bool,
+    skip_locked: bool,
+    batched: bool = False,
 ) -> T:
     connection = connections[alias]
     limits = get_dialect(connection).timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
+    if batched and can_batch(connection) and connection.get_autocommit():
+        with _batched_transaction(connection, limits) as cursor:
+            return work(Tx(alias, cursor, get_dialect(connection), skip_locked))
     if limits and _can_bypass_atomic(connection):
         with _raw_transaction(connection, limits), open_cursor(alias, skip_locked=skip_locked) as tx:
             return work(tx)
@@ -175,6 +218,26 @@ def _raw_transaction(connection: Any, limits: str) -> Iterator[None]:
             execute_directly(connection, "ROLLBACK")
         raise
     execute_directly(connection, "COMMIT")
+
+
+@contextmanager
+def _batched_transaction(connection: Any, limits: str) -> Iterator[BatchCursor]:
+    """Run a transaction that sends BEGIN with its first query, and COMMIT with its last changes."""
+    cursor = BatchCursor(connection)
+    cursor.begin(limits)
+    with connection.execute_wrapper(cursor.flush_before):
+        if current().TENANCY is not None:  # The project's code may rely on `atomic()`.
+            with transaction.atomic(using=connection.alias):
+                yield cursor
+                cursor.flush()
+            return
+        try:
+            yield cursor
+            cursor.commit()
+        except BaseException:
+            with suppress(Exception):  # If the connection is lost, the server has already rolled back.
+                connection.connection.rollback()
+            raise
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from . import announce
 from .admission import EndpointSnapshot
 from .lease.probes import build_ping_payloads
 from .limits import charge_bytes, count_size_tokens
-from .payloads import read_payloads
+from .payloads import build_payloads, read_payloads
 from .record.write import Recorded, record_results, release_lease
 from .send import ConfigCache, build_lost_result, send_batch, send_delivery
 from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Payload, SendGroup, SendResult
@@ -312,11 +312,16 @@ def load_missing_configs(alias: str, lease: Lease, configs: ConfigCache) -> None
 def load_payloads(alias: str, lease: Lease) -> dict[int, Payload]:
     """Return the payloads by event key, and charge large bodies to the shared rate limits."""
     deliveries = (*lease.deliveries, *lease.lost)
-    payloads = read_payloads(alias, {delivery.event_id for delivery in deliveries if not delivery.is_ping})
+    rows, lease.payload_rows.rows = lease.payload_rows.rows, None  # The lease must not keep bodies in memory.
+    payloads = (
+        read_payloads(alias, lease.event_ids)
+        if rows is None
+        else build_payloads(alias, lease.event_ids, rows)
+    )
     _defer_large_bodies(lease, payloads)
     sizes = {key: len(each.body or b"") for key, each in payloads.items()}
     if tokens := count_size_tokens(lease, sizes):
-        run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False)
+        run_transaction(alias, lambda tx: charge_bytes(tx, lease, tokens), durable=False, batched=True)
     return {**payloads, **build_ping_payloads(deliveries, lease.endpoints, lease.claimed_at)}
 
 

@@ -7,7 +7,9 @@ from django.db import DatabaseError, InterfaceError, connections
 from django.utils.connection import ConnectionDoesNotExist
 
 from ..core.envelope import build_replay_envelope
-from ..db.transactions import close_if_broken, open_cursor
+from ..db.batching import Result
+from ..db.dialect import Dialect, get_dialect
+from ..db.transactions import Tx, close_if_broken, fetch_rows, open_cursor
 from ..models.event import REPLAY_COPY_ALIAS
 from ..tenancy import resolve_retention_days
 from .scheduler_state import get_scheduler_state
@@ -42,6 +44,16 @@ class _PayloadRow(NamedTuple):
     environment: str
 
 
+def _build_query(alias: str, dialect: Dialect, event_ids: Collection[int]) -> tuple[str, list[Any]]:
+    condition, values = dialect.in_condition("e.id", sorted(event_ids))
+    return _PAYLOADS_SQL.format(condition), [alias, *values]
+
+
+def prefetch_payloads(tx: Tx, event_ids: Collection[int]) -> Result:
+    """Try to read the rows for `build_payloads()` in the round trip that commits the transaction."""
+    return tx.prefetch(*_build_query(tx.alias, tx.dialect, event_ids))
+
+
 def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     """Return the payloads by event key, with one query plus one for each other outbox database.
 
@@ -51,11 +63,14 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     An event and its replay copies are omitted, and therefore retried later, if their outbox database is
     unavailable or no longer configured, or if their tenant's retention period cannot be looked up.
     """
-    with open_cursor(alias) as tx:
-        condition, values = tx.dialect.in_condition("e.id", sorted(event_ids))
-        tx.execute(_PAYLOADS_SQL.format(condition), [alias, *values])
-        rows = list(map(_PayloadRow._make, tx.fetchall()))
-    payloads = {event_id: Payload("", "", None) for event_id in event_ids}
+    rows = fetch_rows(alias, *_build_query(alias, get_dialect(connections[alias]), event_ids))
+    return build_payloads(alias, event_ids, rows)
+
+
+def build_payloads(alias: str, event_ids: Collection[int], raw_rows: Sequence[Any]) -> dict[int, Payload]:
+    """Return the result of `read_payloads()` for rows that have been read from the delivery database."""
+    rows = list(map(_PayloadRow._make, raw_rows))
+    payloads = {event_id: Payload("", "", None) for event_id in set(event_ids) - {row.id for row in rows}}
     stored_days = {row.tenant_id: row.retention_days for row in rows}
     days = get_scheduler_state().backoffs.payloads.look_up(
         alias, stored_days, lambda tenant: resolve_retention_days(tenant, stored_days[tenant])
@@ -63,7 +78,6 @@ def read_payloads(alias: str, event_ids: Collection[int]) -> dict[int, Payload]:
     by_outbox: dict[str, list[_PayloadRow]] = {}
     for row in rows:
         if row.tenant_id not in days:
-            del payloads[row.id]
             continue
         payloads[row.id] = _build_payload(
             row, (None if row.body is None else bytes(row.body), row.traceparent), days

@@ -4,8 +4,9 @@ Any code that claims, records or changes pending deliveries must hold the locks 
 rows. Rate-limit and quota buckets are locked afterward, in key order.
 """
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from json import dumps, loads
 from typing import Any
@@ -15,7 +16,7 @@ from ..db.dialect import get_column_types
 from ..db.transactions import Tx
 from ..models import EndpointState
 
-_NAMES = [field.attname for field in EndpointState._meta.concrete_fields]
+_NAMES = [each.attname for each in EndpointState._meta.concrete_fields]
 _TYPES = get_column_types(EndpointState, ", ".join(_NAMES))
 _QUOTED = dict(zip(_NAMES, _TYPES, strict=True))
 _JSON_INDEXES = [index for index, kind in enumerate(_TYPES.values()) if kind == "jsonb"]
@@ -37,6 +38,7 @@ class States:
     now: datetime
     rows: Mapping[int, EndpointState]
     _original: Mapping[int, Mapping[str, Any]]
+    monotonic: float = field(default_factory=time.monotonic)  # The local clock at `now`.
 
     def save(self) -> None:
         """Write the columns that have changed in any of the rows."""
@@ -65,28 +67,53 @@ class States:
         )
 
 
+@dataclass(frozen=True, slots=True)
+class StateLock:
+    """A queued statement that locks state rows. Statements that are queued after it run under its locks.
+
+    `ids_sql` is a subquery that selects the rows' endpoint IDs again, with `params`.
+    """
+
+    tx: Tx
+    ids_sql: str
+    params: Sequence[Any]
+    _rows: Iterable[Any]
+
+    def wait(self) -> States:
+        """Wait for the locks and return the rows. Call this only once."""
+        return _build_states(self.tx, list(self._rows))
+
+
 def lock_states(tx: Tx, endpoint_ids: Iterable[int]) -> States:
     """Lock the state rows of these endpoints in primary key order."""
+    return request_states(tx, endpoint_ids).wait()
+
+
+def request_states(tx: Tx, endpoint_ids: Iterable[int]) -> StateLock:
+    """Queue the statement of `lock_states()`."""
     condition, values = tx.dialect.in_condition("endpoint_id", sorted(endpoint_ids))
-    return _lock(tx, f"{condition} ORDER BY endpoint_id {tx.lock_clause}", values)
+    return _request(tx, f"{condition} ORDER BY endpoint_id {tx.lock_clause}", values)
 
 
-def lock_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> States:
+def request_due_states(tx: Tx, since: datetime, until: datetime, limit: int) -> StateLock:
     """Lock the rows with a poll time between `since` and `until`, earliest first, and skip locked rows.
 
     Skipping is safe, because the transaction that holds a row either polls the endpoint or leaves it due.
     """
     lock = f"{tx.dialect.row_lock_sql} {tx.dialect.skip_locked_sql}"
-    return _lock(
+    return _request(
         tx,
         f"next_at >= %s AND next_at <= %s ORDER BY next_at LIMIT %s {lock}",
         [tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(until), limit],
     )
 
 
-def _lock(tx: Tx, clause: str, values: Sequence[Any]) -> States:
-    tx.execute(_LOCK.format(now=tx.dialect.now_sql, which=clause), values)
-    raw_rows = tx.fetchall()
+def _request(tx: Tx, clause: str, values: Sequence[Any]) -> StateLock:
+    rows = tx.query(_LOCK.format(now=tx.dialect.now_sql, which=clause), values)
+    return StateLock(tx, f"SELECT endpoint_id FROM webhooks_app_endpointstate WHERE {clause}", values, rows)
+
+
+def _build_states(tx: Tx, raw_rows: Sequence[Any]) -> States:
     # Use the last row's time, which was read after the last wait for a lock.
     *_, locked_at = raw_rows[-1] if raw_rows else (None,)
     now = transactions.parse_db_time(locked_at)

@@ -14,6 +14,7 @@ from ..core.ids import attempt_id, delivery_id
 from ..core.matching import RESERVED_TYPE_PREFIX
 from ..core.payload import Rules
 from ..core.states import PENDING
+from ..db.batching import Result
 from ..destinations.base import SentRequest
 from ..destinations.payload import is_sent_as_stored, render_content
 from ..models import Delivery
@@ -139,6 +140,7 @@ class Lease:
         changes: the health changes that the claim itself made.
         reported: the delivery IDs of the probes that have been recorded.
         limits: the keys of the shared buckets that tokens were taken from.
+        payload_rows: the payloads, if they were read in the round trip that committed the claim.
     """
 
     token: UUID
@@ -153,11 +155,17 @@ class Lease:
     changes: tuple[HealthChange, ...] = ()
     reported: set[int] = field(default_factory=set)
     limits: frozenset[str] = frozenset()
+    payload_rows: Result = field(default_factory=Result, repr=False)
 
     @property
     def deliveries(self) -> tuple[ClaimedDelivery, ...]:
         """The deliveries of all send groups."""
         return tuple(chain.from_iterable(self.groups))
+
+    @property
+    def event_ids(self) -> set[int]:
+        """The primary keys of the events of all claimed deliveries."""
+        return {each.event_id for each in (*self.deliveries, *self.lost) if not each.is_ping}
 
     @property
     def is_live(self) -> bool:

@@ -9,6 +9,7 @@ import logging
 import threading
 import time
 from dataclasses import replace
+from datetime import datetime
 
 from django.db import (
     DatabaseError,
@@ -32,7 +33,7 @@ from ..pipeline.lease.claim import claim_deliveries, claim_due
 from ..pipeline.scheduler_state import SchedulerState
 from ..pipeline.scheduling import mark_endpoints_due
 from ..pipeline.send import ConfigCache
-from ..pipeline.states import EPOCH, States
+from ..pipeline.states import EPOCH, StateLock
 from ..pipeline.work import Lease
 from .background import PerProcess
 from .polling import IDLE_POLL_SECONDS, Poller
@@ -214,7 +215,8 @@ class Worker:
         if source is None:
             result = fan_out_operational(self.alias)
         else:
-            result = fan_out_batch(self.alias, source, self._claim if self._has_capacity() else None)
+            can_claim = self._has_capacity() and not self._last_lease_full
+            result = fan_out_batch(self.alias, source, self._claim if can_claim else None)
         del self._fan_out_retry_at[source]
         self._unscheduled |= result.unscheduled
         if result.endpoint_ids:
@@ -228,8 +230,8 @@ class Worker:
         if not result.locked and not self._last_lease_full:
             self._poller.skip_events()
 
-    def _claim(self, states: States) -> Lease:
-        return claim_due(states, self.get_capacity())
+    def _claim(self, lock: StateLock, due_at: datetime) -> Lease:
+        return claim_due(lock, self.get_capacity(), due_at=due_at)
 
     def get_capacity(self) -> Capacity:
         """Return the process's free capacity, with the current limit for bulk deliveries."""

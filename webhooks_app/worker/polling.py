@@ -9,7 +9,8 @@ from django.db import DatabaseError, InterfaceError, connections
 
 from ..conf import current
 from ..db import transactions
-from ..db.transactions import open_cursor
+from ..db.dialect import get_dialect
+from ..db.transactions import fetch_rows, open_cursor
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
@@ -61,24 +62,20 @@ def poll_database(alias: str, since: datetime = EPOCH) -> PollResult:
     """Query the outbox databases for pending events, and find the earliest poll time at or after `since`."""
     outboxes = current().OUTBOX_DATABASES
     pending_sql = HAS_PENDING_SQL if alias in outboxes else "FALSE"
-    with open_cursor(alias) as tx:
-        # Pass the value as a table. With a plain parameter, PostgreSQL would plan the query again on every
-        # poll.
-        item, value = tx.dialect.values_table({"since": "timestamptz"}, [(tx.dialect.adapt_datetime(since),)])
-        tx.execute(
-            f"""SELECT {pending_sql},
-            EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}),
-            (SELECT min(next_at) FROM webhooks_app_endpointstate
-            WHERE next_at >= (SELECT v.since FROM {item})),
-            {tx.dialect.now_sql}, {tx.dialect.elapsed_sql}""",
-            value,
-        )
-        has_pending, has_operational, next_at, database_time, query_seconds = tx.fetchone()
-        result = PollResult(
-            transactions.parse_db_time(database_time),
-            float(query_seconds),
-            next_at=tx.dialect.parse_datetime(next_at),
-        )
+    dialect = get_dialect(connections[alias])
+    [(has_pending, has_operational, next_at, database_time, query_seconds)] = fetch_rows(
+        alias,
+        f"""SELECT {pending_sql},
+        EXISTS (SELECT 1 FROM webhooks_app_event WHERE {PENDING_OPERATIONAL_SQL}),
+        (SELECT min(next_at) FROM webhooks_app_endpointstate WHERE next_at >= %s),
+        {dialect.now_sql}, {dialect.elapsed_sql}""",
+        [dialect.adapt_datetime(since)],
+    )
+    result = PollResult(
+        transactions.parse_db_time(database_time),
+        float(query_seconds),
+        next_at=dialect.parse_datetime(next_at),
+    )
     if has_pending and (postponed := postponed_tenants()):
         has_pending = has_pending_entries(alias, postponed)
     result.outboxes += [alias] if has_pending else []

@@ -12,6 +12,7 @@ from typing import Any
 
 from django.db import connections
 
+from ..db.batching import PREPARE_STATEMENTS
 from ..db.drivers import bypass_pools, execute_directly, is_psycopg3
 
 try:
@@ -21,7 +22,6 @@ except ImportError:  # The module is not available on Windows.
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-PREPARE_THRESHOLD = 3
 # More than a process ever needs: 100 hosts with 256 connections each.
 MAX_OPEN_FILES = 65_536
 # An unresponsive server must not block the worker for minutes. The project's own options take precedence.
@@ -59,19 +59,18 @@ def dedicate_connection(alias: str) -> None:
     shared.close()
     options = {**_TIMEOUTS, **shared.settings_dict["OPTIONS"]}
     if is_psycopg3(shared):
-        options |= {"server_side_binding": True, "prepare_threshold": None}
+        # If psycopg prepared statements too, it would deallocate ours after each rollback.
+        options["prepare_threshold"] = None
     dedicated = connections[alias] = type(shared)({**shared.settings_dict, "OPTIONS": options}, alias)
     dedicated.ensure_connection()
-    if is_psycopg3(dedicated) and _is_direct(dedicated):
-        dedicated.settings_dict["OPTIONS"] = {**options, "prepare_threshold": PREPARE_THRESHOLD}
-        dedicated.connection.prepare_threshold = PREPARE_THRESHOLD
+    dedicated.settings_dict[PREPARE_STATEMENTS] = is_psycopg3(dedicated) and _is_direct(dedicated)
 
 
 def discard_plans(alias: str) -> None:
     """Discard the cached query plans, because a plan made for a small table is kept after the table grows."""
-    raw: Any = connections[alias].connection
-    if getattr(raw, "prepare_threshold", None) is not None:
-        execute_directly(connections[alias], "DISCARD PLANS")
+    connection = connections[alias]
+    if connection.connection is not None and connection.settings_dict.get(PREPARE_STATEMENTS):
+        execute_directly(connection, "DISCARD PLANS")
 
 
 def _is_direct(connection: Any) -> bool:

@@ -30,7 +30,7 @@ def tick(alias: str) -> None:
     It records a heartbeat for `webhooks_doctor`, repairs missing poll times, disables expired endpoints,
     issues due health warnings and updates the totals.
     """
-    announce.report_health_changes(run_transaction(alias, _tick, durable=False))
+    announce.report_health_changes(run_transaction(alias, _tick, durable=False, batched=True))
     resolve_partners(alias)
     update_totals(alias)
 

@@ -15,7 +15,7 @@ from itertools import chain
 
 from ...conf import current
 from ...db import transactions
-from ...db.locks import get_fan_out_lock_name, try_lock
+from ...db.locks import get_fan_out_lock_name, request_lock, try_lock
 from ...db.transactions import Tx, close_if_broken, open_cursor, run_transaction
 from .. import listeners, tracing
 from ..backoff import look_up_partners
@@ -23,7 +23,7 @@ from ..deduplication import rename_collisions
 from ..quotas import ROW_BYTES, charge_deliveries, get_quota_key, read_remaining
 from ..scheduler_state import get_scheduler_state
 from ..scheduling import mark_endpoints_due
-from ..states import States, lock_states
+from ..states import StateLock, request_states
 from ..work import Lease
 from .entries import (
     MAX_EVENTS,
@@ -60,8 +60,8 @@ OPERATIONAL_LOCK_NAME = "own events"
 MAX_IMMEDIATE_CLAIMS = 20
 
 
-# Claims deliveries of endpoints whose state rows are locked.
-Claim = Callable[[States], Lease]
+# Claims deliveries of endpoints whose state rows are being locked. The new ones are due at the given time.
+Claim = Callable[[StateLock, datetime], Lease]
 
 
 @dataclass(slots=True)
@@ -126,7 +126,7 @@ def fan_out_operational(alias: str) -> FanOutResult:
     """Fan out the next batch of operational events, and charge the storage to the receiving owners."""
     counts: Counter[int] = Counter()
     batch = run_transaction(
-        alias, lambda tx: _fan_out_operational(tx, counts), durable=False, skip_locked=True
+        alias, lambda tx: _fan_out_operational(tx, counts), batched=True, durable=False, skip_locked=True
     )
     if counts and batch.now:
         # This is a separate transaction, so that no state rows stay locked while it waits for a quota row.
@@ -212,10 +212,11 @@ def _run_batch(
         lambda tx: _fan_out(tx, outbox_alias, only, claim, after=after),
         durable=not same_database,
         skip_locked=True,
+        batched=True,
     )
     if batch.dispatched and batch.now and not same_database:
         now, ids = batch.now, batch.dispatched
-        run_transaction(outbox_alias, lambda tx: mark_dispatched(tx, ids, now))
+        run_transaction(outbox_alias, lambda tx: mark_dispatched(tx, ids, now), batched=True)
     if batch.repeated:
         run_transaction(outbox_alias, lambda tx: delete_duplicates(tx, batch.repeated))
     listeners.queue_calls(outbox_alias, batch.planned)
@@ -236,10 +237,16 @@ def _trace(events: Sequence[PlannedEvent], started_ns: int) -> None:
 def _fan_out(
     tx: Tx, outbox_alias: str, only: int | None, claim: Claim | None, *, after: str | None
 ) -> FanOutResult:
-    now = try_lock(tx, get_fan_out_lock_name(outbox_alias))
+    lock_name, now = get_fan_out_lock_name(outbox_alias), None
+    if claim and after is None and tx.alias == outbox_alias:
+        # Under light load the lock is usually free, so the entries are read in the same round trip.
+        get_lock_time = request_lock(tx, lock_name)
+        selection = _read_outbox(tx, outbox_alias, only, after)
+        now = get_lock_time()
     if now is None:
-        return FanOutResult(locked=False)
-    selection = _read_outbox(tx, outbox_alias, only, after)
+        if (now := try_lock(tx, lock_name)) is None:
+            return FanOutResult(locked=False)
+        selection = _read_outbox(tx, outbox_alias, only, after)
     if not selection.entries:
         return FanOutResult()
     partners = _look_up_partners(tx, outbox_alias, selection.entries)
@@ -262,34 +269,34 @@ def _fan_out(
 
 def _read_outbox(tx: Tx, outbox_alias: str, only: int | None, after: str | None) -> Selection:
     if tx.alias == outbox_alias:
-        return _select_entries(tx, only, include_partner=True, after=after)
+        return _select_entries(tx, only, same_database=True, after=after)
     with open_cursor(outbox_alias) as outbox:
         return _select_entries(outbox, only, after=after)
 
 
 def _select_entries(
-    outbox: Tx, only: int | None, *, include_partner: bool = False, after: str | None
+    outbox: Tx, only: int | None, *, same_database: bool = False, after: str | None
 ) -> Selection:
     if only is None:
         return select_entries(
-            outbox, MAX_EVENTS, after, include_partner=include_partner, skip=postponed_tenants()
+            outbox, MAX_EVENTS, after, same_database=same_database, skip=postponed_tenants()
         )
-    entries = read_entry(outbox, only, include_partner=include_partner)
+    entries = read_entry(outbox, only, same_database=same_database)
     return Selection(entries, [entry.tenant_id for entry in entries])
 
 
 def _classify_entries(
-    tx: Tx, outbox_alias: str, entries: Sequence[Entry], include_partner: Mapping[str | None, str | None]
+    tx: Tx, outbox_alias: str, entries: Sequence[Entry], partners: Mapping[str | None, str | None]
 ) -> tuple[list[Item], list[int], list[tuple[Entry, ExistingEvent]]]:
     """Return the items to fan out, the IDs of entries already fanned out, and entries with ID conflicts."""
-    known = read_existing_events(tx, [entry.event_id for entry in entries])
+    known = read_existing_events(tx, [entry.event_id for entry in entries if entry.may_have_event])
     holders = {event_id: (row.outbox_alias, row.outbox_id) for event_id, row in known.items()}
     conflicting = [
         each.id for each in entries if holders.get(each.event_id) not in (None, (outbox_alias, each.id))
     ]
     if conflicting and (renamed := rename_collisions(tx, outbox_alias, conflicting)):
         entries = [replace(each, event_id=renamed.get(each.id, each.event_id)) for each in entries]
-        return _classify_entries(tx, outbox_alias, entries, include_partner)
+        return _classify_entries(tx, outbox_alias, entries, partners)
     items, finished = [], []
     quarantined: list[tuple[Entry, ExistingEvent]] = []
     for entry in entries:
@@ -298,8 +305,8 @@ def _classify_entries(
             quarantined.append((entry, row))
         elif row is not None and row.finished:
             finished.append(entry.id)
-        elif entry.tenant_id in include_partner:
-            partner = include_partner[entry.tenant_id]
+        elif entry.tenant_id in partners:
+            partner = partners[entry.tenant_id]
             items.append(Item.from_entry(entry, partner, row.key if row else None, row.after if row else 0))
     return items, finished, quarantined
 
@@ -327,7 +334,7 @@ def _match_and_write(
     planned = plan_batch(items, subscribers)
     events = sorted(planned.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
     events = number_subjects(tx, outbox_alias, events)
-    keys = write_events(tx, outbox_alias, events, now)
+    write_events(tx, outbox_alias, events, now)
     result = FanOutResult(events=len(events), planned=events, now=now)
     result.dispatched = [each.item.entry.id for each in events if each.finished and each.item.entry]
     if tx.alias == outbox_alias:
@@ -335,18 +342,16 @@ def _match_and_write(
     # These endpoints get no deliveries. They are marked as due so that the next lease disables them.
     partner_changed = subscribers.find_partner_changed(item.attributes for item in items)
     result.endpoint_ids = {*chain.from_iterable(each.endpoint_ids for each in events), *partner_changed}
-    write = partial(write_deliveries, tx, events, keys, subscribers, now=now)
+    write = partial(write_deliveries, tx, events, subscribers, now=now)
     if (
         claim
         and not tx.skip_locked
         and not partner_changed
         and 0 < planned.deliveries <= MAX_IMMEDIATE_CLAIMS
     ):
-        states = lock_states(tx, result.endpoint_ids)
+        lock = request_states(tx, result.endpoint_ids)
         write()
-        for state in states.rows.values():
-            state.due_at = now if state.due_at is None else min(state.due_at, now)
-        result.lease = claim(states)
+        result.lease = claim(lock, now)
     else:
         # Lock the state rows as late as possible, because every worker that sends to these endpoints needs
         # them. Ordered deliveries also lock the position counter. That lock must come after the state rows,

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cache
 from operator import attrgetter
 
 from ...conf import current
@@ -20,9 +21,11 @@ MAX_EVENTS = 500
 MAX_FAILURES = 3
 
 _COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
-environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}"""
-# The Tenant table has rows only in the delivery database.
+environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event}"""
+# The Tenant and Event tables have rows only in the delivery database.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
+_HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id)
+IS NOT NULL"""
 PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
 # Avoid EXISTS, which discards ORDER BY. The ORDER BY makes PostgreSQL use the index of pending entries
 # regardless of its statistics.
@@ -53,23 +56,26 @@ class Entry:
     transaction: int | None
     traceparent: str | None
     partner_id: str | None
+    may_have_event: bool = True  # False if it is known that no Event row has the same event ID.
 
 
-def get_columns_sql(dialect: Dialect, *, include_partner: bool) -> str:
-    """Return the SQL column list for an `Entry`. With `include_partner`, it includes the tenant's partner."""
+@cache
+def get_columns_sql(dialect: Dialect, *, same_database: bool) -> str:
+    """Return the SQL column list for an `Entry`."""
     return _COLUMNS.format(
         occurred=dialect.timestamp_text_sql("occurred_at"),
         recorded=dialect.timestamp_text_sql("recorded_at"),
         expires=dialect.timestamp_text_sql("expires_at"),
         transaction=dialect.transaction_id_column,
-        partner=_PARTNER if include_partner else "NULL",
+        partner=_PARTNER if same_database else "NULL",
+        has_event=_HAS_EVENT if same_database else "TRUE",
     )
 
 
-def read_entry(tx: Tx, entry_id: int, *, include_partner: bool = False) -> list[Entry]:
+def read_entry(tx: Tx, entry_id: int, *, same_database: bool = False) -> list[Entry]:
     """Read one entry if it is still pending."""
     tx.execute(
-        f"""SELECT {get_columns_sql(tx.dialect, include_partner=include_partner)}
+        f"""SELECT {get_columns_sql(tx.dialect, same_database=same_database)}
 FROM webhooks_app_outboxentry
         WHERE {PENDING_SQL} AND id = %s""",
         [entry_id],
@@ -91,9 +97,10 @@ def mark_dispatched(tx: Tx, ids: Sequence[int], now: datetime) -> None:
     """Record that the deliveries of these entries have been created."""
     if ids:
         condition, values = tx.dialect.in_condition("id", sorted(ids))
+        # With a condition on `dispatched_at`, PostgreSQL could scan the index of all pending entries.
         tx.execute(
-            f"""UPDATE webhooks_app_outboxentry SET dispatched_at = %s
-            WHERE {condition} AND dispatched_at IS NULL""",
+            f"""UPDATE webhooks_app_outboxentry SET dispatched_at = COALESCE(dispatched_at, %s)
+            WHERE {condition}""",
             [tx.dialect.adapt_datetime(now), *values],
         )
 
@@ -205,7 +212,7 @@ class Selection:
 
 
 def select_entries(
-    tx: Tx, limit: int, after: str | None, *, include_partner: bool = False, skip: Collection[str | None] = ()
+    tx: Tx, limit: int, after: str | None, *, same_database: bool = False, skip: Collection[str | None] = ()
 ) -> Selection:
     """Read at most `limit` pending entries.
 
@@ -214,18 +221,16 @@ def select_entries(
     Args:
         after: the `after` value of the previous batch. With None, the function first tries to read all
             pending entries.
-        include_partner: also read each tenant's partner.
+        same_database: the outbox is in the delivery database, so partners and events can be looked up.
         skip: tenants to leave out. The index scan jumps over their entries, however many there are.
     """
-    all_pending = (
-        _select_all(tx, limit, include_partner=include_partner) if after is None and not skip else None
-    )
-    return all_pending or _select_fairly(tx, limit, after or "", include_partner=include_partner, skip=skip)
+    all_pending = _select_all(tx, limit, same_database=same_database) if after is None and not skip else None
+    return all_pending or _select_fairly(tx, limit, after or "", same_database=same_database, skip=skip)
 
 
-def _select_all(tx: Tx, limit: int, *, include_partner: bool) -> Selection | None:
+def _select_all(tx: Tx, limit: int, *, same_database: bool) -> Selection | None:
     """Return all pending entries, or None if there are more than `limit`."""
-    select = _SELECT.format(columns=get_columns_sql(tx.dialect, include_partner=include_partner))
+    select = _SELECT.format(columns=get_columns_sql(tx.dialect, same_database=same_database))
     tx.execute(f"{select} {_ORDER} %s", [limit + 1])
     rows = tx.fetchall()
     if len(rows) > limit:
@@ -235,14 +240,14 @@ def _select_all(tx: Tx, limit: int, *, include_partner: bool) -> Selection | Non
 
 
 def _select_fairly(
-    tx: Tx, limit: int, after: str, *, include_partner: bool, skip: Collection[str | None]
+    tx: Tx, limit: int, after: str, *, same_database: bool, skip: Collection[str | None]
 ) -> Selection:
     max_tenants = max(1, min(MAX_TENANTS, limit - 1))
     demand = _count_by_tenant(tx, limit, after, max_tenants, skip=skip)
     if after and not demand:
         after, demand = "", _count_by_tenant(tx, limit, "", max_tenants, skip=skip)
     shares = divide_fairly(demand, limit)
-    entries = _read_shares(tx, shares, include_partner=include_partner)
+    entries = _read_shares(tx, shares, same_database=same_database)
     tenants = [tenant for tenant in shares if tenant is not None]
     if len(tenants) == max_tenants:
         return _build_selection(entries, shares, has_more=True, after=tenants[-1])
@@ -293,12 +298,12 @@ def _build_selection(
     return Selection(sorted(entries, key=attrgetter("id")), list(tenants), has_more, after)
 
 
-def _read_shares(tx: Tx, shares: TenantCounts, *, include_partner: bool) -> list[Entry]:
+def _read_shares(tx: Tx, shares: TenantCounts, *, same_database: bool) -> list[Entry]:
     """Read each tenant's share in one statement.
 
     A commit between two statements could break the order of an owner's entries.
     """
-    column_sql = get_columns_sql(tx.dialect, include_partner=include_partner)
+    column_sql = get_columns_sql(tx.dialect, same_database=same_database)
     read_separately = [None] if tx.dialect.supports_batch_queries else list(shares)
     entries = [
         entry for each in read_separately for entry in _read_share(tx, each, shares.get(each, 0), column_sql)

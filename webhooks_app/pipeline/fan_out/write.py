@@ -19,34 +19,42 @@ from .match import Item, PlannedEvent, Subscribers
 # SQLite accepts 32,766 parameters per statement.
 ROWS_PER_STATEMENT = 3_600
 
-_COLUMNS = "endpoint_id, event_id, position, lane, occurred_at, expires_at, started_at, priority, turn"
-_COLUMN_TYPES = get_column_types(Delivery, _COLUMNS)
-_POSITION_INDEX, _LANE_INDEX = map(_COLUMNS.split(", ").index, ("position", "lane"))
+_COLUMN_TYPES = {
+    "endpoint": "bigint",
+    "event": "text",
+    "ordinal": "bigint",
+    "lane": "text",
+    "priority": "int",
+    "turn": "int",
+}
+_POSITION_INDEX, _LANE_INDEX = map(list(_COLUMN_TYPES).index, ("ordinal", "lane"))
 _LIVE, _ORDERED = int(Delivery.Priority.LIVE), int(Delivery.Priority.ORDERED)
-# `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
-_INSERT = f"""INSERT INTO webhooks_app_delivery ({_COLUMNS},
-state, due_at, attempts, step, deferrals, lapses, last_error, created_at)
-SELECT {_COLUMNS}, 'pending', %s, 0, 0, 0, 0, '', %s
-FROM {{values}} WHERE TRUE ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
+# The join finds the events' primary keys, so that the worker does not have to wait for them. The order makes
+# concurrent fan-outs lock rows in the same sequence.
+_INSERT = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, lane, priority, turn,
+occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at)
+SELECT v.endpoint, e.id, v.ordinal, v.lane, v.priority, v.turn,
+e.occurred_at, e.expires_at, e.recorded_at, 'pending', %s, 0, 0, 0, 0, '', %s
+FROM {values} JOIN webhooks_app_event e ON e.public_id = v.event ORDER BY v.endpoint, e.id
+ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
 
 
-def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now: datetime) -> dict[str, int]:
-    """Write the Event rows with their fan-out progress, and return their primary keys by event ID."""
-    new = [each for each in events if each.item.key is None]
-    keys = {each.item.public_id: each.item.key for each in events if each.item.key is not None}
-    if new:
-        rows = [(each.item, now if each.finished else None, each.cursor) for each in new]
-        keys |= insert_events(tx, outbox_alias, rows)
+def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now: datetime) -> None:
+    """Write the Event rows with their fan-out progress."""
+    rows = []
     for each in events:
-        if each.item.key is not None:
-            save_progress(tx, each.item.key, after=each.cursor, finished_at=now if each.finished else None)
-    return keys
+        finished_at = now if each.finished else None
+        if each.item.key is None:
+            rows.append(_build_event_row(tx.dialect, outbox_alias, (each.item, finished_at, each.cursor)))
+        else:
+            save_progress(tx, each.item.key, after=each.cursor, finished_at=finished_at)
+    if rows:
+        tx.insert("webhooks_app_event", _TYPES, rows)
 
 
 def write_deliveries(
     tx: Tx,
     events: Sequence[PlannedEvent],
-    keys: Mapping[str, int],
     subscribers: Subscribers,
     *,
     now: datetime,
@@ -60,18 +68,18 @@ def write_deliveries(
     rows: list[Any] = []
     for each in events:
         item, lanes = each.item, _get_lanes(each, subscribers.orderings)
-        times = time(item.occurred_at), time(item.expires_at), time(item.recorded_at)
         # The round-robin key is a hash of the tenant ID. Tenants whose hashes collide share one turn.
         turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
             lane = lanes.get(endpoint_id)
-            rest = _LIVE if lane is None else _ORDERED, turn if endpoint_id in shared else None
-            rows.append([endpoint_id, keys[item.public_id], 0, lane, *times, *rest])
+            priority = _LIVE if lane is None else _ORDERED
+            rows.append(
+                [endpoint_id, item.public_id, 0, lane, priority, turn if endpoint_id in shared else None]
+            )
     if ordered := [row for row in rows if row[_LANE_INDEX] is not None]:
         for position, row in enumerate(ordered, reserve_positions(tx.cursor, len(ordered))):
             row[_POSITION_INDEX] = position
-    # Sort by endpoint and event, so that concurrent fan-outs lock rows in the same order.
-    rows.sort(key=itemgetter(0, 1))
+    rows.sort(key=itemgetter(0))  # The order by endpoint must also hold across statements.
     for start in range(0, len(rows), ROWS_PER_STATEMENT):
         values, params = tx.dialect.values_table(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
         tx.execute(_INSERT.format(values=values), [time(now), time(now), *params])
@@ -116,6 +124,8 @@ class ExistingEvent:
 
 def read_existing_events(tx: Tx, public_ids: Collection[str]) -> dict[str, ExistingEvent]:
     """Return the existing Event rows for these event IDs."""
+    if not public_ids:
+        return {}
     # This is a join, because a plan made while the table was small would scan the whole ID list for each row.
     item, values = tx.dialect.values_table({"known": "text"}, [(each,) for each in sorted(public_ids)])
     tx.execute(
@@ -187,18 +197,6 @@ _TYPES = get_column_types(
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
     fan_out_cursor""",
 )
-
-
-def insert_events(tx: Tx, alias: str, rows: Sequence[tuple[Item, datetime | None, int]]) -> dict[str, int]:
-    """Insert an Event for each (item, fanned_out_at, cursor), and return the primary keys by event ID."""
-    values = [_build_event_row(tx.dialect, alias, row) for row in rows]
-    if tx.dialect.supports_batch_queries:
-        tx.insert("webhooks_app_event", _TYPES, values, suffix="RETURNING public_id, id")
-        return dict(tx.fetchall())
-    tx.insert("webhooks_app_event", _TYPES, values)
-    condition, ids = tx.dialect.in_condition("public_id", [item.public_id for item, _, _ in rows])
-    tx.execute(f"SELECT public_id, id FROM webhooks_app_event WHERE {condition}", ids)
-    return dict(tx.fetchall())
 
 
 def _build_event_row(dialect: Dialect, alias: str, row: tuple[Item, datetime | None, int]) -> tuple[Any, ...]:

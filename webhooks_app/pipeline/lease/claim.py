@@ -5,7 +5,6 @@ next poll times. Do not merge these statements. The endpoints must be read by a 
 so that it sees everything committed while it waited. Otherwise limits could be exceeded.
 """
 
-import time
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -25,9 +24,10 @@ from ...tenancy import UNKNOWN_RETENTION_DAYS, has_left_partner, is_suspended, r
 from ..admission import MAX_LEASE_SIZE, Capacity, EndpointOwner, EndpointSnapshot
 from ..limits import Buckets, get_shared_limits, read_buckets, resolve_rate, save_buckets
 from ..operational_events import write_audit
+from ..payloads import prefetch_payloads
 from ..scheduler_state import get_scheduler_state
 from ..scheduling import BLOCKED_POLL_INTERVAL, get_active_claims, get_next_poll_time
-from ..states import EPOCH, States, lock_due_states, lock_states
+from ..states import EPOCH, StateLock, States, request_due_states, request_states
 from ..work import ClaimedDelivery, HealthChange, Lease, SendGroup
 from .buffering import MAX_BUFFERS_PER_LEASE, assign_batch, find_excess_buffers, is_buffering
 from .candidates import Candidates, find_candidates
@@ -77,6 +77,18 @@ class _Tenancy(NamedTuple):
 _UNAVAILABLE = _Tenancy(suspended=True, retention_days=UNKNOWN_RETENTION_DAYS, partner_changed=())
 
 
+def lock_endpoints(lock: StateLock) -> tuple[States, list[EndpointSnapshot]]:
+    """Wait for the state rows, and read their endpoints in the same round trip."""
+    condition = lock.tx.dialect.in_subquery_sql("e.id", lock.ids_sql)
+    rows = lock.tx.query(_ENDPOINTS.format(ids=condition), lock.params)
+    states = lock.wait()
+    # The subquery can select other endpoints than the lock did, if a transaction committed in between.
+    locked = [row for row in map(_EndpointRow._make, rows) if row.id in states.rows]
+    if len(locked) < len(states.rows):
+        return states, read_endpoints(states, hold_on_error=True)
+    return states, _build_snapshots(states, locked, hold_on_error=True)
+
+
 def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[EndpointSnapshot]:
     """Return a snapshot of each endpoint whose state row is locked, in the order of the rows.
 
@@ -86,9 +98,15 @@ def read_endpoints(states: States, *, hold_on_error: bool = False) -> list[Endpo
     if not states.rows:
         return []
     condition, values = states.tx.dialect.in_condition("e.id", list(states.rows))
-    states.tx.execute(_ENDPOINTS.format(ids=condition), values)
+    rows = states.tx.query(_ENDPOINTS.format(ids=condition), values)
+    return _build_snapshots(states, list(map(_EndpointRow._make, rows)), hold_on_error=hold_on_error)
+
+
+def _build_snapshots(
+    states: States, endpoint_rows: Sequence[_EndpointRow], *, hold_on_error: bool
+) -> list[EndpointSnapshot]:
     by_owner: dict[EndpointOwner, list[_EndpointRow]] = {}
-    for row in map(_EndpointRow._make, states.tx.fetchall()):
+    for row in endpoint_rows:
         by_owner.setdefault((row.tenant_id, row.partner_id), []).append(row)
 
     def look_up(owner: EndpointOwner) -> _Tenancy:
@@ -164,30 +182,31 @@ def claim_deliveries(
     """
 
     def work(tx: Tx) -> Lease:
-        if endpoint_ids is not None:
-            states = lock_states(tx, endpoint_ids)
-            for state in states.rows.values():
-                state.due_at = state.next_at = EPOCH
-            return claim_due(states, capacity, max_buffered=len(endpoint_ids))
-        return claim_due(lock_due_states(tx, since, now, max_endpoints), capacity)
+        if endpoint_ids is None:
+            return claim_due(request_due_states(tx, since, now, max_endpoints), capacity)
+        return claim_due(request_states(tx, endpoint_ids), capacity, poll_all=True)
 
-    return run_transaction(alias, work, durable=False)
+    return run_transaction(alias, work, durable=False, batched=True)
 
 
 def claim_due(
-    states: States,
-    capacity: Capacity,
-    *,
-    max_buffered: int = MAX_BUFFERS_PER_LEASE,
+    lock: StateLock, capacity: Capacity, *, due_at: datetime | None = None, poll_all: bool = False
 ) -> Lease:
     """Claim the due deliveries of endpoints whose state rows are locked, and set their next poll times.
 
-    At most `max_buffered` endpoints that buffer events are read. The others remain due.
+    Args:
+        due_at: the due time of deliveries that this transaction has created for the endpoints.
+        poll_all: ignore the endpoints' poll times, and the limit on buffering endpoints per lease.
     """
+    states, endpoints = lock_endpoints(lock)
     tx, now = states.tx, states.now
+    for state in states.rows.values():
+        if poll_all:
+            state.due_at = state.next_at = EPOCH
+        elif due_at is not None:
+            state.due_at = min(state.due_at or due_at, due_at)
     # Pairs database time with the local monotonic clock, from which later times of the lease are computed.
-    lease = Lease(token=new_token(), claimed_at=now, until=now, monotonic_start=time.monotonic())
-    endpoints = read_endpoints(states, hold_on_error=True)
+    lease = Lease(token=new_token(), claimed_at=now, until=now, monotonic_start=states.monotonic)
     if not endpoints:
         return lease
     lease.endpoints = {endpoint.endpoint_id: endpoint for endpoint in endpoints}
@@ -196,6 +215,7 @@ def claim_due(
     lease.changes = _disable_partner_changed(tx, endpoints, now)
     offset = lease.token.int % 1000 / 1000  # A random number in [0, 1).
     sizes = get_read_limits(endpoints, now, capacity)
+    max_buffered = len(endpoints) if poll_all else MAX_BUFFERS_PER_LEASE
     deferred = find_excess_buffers(max_buffered, [lease.endpoints[key] for key in sizes], offset)
     for key in deferred:
         del sizes[key]
@@ -216,6 +236,8 @@ def claim_due(
     _write_claims(tx, lease, choice.groups, now)
     _schedule_polls(lease, sizes, candidates, choice, buckets=buckets)
     states.save()
+    if lease.groups and not poll_all:
+        lease.payload_rows = prefetch_payloads(tx, lease.event_ids)
     return lease
 
 

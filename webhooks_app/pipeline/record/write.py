@@ -4,6 +4,7 @@ Lock order: endpoint states by ID, then deliveries, then storage quotas, then at
 for a delivery that no longer has the token, because the lease expired and another worker claimed it.
 """
 
+import time
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,7 +25,7 @@ from ..operational_events import write_changes, write_failure_events
 from ..ordering import schedule_group_heads
 from ..scheduler_state import get_scheduler_state
 from ..scheduling import get_next_poll_time, release_claim
-from ..states import EPOCH, States, lock_states
+from ..states import EPOCH, States, request_states
 from ..work import ClaimedDelivery, FailedDelivery, HealthChange, Lease, SendResult
 from .attempts import count_attempts, insert_attempts
 from .evidence import append_evidence
@@ -72,7 +73,9 @@ def record_results(alias: str, lease: Lease, done: Sequence[SendResult]) -> Reco
         evaluated.append(
             evaluate_result(each, endpoint, chance=batch_jitter if endpoint.atomic_batches else random())
         )
-    recorded = run_transaction(alias, lambda tx: _record(tx, lease, evaluated, released), skip_locked=True)
+    recorded = run_transaction(
+        alias, lambda tx: _record(tx, lease, evaluated, released), skip_locked=True, batched=True
+    )
     # This follows the commit, because a probe does not count as recorded if the transaction rolls back.
     lease.reported |= recorded.reported
     return recorded
@@ -92,20 +95,24 @@ def _record(
     endpoint_ids = {each.delivery.endpoint_id for each in evaluated} | {
         done.delivery.endpoint_id for done in released
     }
-    states = lock_states(tx, endpoint_ids)
+    lock = request_states(tx, endpoint_ids)
+    now = lease.now(time.monotonic())
+    if tx.skip_locked:
+        states = lock.wait()
+        written = _update_deliveries(
+            tx, lease, [each for each in evaluated if each.delivery.endpoint_id in states.rows], now
+        )
+    else:  # All rows will be locked, so the update can follow in the same round trip.
+        written = _update_deliveries(tx, lease, evaluated, now)
+        states = lock.wait()
     # With `tx.skip_locked`, a missing row is locked by another transaction. Otherwise its endpoint has been
     # pruned.
-    missing = endpoint_ids - states.rows.keys()
-    unrecorded = [
-        done
-        for done in (*(each.done for each in evaluated), *released)
-        if done.delivery.endpoint_id in missing
-    ]
-    evaluated = [each for each in evaluated if each.delivery.endpoint_id not in missing]
-    released = [done for done in released if done.delivery.endpoint_id not in missing]
-    written = _update_deliveries(
-        tx, lease, [each for each in evaluated if not each.delivery.is_ping], states.now
-    )
+    unrecorded = []
+    if missing := endpoint_ids - states.rows.keys():
+        results = (*(each.done for each in evaluated), *released)
+        unrecorded = [done for done in results if done.delivery.endpoint_id in missing]
+        evaluated = [each for each in evaluated if each.delivery.endpoint_id not in missing]
+        released = [done for done in released if done.delivery.endpoint_id not in missing]
     owned = [
         each for each in evaluated if each.delivery.id in written or _is_current_ping(each, lease, states)
     ]
@@ -128,6 +135,8 @@ def _is_current_ping(attempt: EvaluatedAttempt, lease: Lease, states: States) ->
 def _update_deliveries(
     tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt], now: datetime
 ) -> set[int]:
+    """Update the deliveries that still have the lease's token, and return their IDs."""
+    evaluated = [each for each in evaluated if not each.delivery.is_ping]
     delivered = [each.delivery.id for each in evaluated if each.succeeded]
     others = [each for each in evaluated if not each.succeeded]
     updated: set[int] = set()
@@ -299,7 +308,7 @@ def _update_counters(state: EndpointState, outcomes: Sequence[EvaluatedAttempt],
         elif each.ends:
             state.failed += 1
             state.dead_lettered += 1
-        elif each.delivery.trigger == "schedule":
+        elif each.delivery.trigger == "schedule" and each.outcome.error != "internal_error":
             state.retried += 1
 
 

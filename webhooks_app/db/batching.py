@@ -1,0 +1,246 @@
+"""Send several statements to PostgreSQL in one round trip.
+
+A `BatchCursor` queues statements until a result is needed, and then sends them as one query string.
+PostgreSQL runs them in order, gives each its own snapshot and stops at the first error, so they behave as if
+they had been sent separately.
+
+psycopg's pipeline mode is not used, because the server starts to run a pipeline before all of it has arrived.
+If a worker froze in the middle of one, no timeout would release its locks.
+"""
+
+import select
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+from itertools import count
+from typing import Any
+from uuid import UUID
+
+from .dialect import set_local_sql
+from .drivers import is_psycopg3
+
+# The key in a connection's settings that allows prepared statements. They require a direct connection.
+PREPARE_STATEMENTS = "WEBHOOKS_PREPARE_STATEMENTS"
+MAX_PREPARED_STATEMENTS = 500
+# A prepared plan assumes short arrays, so a query with longer arguments is planned for its actual values.
+MAX_PREPARED_ARGUMENT_BYTES = 600
+# PostgreSQL infers the types of all other parameters from the statement.
+_PARAMETER_TYPES = {
+    bool: "boolean",
+    int: "bigint",
+    float: "float8",
+    bytes: "bytea",
+    datetime: "timestamptz",
+    UUID: "uuid",
+}
+# A prepared statement no longer exists, or a migration changed the types of its result.
+_STALE_STATEMENT_STATES = ("26000", "0A000")
+# Planning costs more than running the pipeline's small statements, so their plans are reused. A plan must
+# look rows up by index even if it was made while a table was empty. That inflates some cost estimates, which
+# must not trigger JIT compilation.
+_PLANNER_SETTINGS = {
+    "plan_cache_mode": "force_generic_plan",
+    "enable_seqscan": "off",
+    "enable_hashjoin": "off",
+    "enable_mergejoin": "off",
+    "jit": "off",
+}
+SET_PLANNER_SQL = set_local_sql(**_PLANNER_SETTINGS)
+_RESET_PLANNER_SQL = "SELECT " + ", ".join(f"set_config('{name}', NULL, true)" for name in _PLANNER_SETTINGS)
+
+
+def can_batch(connection: Any) -> bool:
+    """Return whether a Django connection supports batches.
+
+    Batches bypass Django's cursor, so they are not used while the project instruments or captures queries.
+    """
+    return (
+        is_psycopg3(connection)
+        and hasattr(select, "poll")
+        and not (connection.execute_wrappers or connection.force_debug_cursor)
+    )
+
+
+class Result:
+    """The result of a queued statement. `rows` is None until the statement has succeeded."""
+
+    __slots__ = ("is_optional", "rowcount", "rows")
+
+    def __init__(self, *, is_optional: bool = False) -> None:
+        self.is_optional = is_optional
+        self.rows: list[Any] | None = None
+        self.rowcount = -1
+
+
+class BatchCursor:
+    """A cursor that delays its statements. An error is raised by the call that sends them."""
+
+    def __init__(self, connection: Any) -> None:
+        if connection.connection is None:
+            connection.ensure_connection()
+        session = getattr(connection, "webhooks_session", None)
+        if session is None or session.driver_connection is not connection.connection:
+            with connection.wrap_database_errors:
+                session = connection.webhooks_session = _Session(connection)
+        self._session: _Session = session
+        self._wrap_errors = connection.wrap_database_errors
+        self._queue: list[tuple[str, Sequence[Any], Result]] = []
+        self._after_commit: list[tuple[str, Sequence[Any], Result]] = []
+        self._last = Result()
+        self._is_planner_set = False
+
+    def begin(self, timeouts_sql: str) -> None:
+        """Queue the start of a transaction."""
+        self._queue += [("BEGIN", (), Result()), (timeouts_sql, (), Result())]
+
+    def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
+        """Queue a single statement."""
+        if not self._is_planner_set:
+            self._queue.append((SET_PLANNER_SQL, (), Result()))
+            self._is_planner_set = True
+        self._last = Result()
+        self._queue.append((statement, params, self._last))
+
+    def query(self, statement: str, params: Sequence[Any] = ()) -> Iterator[Any]:
+        """Queue a query, and return an iterator that sends the queue when its first row is needed."""
+        self.execute(statement, params)
+        return self._iter_rows(self._last)
+
+    def _iter_rows(self, result: Result) -> Iterator[Any]:
+        if result.rows is None:
+            self.flush()
+        yield from result.rows or ()
+
+    def query_after_commit(self, statement: str, params: Sequence[Any] = ()) -> Result:
+        """Run a query after `commit()`, in the same round trip. If it fails, its rows remain None."""
+        result = Result(is_optional=True)
+        self._after_commit += [(SET_PLANNER_SQL, (), Result(is_optional=True)), (statement, params, result)]
+        return result
+
+    def fetchall(self) -> list[Any]:
+        """Send the queue and return the rows of the last statement."""
+        self.flush()
+        return self._last.rows or []
+
+    def fetchone(self) -> Any:
+        """Send the queue and return the next row of the last statement, or None."""
+        rows = self.fetchall()
+        return rows.pop(0) if rows else None
+
+    @property
+    def rowcount(self) -> int:
+        """The number of rows that the last statement changed. Reading it sends the queue."""
+        self.flush()
+        return self._last.rowcount
+
+    def commit(self) -> None:
+        """Send the queue together with COMMIT."""
+        self._queue += [("COMMIT", (), Result()), *self._after_commit]
+        self.flush()
+
+    def flush_before(self, execute: Callable[..., Any], *args: Any) -> Any:
+        """Send the queue before an ORM query. Install this with `connection.execute_wrapper()`."""
+        if self._is_planner_set:  # The query may come from the project's TENANCY class.
+            self._queue.append((_RESET_PLANNER_SQL, (), Result()))
+            self._is_planner_set = False
+        self.flush()
+        return execute(*args)
+
+    def flush(self) -> None:
+        """Send the queued statements and wait for their results."""
+        if self._queue:
+            queue, self._queue = self._queue, []
+            with self._wrap_errors:
+                statements = [self._session.render(statement, params) for statement, params, _ in queue]
+                self._session.run(b";\n".join(statements), [result for _, _, result in queue])
+
+
+class _Session:
+    """Renders and runs the batches of one psycopg connection, and tracks its prepared statements."""
+
+    def __init__(self, connection: Any) -> None:
+        from psycopg.adapt import Transformer
+
+        self.driver_connection = connection.connection
+        self._psycopg = connection.Database
+        self._transformer = Transformer(self.driver_connection)
+        self._can_prepare = connection.settings_dict.get(PREPARE_STATEMENTS, False)
+        self._prepared: dict[tuple[Any, ...], bytes] = {}
+        self._numbers = count(1)
+
+    def render(self, statement: str, params: Sequence[Any]) -> bytes:
+        """Return the SQL that runs a statement. psycopg quotes the parameters."""
+        quote = self._transformer.as_literal
+        literals = [b"NULL" if value is None else quote(value) for value in params]
+        if self._can_prepare and statement not in ("BEGIN", "COMMIT"):
+            arguments = b",".join(literals)
+            has_fixed_plan = len(arguments) <= MAX_PREPARED_ARGUMENT_BYTES or statement.startswith("INSERT")
+            if has_fixed_plan and (name := self._prepare(statement, params)):
+                return b"EXECUTE %s(%s)" % (name, arguments) if params else b"EXECUTE " + name
+        return statement.encode() % tuple(literals)
+
+    def _prepare(self, statement: str, params: Sequence[Any]) -> bytes | None:
+        """Prepare a statement on first use and return its name, or None if too many are prepared."""
+        key = (statement, *map(type, params))
+        if key not in self._prepared and len(self._prepared) < MAX_PREPARED_STATEMENTS:
+            name = f"webhooks_{next(self._numbers)}"
+            types = ", ".join(_PARAMETER_TYPES.get(type(value), "unknown") for value in params)
+            signature = f"{name}({types})" if params else name
+            body = statement % tuple(f"${number}" for number in range(1, len(params) + 1))
+            self.run(f"PREPARE {signature} AS {body}".encode(), [Result()])
+            self._prepared[key] = name.encode()
+        return self._prepared.get(key)
+
+    def run(self, sql: bytes, results: Sequence[Result]) -> None:
+        """Run a query string, and store the outcome of each of its statements in `results`."""
+        try:
+            responses = self._exchange(sql)
+        except BaseException:  # Unread responses would make the connection unusable.
+            self.driver_connection.close()
+            raise
+        statuses = self._psycopg.pq.ExecStatus
+        for index, result in enumerate(results):
+            response = responses[index]
+            if response.status == statuses.TUPLES_OK:
+                self._transformer.set_pgresult(response)
+                result.rows = self._transformer.load_rows(0, response.ntuples, tuple)
+            elif response.status == statuses.COMMAND_OK:
+                result.rows = []
+            else:
+                self._handle_error(response, is_optional=result.is_optional)
+                break
+            result.rowcount = response.command_tuples
+        self._transformer.set_pgresult(None)
+
+    def _exchange(self, sql: bytes) -> list[Any]:
+        """Send a query string with libpq's asynchronous API, and return all responses."""
+        libpq, socket = self.driver_connection.pgconn, select.poll()
+        libpq.send_query(sql)
+        while libpq.flush():
+            socket.register(libpq.socket, select.POLLIN | select.POLLOUT)
+            socket.poll()
+            libpq.consume_input()
+        socket.register(libpq.socket, select.POLLIN)
+        responses: list[Any] = []
+        while True:
+            while libpq.is_busy():
+                socket.poll()
+                libpq.consume_input()
+            if (response := libpq.get_result()) is None:
+                return responses
+            responses.append(response)
+
+    def _handle_error(self, response: Any, *, is_optional: bool) -> None:
+        """Raise psycopg's exception for a failed statement, unless the statement is optional."""
+        fields = self._psycopg.pq.DiagnosticField
+        state = (response.error_field(fields.SQLSTATE) or b"").decode()
+        if state in _STALE_STATEMENT_STATES:
+            self._prepared.clear()
+        if is_optional:
+            return
+        try:
+            error_class = self._psycopg.errors.lookup(state)
+        except KeyError:  # An error from libpq itself has no code.
+            error_class = self._psycopg.OperationalError
+        # The full message can quote the query string, which may contain a receiver's response.
+        message = response.error_field(fields.MESSAGE_PRIMARY) or response.error_message
+        raise error_class(message.decode(errors="replace"))

@@ -57,9 +57,10 @@ def _start_workers(stage: Stage, workers: int) -> None:
 def _deliver(stage: Stage, events_per_tenant: int) -> tuple[int, float]:
     """Deliver a backlog, and return the deliveries per second and the machine's mean number of busy cores."""
     filling.commit_events(TENANTS * events_per_tenant)
-    cpu_before = usage.machine_seconds()
+    cpu_before, started = usage.machine_seconds(), time.monotonic()
     metrics = stage.measure(len(TENANTS) * events_per_tenant)
-    return metrics["deliveries_per_s"], round((usage.machine_seconds() - cpu_before) / metrics["seconds"], 2)
+    busy_cores = (usage.machine_seconds() - cpu_before) / (time.monotonic() - started)
+    return metrics["deliveries_per_s"], round(busy_cores, 2)
 
 
 def fan_out_ceiling(run: Run) -> Iterator[Result]:

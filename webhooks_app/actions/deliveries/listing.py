@@ -17,6 +17,8 @@ from ..access.actor import Actor
 from .newest import limit_delivery_scan, limit_scan_per_endpoint
 from .search import EventMatches, search_events
 
+# Matching text is slow, so the first page of an unindexed search scans fewer rows than later pages.
+FIRST_SEARCH_SCAN_ROWS: Final = 250
 # Bisects the primary keys until 32 remain. The result is NULL if no event is known to be that recent.
 _LATER_EVENT_SQL: Final = """WITH RECURSIVE step(low, size) AS (
 SELECT (SELECT min(id) FROM webhooks_app_event),
@@ -40,6 +42,7 @@ class DeliverySelection:
         until: The exclusive upper bound of `created_at`.
         is_dead: Whether `condition` selects only undelivered final states, which have their own index.
         events: Searches that the event must match.
+        has_search: Whether `events` includes a text search.
     """
 
     endpoints: QuerySet[Endpoint]
@@ -48,6 +51,7 @@ class DeliverySelection:
     until: datetime | None = None
     is_dead: bool = False
     events: tuple[EventMatches, ...] = ()
+    has_search: bool = False
 
     def filter_events(self, matches: EventMatches) -> Self:
         """Keep the deliveries of these events."""
@@ -65,7 +69,7 @@ class DeliverySelection:
         if not text:
             return self
         if (pk := parse_delivery_id(normalize_id(text))) is None:
-            return self.filter_events(search_events(actor, text))
+            return replace(self, has_search=True).filter_events(search_events(actor, text))
         selection = replace(self, condition=self.condition & Q(pk=pk))
         ids = list(selection.select_all().values_list("event_id", flat=True))
         events = Event.objects.using(conf.current().DATABASE).filter(pk__in=ids)
@@ -86,17 +90,12 @@ class DeliverySelection:
         """Return the scan bounds for pages that are ordered by `keys`, which start with `event_id`."""
         if any(each.ids is not None for each in self.events):
             return lambda last, limit: (Q(), None)
-        is_filtered = bool(self.condition or self.events or self.until)
-        if self.endpoint_id:
-            limiter = limit_scan_per_endpoint(
-                [self.endpoint_id], *keys, is_dead=self.is_dead, is_filtered=is_filtered
-            )
-        else:
-            limiter = limit_delivery_scan(
-                self.endpoints, *keys, is_dead=self.is_dead, is_filtered=is_filtered
-            )
 
         def bound_scan(last: Key | None, limit: int) -> tuple[Q, Key | None]:
+            is_filtered = bool(self.condition or self.events or self.until)
+            if self.has_search and last is None:
+                is_filtered, limit = False, FIRST_SEARCH_SCAN_ROWS
+            limiter = self._build_limiter(*keys, is_dead=self.is_dead, is_filtered=is_filtered)
             if last is None and self.until and (event_id := _find_later_event(self.until)):
                 start = [event_id, 0][: len(keys)]
                 scanned, lowest = limiter(start, limit)
@@ -104,6 +103,11 @@ class DeliverySelection:
             return limiter(last, limit)
 
         return bound_scan
+
+    def _build_limiter(self, *keys: str, **options: bool) -> ScanLimiter:
+        if self.endpoint_id:
+            return limit_scan_per_endpoint([self.endpoint_id], *keys, **options)
+        return limit_delivery_scan(self.endpoints, *keys, **options)
 
     def _filter(self, *conditions: Q) -> QuerySet[Delivery]:
         return Delivery.objects.using(conf.current().DATABASE).filter(

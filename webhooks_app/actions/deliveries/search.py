@@ -89,11 +89,11 @@ def match_word(word: str) -> Q:
 def match_keys(events: QuerySet[Event], words: Sequence[str], condition: Q) -> EventMatches:
     """Look up words in the subject and owner indexes, and return the events that also meet `condition`.
 
-    Whole words take precedence over prefixes, so "order 12" finds order 123 only if there is no order 12.
+    Whole numbers take precedence over prefixes, so "order 12" finds order 123 only if there is no order 12.
     """
     numbers = [word for word in words if has_digit(word)]
     lookups = [(column, word) for word in numbers or words for column in _INDEXED_COLUMNS]
-    for end in (_WORD_END, _LAST_CHARACTER):
+    for end in (_WORD_END, _LAST_CHARACTER) if numbers else (_LAST_CHARACTER,):
         ids, common = list[int](), Q()
         for column, word in lookups:
             key, start = SearchKey(column), SearchKey(Value(word))

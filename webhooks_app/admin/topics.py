@@ -10,6 +10,7 @@ from django.utils.html import format_html
 
 from .. import conf
 from ..actions.access.actor import APP_LABEL
+from ..core.topic_errors import get_topic_fix
 from ..exceptions import ActionError
 from ..models import RefusedRecord, TopicSubscription
 from ..pages import texts
@@ -49,7 +50,7 @@ class TopicSubscriptionAdmin(TopicsAdmin):
     change_form_template = "admin/webhooks_app/sectioned_change_form.html"
     fields = (
         ("public_id", "url"),
-        "error",
+        ("error", "fix"),
         ("owner", "next_at", "lag"),
         ("events", "repeats", "refused_link", "last_event_at"),
         ("start", "environment"),
@@ -106,6 +107,11 @@ class TopicSubscriptionAdmin(TopicsAdmin):
                 return self.response_post_save_change(request, subscription)
         details = [("Status", {"fields": self.get_fields(request, subscription)})]
         return render_sectioned_form(self, request, form, details, editable=editable)
+
+    @admin.display(description="how to fix")
+    def fix(self, subscription: TopicSubscription) -> str:
+        """Return the advice for the current error."""
+        return get_topic_fix(subscription.error) or texts.EMPTY_VALUE
 
     @admin.display(description="rejected")
     def refused_link(self, subscription: TopicSubscription) -> str:

@@ -6,6 +6,7 @@ from datetime import datetime
 from django.db.models import Q
 
 from ..core.credential_errors import RESOLVER_UNAVAILABLE, SECRET_INVALID, SECRET_NOT_FOUND
+from ..core.topic_errors import get_topic_fix
 from ..core.untrusted import escape_unprintable
 from ..models import TopicSubscription
 from .doctor.flow import DELAY_WARNING_THRESHOLD
@@ -29,7 +30,7 @@ def failing_subscriptions(alias: str, now: datetime) -> list[FailingSubscription
     for row in rows.order_by("pk").only("public_id", "error"):
         if row.error:
             message = f"The topic cannot be read: {escape_unprintable(row.error).rstrip('.')}."
-            fix = "Check that the broker is running and that the URL and credentials are correct."
+            fix = get_topic_fix(row.error)
             if row.error.endswith((RESOLVER_UNAVAILABLE, SECRET_NOT_FOUND, SECRET_INVALID)):
                 fix = "Check the password's secret reference, the secret store and SECRET_RESOLVER."
         else:

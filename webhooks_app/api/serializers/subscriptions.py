@@ -8,6 +8,7 @@ from rest_framework import serializers
 from ...actions.endpoints import authentication
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
 from ...core.matching import EVENT_TYPE, MAX_PATTERN_LENGTH
+from ...core.topic_errors import get_topic_fix
 from ...models import TopicSubscription
 from ...topics.base import EARLIEST, LATEST
 from ...topics.subscriptions import MAX_ATTRIBUTE_LENGTH
@@ -86,6 +87,7 @@ class Subscription(serializers.Serializer):
     error = TextOrNull(
         help_text="Why the topic cannot be read right now. The worker retries every few seconds."
     )
+    fix = serializers.SerializerMethodField(help_text="Who must do what to resolve the error, or null.")
     owner = TextOrNull(help_text="The worker that reads the topic, or was the last to do so.")
     lag = serializers.IntegerField(
         allow_null=True, help_text="The number of unread records in the topic, if known."
@@ -104,6 +106,10 @@ class Subscription(serializers.Serializer):
     def get_fields(self) -> dict[str, Any]:
         """Add `from`, which cannot be declared as an attribute because it is a Python keyword."""
         return {**super().get_fields(), "from": Choice(choices=[EARLIEST, LATEST], source="start")}
+
+    def get_fix(self, subscription: TopicSubscription) -> str | None:
+        """Return the advice for the current error."""
+        return get_topic_fix(subscription.error) or None
 
     @extend_schema_field(AuthenticationShown(allow_null=True))
     def get_authentication(self, subscription: TopicSubscription) -> dict[str, Any] | None:

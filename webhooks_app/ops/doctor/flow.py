@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from django.db.models import Count, Max, Min
 
 from ...conf import current
+from ...core.topic_errors import get_topic_fix
 from ...core.untrusted import escape_unprintable
 from ...db import transactions
 from ...db.locks import SWEEP_LOCK
@@ -185,7 +186,7 @@ def check_topics() -> Iterator[Finding]:
         yield failed("topics", f"no worker is reading {unclaimed}", _format_worker_hint(settings.QUEUE_NAME))
     elif broken := subscriptions.exclude(error="").first():
         message = f"{broken} cannot be read: {escape_unprintable(broken.error)}"
-        yield warning("topics", message, "Check its URL and credentials, and that the broker is running.")
+        yield warning("topics", message, get_topic_fix(broken.error))
     else:
         yield ok("topics", f"{subscriptions.count()} being read")
 

@@ -1,0 +1,28 @@
+"""Advice for the errors of topic subscriptions. Each text says who must fix what."""
+
+from typing import Final
+
+_DEFAULT_FIX: Final = "Check that the broker is running and that the URL and credentials are correct."
+_FIXES: Final = {
+    "unauthorized": (
+        "Update the subscription's credentials, or ask the broker's administrator to let its user read the "
+        "topic."
+    ),
+    "target_missing": (
+        "Ask the broker's administrator to create the topic. If the URL is wrong, create a new subscription."
+    ),
+    "in_use": "Ask the broker's administrator to stop the queue's other consumer or restore its node.",
+    "unavailable": "Ask the broker's administrator to check its nodes and logs.",
+    "tls": "Check the subscription's URL scheme and certificates against the broker's TLS configuration.",
+    "ssrf_blocked": "Allow every node of the broker in your project's ALLOW_HOSTS or ALLOW_NETWORKS setting.",
+    "invalid_url": "Check that your project's TOPIC_SOURCES and EXTRA_PORTS settings allow every node.",
+    "secret_unavailable": "Restore your project's master key or secret store, or update the password.",
+    "database": "Check your project's database.",
+    "internal_error": "See the traceback in your project's webhooks_app.topics log.",
+    "outbox_full": "Wait until your workers have processed the outbox, or add workers.",
+}
+
+
+def get_topic_fix(error: str) -> str:
+    """Return the advice for a subscription's error, which is a code with an optional detail."""
+    return _FIXES.get(error.partition(" ")[0], _DEFAULT_FIX) if error else ""

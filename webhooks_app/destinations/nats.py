@@ -3,7 +3,6 @@
 The URL's path is the subject, as in `nats+tls://host:4222/orders.$type`.
 """
 
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -12,13 +11,13 @@ from typing import Final
 from ..core.formats.cloudevents import encode_header_value
 from ..core.states import AttemptResult
 from ..core.texts import say
-from ..core.untrusted import format_field_name
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget
-from ..net.streams import connect
-from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
-from .nats_client import Client, InboxMessage, NATSError, PublishDenied
+from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused
+from .failover import Node, get_cluster, get_pool_key
+from .nats_connection import Connection, classify_error
+from .nats_publishing import Publication, Publisher
 
 # A subject token cannot contain whitespace, control characters, wildcards or dots.
 _RESERVED_CHARACTERS: Final = r"\s\x00-\x1f\x7f.*>"
@@ -27,50 +26,40 @@ _SEPARATOR: Final = re.compile(f"[{_RESERVED_CHARACTERS}]")
 _SUBJECT: Final = re.compile(
     rf"(?!.{{901}})[^{_RESERVED_CHARACTERS}]+(?:\.[^{_RESERVED_CHARACTERS}]+)*"
 ).fullmatch
-# JetStream error codes. All other codes are reported as `unavailable`.
-_ERROR_CODES: Final = {
-    10002: "throttled",  # The account's limits are exceeded.
-    10023: "throttled",
-    10028: "throttled",
-    10047: "throttled",
-    10077: "throttled",  # The stream is full.
-    10039: "target_missing",  # JetStream is not enabled for the account.
-    10060: "target_missing",  # The stream does not match the expected-stream header.
-    10076: "target_missing",
-    10054: "payload_too_large",
-    10097: "payload_too_large",  # The headers are too large.
-}
+# The limit for the responses to one batch, including its retries during a leader election.
+MAX_RESPONSE_BYTES: Final = 2_000_000
 
 
 def _get_subject(pattern: str, record: Record) -> str:
     """Return an event's subject. Special characters in the key are replaced so that it is one token."""
+    if "$key" not in pattern:
+        return record.named(pattern)
     return replace(record, key=_SEPARATOR.sub("_", record.key)).named(pattern)
 
 
-def _encode_headers(place: Place, record: Record) -> bytes:
-    """Encode the webhook headers and the headers of the CloudEvents NATS binding.
+def _build_headers(place: Place, record: Record) -> dict[str, str]:
+    """Return the webhook headers and the headers of the CloudEvents NATS binding.
 
     Streams deduplicate by `Nats-Msg-Id`. The ID includes the endpoint, because endpoints can share a stream.
     """
-    headers = [("Nats-Msg-Id", f"{place.name}/{record.unique}"), *record.headers]
-    headers += [(f"ce-{name}", encode_header_value(value)) for name, value in record.attributes.items()]
-    headers.append(("ce-datacontenttype" if record.attributes else "Content-Type", record.media_type))
-    lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
-    return f"NATS/1.0\r\n{lines}\r\n".encode()
+    # The ID comes first because the server searches the header block for its name.
+    message_id = {"Nats-Msg-Id": f"{place.name}/{record.unique}"}
+    return {
+        **message_id,
+        **{name: value for name, value in record.headers if name not in message_id},
+        **{f"ce-{name}": encode_header_value(value) for name, value in record.attributes.items()},
+        "ce-datacontenttype" if record.attributes else "Content-Type": record.media_type,
+    }
 
 
-def _parse_ack(reply: InboxMessage) -> AttemptResult:
-    """Convert a stream's acknowledgment, or the server's "no responders" status, into a result."""
-    if reply.headers.startswith(b"NATS/1.0 503"):
-        return refused("target_missing", "no_stream")
-    try:
-        ack = json.loads(reply.body)
-        if error := ack.get("error"):
-            code = int(error["err_code"])
-            return refused(_ERROR_CODES.get(code, "unavailable"), code)
-        return stored({"stream": format_field_name(ack["stream"]), "sequence": int(ack["seq"])})
-    except (ValueError, TypeError, LookupError, AttributeError):
-        return refused("invalid_response", "acknowledgement")
+def check_options(options: Mapping[str, str]) -> None:
+    """Validate the query parameters of a NATS URL. Raises InvalidValue."""
+    if options.get("tls_first", "true") not in ("true", "false"):
+        raise InvalidValue("url", say("has the option tls_first, which must be true or false"))
+    if not _SUBJECT(options.get("inbox_prefix", "_INBOX")):
+        raise InvalidValue(
+            "url", say("has the option inbox_prefix, which must be a subject without wildcards")
+        )
 
 
 class NATS(Broker):
@@ -80,64 +69,44 @@ class NATS(Broker):
     ports = {"nats+tls": 4222, "nats": 4222}
     plain = ("nats",)
     max_hosts = MAX_SEED_HOSTS
+    options = ("inbox_prefix", "tls_first")
 
     def __init__(self) -> None:
-        self._connections = Connections[Client]()
+        self._connections = Connections[Connection]()
 
     def check(self, path: str, options: Mapping[str, str]) -> None:
-        """Validate the subject. Raises InvalidValue."""
+        """Validate the subject and the options. Raises InvalidValue."""
         if not _SUBJECT(path):
             raise InvalidValue("url", say("must name a subject without wildcards: …/orders.$type"))
+        check_options(options)
 
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
         """Publish all records, and wait until each is acknowledged."""
+        budget.bytes_left = MAX_RESPONSE_BYTES
+        cluster, messages = get_cluster(place), list[Publication]()
+        for index, record in enumerate(records):
+            subject = _get_subject(place.path, record)
+            if _SUBJECT(subject):
+                messages.append(Publication(index, subject, _build_headers(place, record), record.body))
+            else:
+                results[index] = refused("refused", "subject")
 
-        def open_client() -> Client:
-            stream = connect(place.target, budget, is_encrypted=False)  # NATS starts in plain text.
-            return Client(stream, place, budget, is_encrypted=self.is_encrypted(place))
+        def publish(node: Node) -> None:
+            pool_key = get_pool_key(place, node)
+            connection = self._connections.take(
+                pool_key, lambda: Connection(place, node, budget, is_encrypted=self.is_encrypted(place))
+            )
+            try:
+                connection.run(Publisher(connection, results, budget).publish(messages, cluster), budget)
+            except BaseException:
+                connection.close()
+                raise
+            self._connections.give_back(pool_key, connection)
 
-        client = self._connections.take(place, open_client)
-        client.stream.budget, budget.peer = budget, client.stream.peer
-        try:
-            _publish(client, place, records, results)
-        except BaseException:
-            client.close()  # Late acknowledgments could be mistaken for those of the next batch.
-            raise
-        self._connections.give_back(place, client)
+        cluster.run(self, budget, publish)
 
     def failure(self, error: Exception) -> Failure | None:
-        """Classify a NATS protocol error."""
-        return error.failure if isinstance(error, NATSError) else None
-
-
-def _publish(
-    client: Client, place: Place, records: Sequence[Record], results: dict[int, AttemptResult]
-) -> None:
-    commands, pending, subjects = list[bytes](), dict[str, int](), dict[str, str]()
-    for index, record in enumerate(records):
-        subject, headers = _get_subject(place.path, record), _encode_headers(place, record)
-        size = len(headers) + len(record.body)
-        if not _SUBJECT(subject):
-            results[index] = refused("refused", "subject")
-        elif size > client.max_payload:
-            results[index] = refused("payload_too_large", "max_payload")
-        else:
-            pending[token := str(next(client.reply_ids))] = index
-            subjects[token] = subject
-            line = f"HPUB {subject} {client.inbox}.{token} {len(headers)} {size}\r\n"
-            commands += [line.encode(), headers, record.body, b"\r\n"]
-    client.send(b"".join(commands))
-    while pending:
-        try:
-            reply = client.read_message()
-        except PublishDenied as error:
-            # The server reports each denied message separately and still acknowledges the others.
-            denied = [key for key in pending if subjects[key] == error.subject]
-            if not denied:
-                raise
-            results[pending.pop(denied[0])] = refused(*error.failure)
-            continue
-        if reply.token in pending:
-            results[pending.pop(reply.token)] = _parse_ack(reply)
+        """Classify a nats-py error."""
+        return classify_error(error)

@@ -1,7 +1,7 @@
 """The RabbitMQ destination. An event is delivered once the broker has confirmed it.
 
 The URL is `amqps://host/vhost?queue=orders` or has the query `?exchange=events&routing_key=$type`. The client
-is py-amqp, which is installed with Celery, running on a guarded socket.
+is py-amqp, running on a guarded socket.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,8 +18,9 @@ from ..core.texts import say
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
 from ..net.sockets import Budget, GuardedSocket
-from ..net.streams import connect, is_quiet
+from ..net.streams import is_quiet
 from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
+from .failover import Node, connect_node, get_cluster, get_pool_key
 
 PERSISTENT: Final = 2
 # AMQP defines the minimum.
@@ -30,6 +31,7 @@ WRITE_BUFFER_BYTES: Final = 65_536
 READ_AHEAD_BYTES: Final = 16_384
 # The limit for the responses to one batch. Small reads are charged more than their size.
 MAX_RESPONSE_BYTES: Final = 1_000_000
+_NACK: Final = refused("throttled", "nack")
 _ERROR_CODES: Final[dict[type[AMQPError], str]] = {
     AccessRefused: "unauthorized",
     NotAllowed: "target_missing",  # The virtual host does not exist.
@@ -111,9 +113,8 @@ class Client(amqp.Connection):
 class _Connection:
     """A connection with one channel that uses publisher confirms."""
 
-    def __init__(self, place: Place, budget: Budget, *, is_encrypted: bool) -> None:
-        certificates = place.certificates
-        self.stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=certificates)
+    def __init__(self, place: Place, node: Node, budget: Budget, *, is_encrypted: bool) -> None:
+        self.stream = connect_node(place, node, budget, is_encrypted=is_encrypted)
         self._client = Client(self.stream, place)
         try:
             self._client.connect()
@@ -123,7 +124,7 @@ class _Connection:
             self.close()
             raise
         self._channel.events["basic_ack"].add(partial(self._on_confirm, stored({})))
-        self._channel.events["basic_nack"].add(partial(self._on_confirm, refused("throttled", "nack")))
+        self._channel.events["basic_nack"].add(partial(self._on_confirm, _NACK))
         self._channel.events["basic_return"].add(self._on_return)
         self._tag = 0
         # The batch index and event ID of each unconfirmed message, by delivery tag.
@@ -184,6 +185,13 @@ def _build_message(record: Record) -> amqp.Message:
     )
 
 
+def is_queue_down(error: BaseException) -> bool:
+    """Return whether a "not found" error means that the queue exists on a node that is down."""
+    return isinstance(error, NotFound) and any(
+        reason in str(error) for reason in ("is down or inaccessible", "process is stopped", "due to timeout")
+    )
+
+
 class RabbitMQ(Broker):
     """Publish with publisher confirms, using one connection per active thread."""
 
@@ -204,20 +212,34 @@ class RabbitMQ(Broker):
     def send(
         self, place: Place, records: Sequence[Record], results: dict[int, AttemptResult], budget: Budget
     ) -> None:
-        """Publish all records as one batch.
+        """Publish all records. If a node fails, the unconfirmed records are published on the next one."""
+        # The broker returns unroutable messages in full.
+        budget.bytes_left = MAX_RESPONSE_BYTES + sum(len(record.body) + MIN_FRAME_BYTES for record in records)
+        get_cluster(place).run(
+            self, budget, lambda node: self._send_to(place, node, records, results, budget=budget)
+        )
+
+    def _send_to(
+        self,
+        place: Place,
+        node: Node,
+        records: Sequence[Record],
+        results: dict[int, AttemptResult],
+        *,
+        budget: Budget,
+    ) -> None:
+        """Publish the records that have no result yet as one batch.
 
         An oversized message fails the whole batch, and the broker does not identify it. In that case, the
         largest messages are sent individually until one is accepted, and the rest are sent as a batch again.
         """
-        # The broker returns unroutable messages in full.
-        budget.bytes_left = MAX_RESPONSE_BYTES + sum(len(record.body) + MIN_FRAME_BYTES for record in records)
         send_individually, rejected_batches = False, 0
         while pending := {index: record for index, record in enumerate(records) if index not in results}:
             if send_individually:
                 largest = max(pending, key=lambda index: len(records[index].body))
                 pending = {largest: records[largest]}
             try:
-                self._publish(place, pending, results, budget)
+                self._publish(place, node, pending, results, budget=budget)
                 send_individually = rejected_batches > 1
             except PreconditionFailed as error:
                 if "message size" not in str(error):
@@ -227,23 +249,37 @@ class RabbitMQ(Broker):
                 send_individually, rejected_batches = True, rejected_batches + (len(pending) > 1)
 
     def _publish(
-        self, place: Place, records: Mapping[int, Record], results: dict[int, AttemptResult], budget: Budget
+        self,
+        place: Place,
+        node: Node,
+        records: Mapping[int, Record],
+        results: dict[int, AttemptResult],
+        *,
+        budget: Budget,
     ) -> None:
         def open_connection() -> _Connection:
-            return _Connection(place, budget, is_encrypted=self.is_encrypted(place))
+            with get_cluster(place).limit_login(budget):
+                return _Connection(place, node, budget, is_encrypted=self.is_encrypted(place))
 
-        connection = self._connections.take(place, open_connection)
+        pool_key = get_pool_key(place, node)
+        connection = self._connections.take(pool_key, open_connection)
         connection.stream.budget, budget.peer = budget, connection.stream.peer
         try:
             connection.publish(place, records, results)
         except BaseException:
             connection.close()  # Late confirms could be mistaken for those of the next batch.
             raise
-        self._connections.give_back(place, connection)
+        if any(results[index] is _NACK for index in records):
+            # A channel that first used a quorum queue during a leader election can reject messages forever.
+            connection.close()
+        else:
+            self._connections.give_back(pool_key, connection)
 
     def failure(self, error: Exception) -> Failure | None:
         """Classify an AMQP error."""
         if not isinstance(error, AMQPError) or isinstance(error.__context__, OSError):
             return None
+        if is_queue_down(error):
+            return Failure("unavailable", "queue_down")
         codes = (_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in _ERROR_CODES)
         return Failure(next(codes, "unavailable"), str(error.code or ""))

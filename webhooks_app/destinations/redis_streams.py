@@ -7,19 +7,24 @@ installed for Celery, running on a guarded socket.
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from redis import Connection
 from redis.backoff import NoBackoff
 from redis.exceptions import (
+    AskError,
     AuthenticationError,
+    ClusterDownError,
     ConnectionError,
     InvalidResponse,
     MovedError,
     NoPermissionError,
     OutOfMemoryError,
+    ReadOnlyError,
     RedisError,
     ResponseError,
+    TryAgainError,
 )
 from redis.retry import Retry
 
@@ -27,9 +32,11 @@ from ..core.states import AttemptResult
 from ..core.texts import say
 from ..core.validation import InvalidValue
 from ..net.responses import Failure
-from ..net.sockets import Budget, GuardedSocket
-from ..net.streams import connect, is_quiet
+from ..net.sockets import Budget, GuardedSocket, TooMuchData
+from ..net.streams import is_quiet
 from .broker import MAX_SEED_HOSTS, Broker, Connections, Place, Record, refused, stored
+from .failover import Node, classify_node_failure, connect_node, get_cluster, get_pool_key, limit_time
+from .redis_cluster import ANY_NODE, MAX_REDIRECTS, Route, get_router
 
 # The limit per batch. Normal responses are short, and redis-py parses long, fragmented lines slowly.
 MAX_RESPONSE_BYTES: Final = 262_144
@@ -43,7 +50,11 @@ _FAILURES_BY_CLASS: Final[Mapping[type[RedisError], Failure]] = {
     AuthenticationError: Failure("unauthorized", "NOAUTH"),
     NoPermissionError: Failure("unauthorized", "NOPERM"),
     OutOfMemoryError: Failure("throttled", "OOM"),
-    MovedError: Failure("target_missing", "MOVED"),  # The stream is on another cluster node.
+    MovedError: Failure("unavailable", "MOVED"),
+    AskError: Failure("unavailable", "ASK"),
+    TryAgainError: Failure("unavailable", "TRYAGAIN"),
+    ClusterDownError: Failure("unavailable", "CLUSTERDOWN"),
+    ReadOnlyError: Failure("unavailable", "READONLY"),
     InvalidResponse: Failure("invalid_response", "protocol"),
 }
 _ERROR_CODES: Final = {"WRONGTYPE": "target_missing", "MISCONF": "unavailable", "NOREPLICAS": "unavailable"}
@@ -56,10 +67,10 @@ class RedisConnection(Connection):
 
     stream: GuardedSocket
 
-    def __init__(self, place: Place, budget: Budget, *, is_encrypted: bool) -> None:
+    def __init__(self, place: Place, node: Node, budget: Budget, *, is_encrypted: bool) -> None:
         super().__init__(
-            host=place.target.host,
-            port=place.target.port,
+            host=node.host,
+            port=node.port,
             db=int(place.options.get("db", 0)),
             username=place.login.username,
             password=place.login.password,
@@ -67,14 +78,34 @@ class RedisConnection(Connection):
             retry=Retry(NoBackoff(), 0),
         )
         self._place, self._budget, self._is_encrypted = place, budget, is_encrypted
-        self.connect()
+        self.node = node
+        try:
+            with get_cluster(place).limit_login(budget):
+                self.connect()
+                self._discover_nodes()
+        except BaseException:
+            self.close()
+            raise
 
     def _connect(self) -> GuardedSocket:
-        certificates = self._place.certificates
-        self.stream = connect(
-            self._place.target, self._budget, is_encrypted=self._is_encrypted, certificates=certificates
-        )
+        self.stream = connect_node(self._place, self.node, self._budget, is_encrypted=self._is_encrypted)
         return self.stream
+
+    def _discover_nodes(self) -> None:
+        """Ask for the other nodes while this one is available. Redirects also work if the request fails."""
+        router, bytes_left = get_router(get_cluster(self._place)), self._budget.bytes_left
+        if not router.start_discovery():
+            return
+        try:
+            self.send_commands([("CLUSTER", "SLOTS")])
+            router.add_nodes(self.read_reply(), self.node)
+            is_open = True
+        except (TooMuchData, ConnectionError):  # Some proxies disconnect after an unknown command.
+            is_open = False
+        self._budget.bytes_left = bytes_left
+        if not is_open:
+            self.close()
+            self.connect()
 
     def is_quiet(self) -> bool:
         """Return whether the connection is still open and has no unread data."""
@@ -123,6 +154,8 @@ def _parse_xadd_reply(reply: object) -> AttemptResult:
 
 
 def _classify_error(error: RedisError) -> Failure:
+    if str(error).startswith(("SELECT is not allowed", "DB index is out of range")):
+        return Failure("target_missing", "db")
     matches = (_FAILURES_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _FAILURES_BY_CLASS)
     code = str(error).partition(" ")[0]
     return next(matches, None) or Failure(
@@ -158,20 +191,7 @@ class RedisStreams(Broker):
         With the `replicas` option, they succeed only once that many replicas have them.
         """
         budget.bytes_left = MAX_RESPONSE_BYTES
-
-        def open_connection() -> RedisConnection:
-            return RedisConnection(place, budget, is_encrypted=self.is_encrypted(place))
-
-        while pending := {index: record for index, record in enumerate(records) if index not in results}:
-            connection, is_open = self._connections.take(place, open_connection), False
-            connection.stream.budget, budget.peer = budget, connection.stream.peer
-            try:
-                is_open = _add_entries(connection, place, pending, results)
-            finally:
-                if is_open:
-                    self._connections.give_back(place, connection)
-                else:
-                    connection.close()  # Late replies could be mistaken for those of the next batch.
+        _Batch(self, self._connections, place, results=results, budget=budget).send(records)
 
     def failure(self, error: Exception) -> Failure | None:
         """Classify a redis-py error."""
@@ -180,29 +200,110 @@ class RedisStreams(Broker):
         return Failure("reset", "closed") if type(error) is ConnectionError else _classify_error(error)
 
 
-def _add_entries(
-    connection: RedisConnection,
-    place: Place,
-    records: Mapping[int, Record],
-    results: dict[int, AttemptResult],
-) -> bool:
-    """Add the records. Return False if the server disconnected because a record was too large."""
-    replicas = int(place.options.get("replicas", 0))
-    commands = [_build_xadd(place, record) for record in records.values()]
-    connection.send_commands(
-        [*commands, ("WAIT", replicas, REPLICATION_TIMEOUT_MS)] if replicas else commands
-    )
-    outcomes = dict[int, AttemptResult]() if replicas else results
-    for index, record in records.items():
-        reply = connection.read_reply()
-        if len(record.body) > MIN_BULK_LIMIT_BYTES and "invalid bulk length" in str(reply):
-            results[index] = refused("payload_too_large", "proto-max-bulk-len")
-            return False
-        outcomes[index] = _parse_xadd_reply(reply)
-    if replicas:
-        acknowledged = connection.read_reply()
-        if not isinstance(acknowledged, int) or acknowledged < replicas:
-            unreplicated = refused("unavailable", "NOREPLICAS")
-            outcomes = {index: unreplicated if result.ok else result for index, result in outcomes.items()}
-        results.update(outcomes)
-    return True
+class _Batch:
+    """Send each record to the node that serves its stream. A failed node affects only its records."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        connections: Connections[RedisConnection],
+        place: Place,
+        *,
+        results: dict[int, AttemptResult],
+        budget: Budget,
+    ) -> None:
+        self._broker, self._connections = broker, connections
+        self._place, self._results, self._budget = place, results, budget
+        self._cluster = get_cluster(place)
+        self._router = get_router(self._cluster)
+        self._routes: dict[int, Route] = {}
+        self._node_failures: dict[Node, AttemptResult] = {}
+
+    def send(self, records: Sequence[Record]) -> None:
+        for index, record in enumerate(records):
+            self._routes[index] = self._router.get_route(record.named(self._place.path))
+        for _ in range(MAX_REDIRECTS + 1):
+            groups: dict[Route, dict[int, Record]] = {}
+            for index, route in self._routes.items():
+                if index not in self._results:
+                    groups.setdefault(route, {})[index] = records[index]
+            if not groups:
+                return
+            for route, group in groups.items():
+                if route.node is None:
+                    self._cluster.run(self._broker, self._budget, partial(self._send_to, route, group))
+                else:
+                    self._send_to_owner(route, group, route.node)
+        for index in self._routes:
+            self._results.setdefault(index, refused("unavailable", "MOVED"))
+
+    def _send_to_owner(self, route: Route, records: Mapping[int, Record], node: Node) -> None:
+        if node in self._node_failures:  # The cluster has not promoted a replica yet.
+            self._results.update(dict.fromkeys(records, self._node_failures[node]))
+            return
+        # An unresponsive node must leave time for the others.
+        with limit_time(self._budget, self._budget.seconds_left() / 2):
+            try:
+                self._send_to(route, records, node)
+            except Exception as error:
+                # Redis does not replicate users, so even a rejected login can be specific to one node.
+                failure = self._broker.failure(error) or classify_node_failure(
+                    self._broker, error, self._budget
+                )
+                if failure is None:
+                    raise
+                self._node_failures[node] = refused(*failure)
+                self._router.mark_failed(node)
+                self._routes.update(dict.fromkeys(records, ANY_NODE))
+
+    def _send_to(self, route: Route, records: Mapping[int, Record], node: Node) -> None:
+        """Send records to one node until each has a result or has been redirected."""
+        place, budget, pool_key = self._place, self._budget, get_pool_key(self._place, node)
+        connect = partial(RedisConnection, place, node, budget, is_encrypted=self._broker.is_encrypted(place))
+        is_open = False
+        while not is_open:
+            pending = {index: record for index, record in records.items() if index not in self._results}
+            connection = self._connections.take(pool_key, connect)
+            connection.stream.budget, budget.peer = budget, connection.stream.peer
+            try:
+                is_open = self._add_entries(connection, pending, is_asking=route.is_asking)
+            finally:
+                # Pooling only the known nodes limits how many connections a server can keep open.
+                if is_open and node in self._cluster:
+                    self._connections.give_back(pool_key, connection)
+                else:
+                    connection.close()  # Late replies could be mistaken for those of the next batch.
+
+    def _add_entries(
+        self, connection: RedisConnection, records: Mapping[int, Record], *, is_asking: bool
+    ) -> bool:
+        """Add the records. Return False if the server disconnected because a record was too large."""
+        place, replicas = self._place, int(self._place.options.get("replicas", 0))
+        prefix = [("ASKING",)] if is_asking else []
+        commands = [each for record in records.values() for each in (*prefix, _build_xadd(place, record))]
+        connection.send_commands(
+            [*commands, ("WAIT", replicas, REPLICATION_TIMEOUT_MS)] if replicas else commands
+        )
+        outcomes = dict[int, AttemptResult]() if replicas else self._results
+        for index, record in records.items():
+            if is_asking:
+                connection.read_reply()  # If ASKING is denied, XADD is redirected again.
+            reply = connection.read_reply()
+            if len(record.body) > MIN_BULK_LIMIT_BYTES and "invalid bulk length" in str(reply):
+                self._results[index] = refused("payload_too_large", "proto-max-bulk-len")
+                return False
+            if isinstance(reply, ReadOnlyError | ClusterDownError) and "not served" not in str(reply):
+                raise reply  # This node is a replica or is cut off from its cluster, so another one is tried.
+            if isinstance(reply, AskError):
+                self._routes[index] = self._router.follow(record.named(place.path), reply, connection.node)
+            else:
+                outcomes[index] = _parse_xadd_reply(reply)
+        if replicas:
+            acknowledged = connection.read_reply()
+            if not isinstance(acknowledged, int) or acknowledged < replicas:
+                unreplicated = refused("unavailable", "NOREPLICAS")
+                outcomes = {
+                    index: unreplicated if result.ok else result for index, result in outcomes.items()
+                }
+            self._results.update(outcomes)
+        return True

@@ -5,6 +5,7 @@ them. These connections limit every read and write to the batch's remaining time
 """
 
 import select
+from collections.abc import Sequence
 from dataclasses import replace
 from time import monotonic
 from typing import Final
@@ -51,15 +52,22 @@ def wait_for(stream: GuardedSocket, seconds: float) -> bool:
 
 
 def connect(
-    target: Target, budget: Budget, *, is_encrypted: bool, certificates: Certificates | None = None
+    target: Target,
+    budget: Budget,
+    *,
+    is_encrypted: bool,
+    certificates: Certificates | None = None,
+    addresses: Sequence[str] = (),
 ) -> GuardedSocket:
     """Resolve the host, validate its addresses and connect within the budget, using TLS if `is_encrypted`.
+
+    `addresses` replaces the DNS lookup and the address check, so the caller must have validated them.
 
     Raises Refused, ResolutionError, OSError (including ssl.SSLError), or OutOfResources for a local problem.
     """
     options = budget.options
     budget.phase = sockets.DNS
-    addresses = guard.resolve_and_validate(target.host, options, timeout=budget.seconds_left())
+    addresses = addresses or guard.resolve_and_validate(target.host, options, timeout=budget.seconds_left())
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:

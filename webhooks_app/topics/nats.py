@@ -7,18 +7,24 @@ received are redelivered after a delay, and the reader waits for them to preserv
 import json
 import re
 from collections import deque
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Coroutine, Mapping
+from contextlib import closing, suppress
+from itertools import count
 from time import monotonic, sleep
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
+
+from nats.aio.msg import Msg
+from nats.errors import NoRespondersError
+from nats.js.api import DEFAULT_PREFIX, AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy
+from nats.js.errors import APIError, NotFoundError, ServiceUnavailableError
 
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
-from ..destinations.nats import NATS
-from ..destinations.nats_client import Client, InboxMessage, NATSError
+from ..destinations.failover import Node, get_cluster
+from ..destinations.nats import NATS, check_options
+from ..destinations.nats_connection import UNLIMITED_SECONDS, Connection, has_no_responders
 from ..net.sockets import Budget
-from ..net.streams import connect
 from .base import (
     EARLIEST,
     FIRST_READ,
@@ -36,83 +42,102 @@ from .base import (
 from .claims import CLAIM_DURATION
 
 _SUBJECT: Final = re.compile(r"(?!.{901})[^\s\x00-\x1f\x7f.$]+(?:\.[^\s\x00-\x1f\x7f.$]+)*").fullmatch
-_API: Final = "$JS.API"
 _NANOSECONDS: Final = 1_000_000_000
 _ATTRIBUTE_PREFIX: Final = "ce-"
 # Seconds between polls of several idle streams. A single stream is read with a waiting request.
 _POLL_INTERVAL_SECONDS: Final = 0.2
-_CONSUMER_NOT_FOUND: Final = 10014
 # A work queue already has a consumer for these subjects.
 _CONSUMER_CONFLICTS: Final = (10099, 10100)
+
+T = TypeVar("T")
 
 
 class JetStream(Source):
     """Read subjects from JetStream streams."""
 
     broker = NATS()
+    options = NATS.options
 
     def check(self, path: str, options: Mapping[str, str], start: str) -> None:
-        """Validate the subject. Raises InvalidValue."""
+        """Validate the subject and the options. Raises InvalidValue."""
         if not _SUBJECT(path):
             raise InvalidValue("url", "must name a subject: …/orders")
+        check_options(options)
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and create the missing consumers."""
-        reader = self._connect(place, budget)
-        try:
-            reader.start(beginning)
-        except BaseException:
-            reader.close()
-            raise
-        return reader
+
+        def open_reader(node: Node) -> _Reader:
+            reader = self._connect(place, node, budget)
+            try:
+                reader.start(beginning)
+            except BaseException:
+                reader.close()
+                raise
+            return reader
+
+        return get_cluster(place).run(self.broker, budget, open_reader)
 
     def remove(self, place: Place, budget: Budget) -> None:
         """Delete the consumers, which would block a work queue or retain messages in an interest stream."""
-        with closing(self._connect(place, budget)) as reader:
-            reader.delete_consumers()
 
-    def _connect(self, place: Place, budget: Budget) -> "_Reader":
-        stream = connect(place.target, budget, is_encrypted=False)  # The server starts in plain text.
-        return _Reader(Client(stream, place, budget, is_encrypted=self.broker.is_encrypted(place)), place)
+        def delete_consumers(node: Node) -> None:
+            with closing(self._connect(place, node, budget)) as reader:
+                reader.delete_consumers()
+
+        get_cluster(place).run(self.broker, budget, delete_consumers)
+
+    def _connect(self, place: Place, node: Node, budget: Budget) -> "_Reader":
+        connection = Connection(place, node, budget, is_encrypted=self.broker.is_encrypted(place))
+        return _Reader(connection, place, budget)
 
 
 class _Reader:
-    def __init__(self, client: Client, place: Place) -> None:
-        self._client, self._subject, self._name = client, place.path, place.name
+    def __init__(self, connection: Connection, place: Place, budget: Budget) -> None:
+        self._connection, self._budget = connection, budget
+        self._manager = connection.client.jsm(timeout=UNLIMITED_SECONDS)
+        self._subject, self._name = place.path, place.name
         self._streams = deque[str]()
-        self._config: dict[str, Any] = {}
-        self._ack_subjects: list[str] = []
+        self._config = ConsumerConfig()
+        self._unacknowledged: list[Msg] = []
+        self._request_ids = count()
         # The batch size of each stream.
         self._batch_sizes: dict[str, int] = {}
         self._paused_until = 0.0
 
     def within(self, budget: Budget) -> None:
-        self._client.stream.budget = budget
+        self._budget = budget
 
     def close(self) -> None:
-        self._client.close()
+        self._connection.close()
 
     def start(self, beginning: Beginning) -> None:
-        self._config = {
-            "durable_name": self._name,
-            "deliver_policy": "all" if beginning.start == EARLIEST else "by_start_time",
-            "ack_policy": "explicit",
-            "ack_wait": round(CLAIM_DURATION.total_seconds() * _NANOSECONDS),
-            "max_ack_pending": MOST_RECORDS,
-            "filter_subject": self._subject,
-        }
-        if beginning.start != EARLIEST:
-            self._config["opt_start_time"] = beginning.since.isoformat()
+        is_earliest = beginning.start == EARLIEST
+        self._config = ConsumerConfig(
+            durable_name=self._name,
+            deliver_policy=DeliverPolicy.ALL if is_earliest else DeliverPolicy.BY_START_TIME,
+            opt_start_time=None if is_earliest else beginning.since,
+            ack_policy=AckPolicy.EXPLICIT,
+            ack_wait=CLAIM_DURATION.total_seconds(),
+            max_ack_pending=MOST_RECORDS,
+            filter_subject=self._subject,
+        )
         self._discover_streams()
 
     def delete_consumers(self) -> None:
         for stream in self._list_streams():
-            self._call_api(f"CONSUMER.DELETE.{stream}.{self._name}", ignore=_CONSUMER_NOT_FOUND)
+            with suppress(NotFoundError):
+                self._run(self._manager.delete_consumer(stream, self._name))
 
     def _list_streams(self) -> list[str]:
-        names = list[str]()
+        """Return all streams that match the subject. nats-py's own method returns only the first."""
+        client, names = self._connection.client, list[str]()
         while True:
-            page = self._call_api("STREAM.NAMES", {"subject": self._subject, "offset": len(names)})
+            query = json.dumps({"subject": self._subject, "offset": len(names)}).encode()
+            reply = self._run(client.request(f"{DEFAULT_PREFIX}.STREAM.NAMES", query, UNLIMITED_SECONDS))
+            page = json.loads(reply.data)
+            if "error" in page:
+                raise APIError(err_code=page["error"].get("err_code"))
             names += page.get("streams") or ()
             if not page.get("streams") or len(names) >= page["total"]:
                 break
@@ -127,15 +152,17 @@ class _Reader:
             raise TopicError("target_missing")
         self._streams = deque(stream for stream in self._streams if stream in names)
         for stream in sorted(set(names) - set(self._streams)):
-            consumer = f"{stream}.{self._name}"
-            self._call_api(
-                f"CONSUMER.DURABLE.CREATE.{consumer}", {"stream_name": stream, "config": self._config}
-            )
+            consumer = self._get_or_create_consumer(stream)
             self._streams.append(stream)
             self._batch_sizes[stream] = FIRST_READ
-            if self._call_api(f"CONSUMER.INFO.{consumer}")["num_ack_pending"]:
+            if consumer.num_ack_pending:
                 self._paused_until = monotonic() + CLAIM_DURATION.total_seconds()
                 self._batch_sizes[stream] = 1
+
+    def _get_or_create_consumer(self, stream: str) -> ConsumerInfo:
+        with suppress(NotFoundError):
+            return self._run(self._manager.consumer_info(stream, self._name))
+        return self._run(self._manager.add_consumer(stream, self._config))
 
     def read(self) -> list[Record]:
         if monotonic() < self._paused_until:
@@ -152,8 +179,7 @@ class _Reader:
         return []
 
     def _fetch(self, stream: str, request: Mapping[str, Any]) -> list[Record]:
-        messages = self._pull_messages(stream, request)
-        self._ack_subjects = [message.reply for message in messages]
+        messages = self._unacknowledged = self._run(self._pull_messages(stream, request))
         records = [_convert_message(message) for message in messages]
         if any(_parse_metadata(message).deliveries > 1 for message in messages):
             # Redeliveries are read singly, so that a message that fails uses up only its own attempts.
@@ -163,49 +189,53 @@ class _Reader:
         return records
 
     def acknowledge(self) -> None:
-        """Acknowledge each message, and wait for the server to confirm the last acknowledgment."""
-        *others, last = self._ack_subjects
-        self._client.send(b"".join(b"PUB %b 4\r\n+ACK\r\n" % subject.encode() for subject in others))
-        self._send_request(last, b"+ACK")
-        self._client.read_message()
+        self._run(_acknowledge(self._unacknowledged))
 
     def lag(self) -> int | None:
         self._discover_streams()
-        consumers = [self._call_api(f"CONSUMER.INFO.{stream}.{self._name}") for stream in self._streams]
-        return sum(int(info["num_pending"]) + int(info["num_ack_pending"]) for info in consumers)
+        consumers = [self._run(self._manager.consumer_info(stream, self._name)) for stream in self._streams]
+        return sum((info.num_pending or 0) + (info.num_ack_pending or 0) for info in consumers)
 
-    def _pull_messages(self, stream: str, request: Mapping[str, Any]) -> list[InboxMessage]:
-        """Pull messages until the batch is complete or the server reports that there are no more."""
-        subject = f"{_API}.CONSUMER.MSG.NEXT.{stream}.{self._name}"
-        self._send_request(subject, json.dumps(request).encode())
-        messages = list[InboxMessage]()
+    async def _pull_messages(self, stream: str, request: Mapping[str, Any]) -> list[Msg]:
+        """Pull messages until the batch is complete or the server reports that there are no more.
+
+        nats-py's `fetch()` always waits on an empty stream, which would delay the other streams, and it
+        mistakes a producer's `Status` header for a status from the server.
+        """
+        inbox, messages = self._connection.inbox, list[Msg]()
+        subject = f"{DEFAULT_PREFIX}.CONSUMER.MSG.NEXT.{stream}.{self._name}"
+        reply_subject = f"{inbox.subject}.{next(self._request_ids)}"
+        await self._connection.client.publish(subject, json.dumps(request).encode(), reply_subject)
         while len(messages) < request["batch"]:
-            message = self._client.read_message(max_bytes=JetStream.most_read)
-            if not message.reply:
+            await inbox.wait()
+            replies = inbox.pop_all()
+            messages += [reply for reply in replies if reply.reply]
+            if status := next((reply for reply in replies if reply.subject == reply_subject), None):
+                if has_no_responders(status):  # The consumer has no leader or has been deleted.
+                    raise ServiceUnavailableError
                 break
-            messages.append(message)
         return messages
 
-    def _call_api(
-        self, name: str, params: Mapping[str, Any] | None = None, *, ignore: int | None = None
-    ) -> Any:
-        self._send_request(f"{_API}.{name}", json.dumps(params or {}).encode())
-        message = self._client.read_message(max_bytes=JetStream.most_read)
-        # "No responders" means that JetStream is not enabled for the account.
-        if message.headers.startswith(b"NATS/1.0 503"):
-            raise TopicError("target_missing")
-        response = json.loads(message.body)
-        if error := response.get("error"):
-            code = int(error.get("err_code", 0))
-            if code in _CONSUMER_CONFLICTS:
-                raise TopicError(IN_USE)
-            if code != ignore:
-                raise NATSError("unavailable", str(code))
-        return response
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        try:
+            return self._connection.run(coroutine, self._budget)
+        except NoRespondersError:  # JetStream is not enabled for the account.
+            raise TopicError("target_missing") from None
+        except APIError as error:
+            if error.err_code in _CONSUMER_CONFLICTS:
+                raise TopicError(IN_USE) from None
+            raise
 
-    def _send_request(self, subject: str, body: bytes) -> None:
-        reply = f"{self._client.inbox}.{next(self._client.reply_ids)}"
-        self._client.send(f"PUB {subject} {reply} {len(body)}\r\n".encode() + body + b"\r\n")
+
+async def _acknowledge(messages: list[Msg]) -> None:
+    """Acknowledge each message, and wait for the server to confirm the last acknowledgment."""
+    *others, last = messages
+    for message in others:
+        await message.ack()
+    try:
+        await last.ack_sync(UNLIMITED_SECONDS)
+    except NoRespondersError:  # The consumer has lost its leader.
+        raise ServiceUnavailableError from None
 
 
 class _Metadata(NamedTuple):
@@ -215,22 +245,21 @@ class _Metadata(NamedTuple):
     timestamp: str
 
 
-def _parse_metadata(message: InboxMessage) -> _Metadata:
+def _parse_metadata(message: Msg) -> _Metadata:
+    """Return the metadata. `Msg.metadata` rounds the timestamp, which would change the stored record IDs."""
     # $JS.ACK.[domain.account.]stream.consumer.deliveries.sequence.consumer_sequence.time.pending[.random]
     parts = message.reply.split(".")
     stream, _, deliveries, sequence, _, timestamp = parts[2:8] if len(parts) == 9 else parts[4:10]
     return _Metadata(stream, int(deliveries), sequence, timestamp)
 
 
-def _convert_message(message: InboxMessage) -> Record:
+def _convert_message(message: Msg) -> Record:
     stream, deliveries, sequence, timestamp = _parse_metadata(message)
-    lines = message.headers.decode("utf-8", "replace").split("\r\n")[1:]
-    pairs = (line.partition(":")[::2] for line in lines if line)
-    headers = {name.strip().lower(): unquote(value.strip()) for name, value in pairs}
+    headers = {name.lower(): unquote(value) for name, value in (message.headers or {}).items()}
     return Record(
-        id=record_id(f"{stream}/{sequence}", message.body, timestamp),
+        id=record_id(f"{stream}/{sequence}", message.data, timestamp),
         previous_id=sequence if deliveries > 1 else "",
-        body=message.body,
+        body=message.data,
         media_type=headers.get("content-type") or headers.get("ce-datacontenttype", ""),
         attributes={
             name.removeprefix(_ATTRIBUTE_PREFIX): value

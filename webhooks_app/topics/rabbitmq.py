@@ -11,11 +11,15 @@ from uuid import uuid4
 from amqp import Message
 from amqp.exceptions import AccessRefused, NotFound
 
+from ..core.ssrf import Refused
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
-from ..destinations.rabbitmq import Client
+from ..destinations.failover import Node, connect_node, get_cluster, limit_time
+from ..destinations.rabbitmq import Client, is_queue_down
 from ..destinations.rabbitmq import RabbitMQ as Destination
-from ..net.sockets import Budget
+from ..net.guard import ResolutionError
+from ..net.proxy import TunnelRefused
+from ..net.sockets import Budget, GuardedSocket
 from ..net.streams import connect, wait_for
 from .base import (
     EARLIEST,
@@ -55,13 +59,19 @@ class RabbitMQQueues(Source):
 
     def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
         """Connect, and check that the queue exists and has no other consumer."""
-        return _Reader(place, beginning, budget, is_encrypted=self.broker.is_encrypted(place))
+        cluster = get_cluster(place)
+
+        def open_reader(node: Node) -> _Reader:
+            with cluster.limit_login(budget):
+                stream = connect_node(place, node, budget, is_encrypted=self.broker.is_encrypted(place))
+                return _Reader(stream, place, beginning, budget)
+
+        return cluster.run(self.broker, budget, open_reader)
 
 
 class _Reader:
-    def __init__(self, place: Place, beginning: Beginning, budget: Budget, *, is_encrypted: bool) -> None:
-        certificates = place.certificates
-        self._stream = connect(place.target, budget, is_encrypted=is_encrypted, certificates=certificates)
+    def __init__(self, stream: GuardedSocket, place: Place, beginning: Beginning, budget: Budget) -> None:
+        self._stream = stream
         self._client = Client(
             self._stream, place, heartbeat=HEARTBEAT_SECONDS, frame_handler=tolerant_frame_handler
         )
@@ -75,13 +85,16 @@ class _Reader:
             self._client.connect()
             self._channel = self._client.channel()
             # Quorum queues ignore the exclusive flag, so the number of consumers is checked as well.
-            if self._is_queue and self._channel.queue_declare(self._name, passive=True).consumer_count:
+            consumers = (
+                self._is_queue and self._channel.queue_declare(self._name, passive=True).consumer_count
+            )
+            if consumers and consumers > _count_unreachable_hosts(place, budget):
                 raise TopicError(IN_USE)
             if not self._is_queue:
                 self._consume(exclusive=False)
         except BaseException as error:
             self.close()
-            if isinstance(error, NotFound):
+            if isinstance(error, NotFound) and not is_queue_down(error):
                 raise TopicError("target_missing") from None
             raise
 
@@ -162,6 +175,24 @@ class _Reader:
             sent_as=_to_text(headers.get("webhook-id", "")),
             fault=_get_header_error(headers.get(UNREADABLE)),
         )
+
+
+def _count_unreachable_hosts(place: Place, budget: Budget) -> int:
+    """Return how many hosts in the URL are down.
+
+    A quorum queue can keep counting a consumer whose node has crashed until that node returns. Each host that
+    is down can therefore account for an earlier reader of this subscription.
+    """
+    if not place.target.other_hosts:
+        return 0
+    unreachable, seconds = 0, budget.seconds_left() / len(place.target.seeds)
+    for seed in place.target.seeds:
+        try:
+            with limit_time(budget, seconds):
+                connect(seed, budget, is_encrypted=False).close()
+        except (OSError, Refused, ResolutionError, TunnelRefused):
+            unreachable += 1
+    return unreachable
 
 
 def _get_header_error(removed: object) -> str:

@@ -8,10 +8,12 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from redis.exceptions import ResponseError
+from redis.exceptions import MovedError, ResponseError
 
 from ..core.validation import InvalidValue
 from ..destinations.broker import Place
+from ..destinations.failover import Node, get_cluster
+from ..destinations.redis_cluster import get_router
 from ..destinations.redis_streams import RedisConnection
 from ..destinations.redis_streams import RedisStreams as Destination
 from ..net.sockets import Budget
@@ -36,9 +38,22 @@ class RedisStreams(Source):
         if "$" in path:
             raise InvalidValue("url", "must name one stream, without $")
 
-    def open(self, entry_id: Place, beginning: Beginning, budget: Budget) -> "_Reader":
-        """Connect, and create the consumer group if it does not exist."""
-        reader = _Reader(entry_id, budget, is_encrypted=self.broker.is_encrypted(entry_id))
+    def open(self, place: Place, beginning: Beginning, budget: Budget) -> "_Reader":
+        """Connect to the node that serves the stream, and create the consumer group if it does not exist."""
+        cluster = get_cluster(place)
+
+        def open_or_redirect(node: Node) -> _Reader | Node:
+            try:
+                return self._open_reader(place, node, beginning, budget)
+            except MovedError as redirect:
+                return get_router(cluster).follow(place.path, redirect, node).node or node
+
+        result = cluster.run(self.broker, budget, open_or_redirect)
+        return self._open_reader(place, result, beginning, budget) if isinstance(result, Node) else result
+
+    def _open_reader(self, place: Place, node: Node, beginning: Beginning, budget: Budget) -> "_Reader":
+        connection = RedisConnection(place, node, budget, is_encrypted=self.broker.is_encrypted(place))
+        reader = _Reader(connection, place)
         try:
             reader.create_group(beginning)
         except BaseException:
@@ -48,9 +63,9 @@ class RedisStreams(Source):
 
 
 class _Reader:
-    def __init__(self, entry_id: Place, budget: Budget, *, is_encrypted: bool) -> None:
-        self._connection = RedisConnection(entry_id, budget, is_encrypted=is_encrypted)
-        self._stream, self._group = entry_id.path, entry_id.name
+    def __init__(self, connection: RedisConnection, place: Place) -> None:
+        self._connection = connection
+        self._stream, self._group = place.path, place.name
         self._entry_ids: list[str] = []
         self._batch_size = FIRST_READ
 

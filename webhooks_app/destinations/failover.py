@@ -1,0 +1,172 @@
+"""Choose a node of a broker cluster, and fail over to the other nodes.
+
+The candidates are the hosts in the URL and the nodes that the cluster advertises. An advertised node is
+untrusted input, so it is validated each time a connection to it is opened.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import lru_cache
+from ipaddress import ip_address
+from time import monotonic
+from typing import Final, NamedTuple, TypeVar
+
+from ..core.ssrf import MAX_HOST_LENGTH, Refused, Target
+from ..exceptions import OutOfResources
+from ..net import guard
+from ..net.responses import Failure, classify_network_error
+from ..net.sockets import WAIT, Budget, GuardedSocket
+from ..net.streams import connect
+from .broker import Broker, Place
+
+MAX_DISCOVERED_NODES: Final = 32
+# Every node of a cluster would report these errors.
+_CONFIGURATION_ERRORS: Final = frozenset({"unauthorized", "target_missing"})
+
+T = TypeVar("T")
+
+
+class Node(NamedTuple):
+    """A server of a cluster. The host of an advertised node can be an IP address."""
+
+    host: str
+    port: int
+
+
+class Cluster:
+    """What this process knows about the nodes of one endpoint or subscription.
+
+    Threads share an instance without a lock. A lost update only changes the order in which nodes are tried.
+    """
+
+    def __init__(self, target: Target) -> None:
+        self._seeds = tuple(Node(seed.host, seed.port) for seed in target.seeds)
+        # When each node last failed, as a `time.monotonic()` value, or 0 if it has not failed.
+        self._failed_at = dict.fromkeys(self._seeds, 0.0)
+
+    def __contains__(self, node: Node) -> bool:
+        return node in self._failed_at
+
+    def add_nodes(self, nodes: Iterable[Node]) -> None:
+        """Remember advertised nodes. At the limit, a new node can only replace one that has failed."""
+        for node in nodes:
+            if node in self or len(node.host) > MAX_HOST_LENGTH:
+                continue
+            known = self._failed_at.copy()
+            if len(known) >= len(self._seeds) + MAX_DISCOVERED_NODES:
+                failed = [each for each, failed_at in known.items() if failed_at and each not in self._seeds]
+                if not failed:
+                    return
+                del known[failed[0]]
+            self._failed_at = {**known, node: 0.0}
+
+    def mark_failed(self, node: Node) -> None:
+        """Make a node the last one to be tried."""
+        if node in self:
+            self._failed_at[node] = monotonic()
+
+    def run(self, broker: Broker, budget: Budget, operation: Callable[[Node], T]) -> T:
+        """Call `operation` with one node after another until it succeeds, and return its result.
+
+        If all nodes fail, an error that the broker reported is raised, because it describes the cluster. The
+        next choice is the error of a host in the URL, which the owner can correct.
+        """
+        known = self._failed_at.copy()
+        errors: dict[Node, tuple[Exception, str]] = {}
+        responsive: list[Node] = []
+        for node in sorted(known, key=known.__getitem__):
+            budget.phase = WAIT  # A pooled connection must not inherit the phase in which another one failed.
+            try:
+                return operation(node)
+            except Exception as error:
+                failure = classify_node_failure(broker, error, budget)
+                if failure is None:
+                    raise
+                if failure.error in ("unavailable", "throttled"):
+                    responsive.append(node)
+                self.mark_failed(node)
+                errors[node] = error, budget.phase
+            if monotonic() >= budget.deadline or budget.bytes_left < 0:
+                break
+        reported, budget.phase = next(
+            errors[each] for each in (*responsive, *self._seeds, *errors) if each in errors
+        )
+        raise reported
+
+    @contextmanager
+    def limit_login(self, budget: Budget) -> Iterator[None]:
+        """Limit the time to connect and log in, so that an unresponsive node leaves time for the others."""
+        seconds = budget.seconds_left()
+        if len(self._failed_at) > 1:
+            seconds = min(budget.connect_timeout, seconds / 2)
+        with limit_time(budget, seconds):
+            yield
+
+
+def get_cluster(place: Place) -> Cluster:
+    """Return the cluster of an endpoint or subscription. Tenants never share an instance."""
+    return _get_cluster(place.name, place.target)
+
+
+@lru_cache(maxsize=4_096)
+def _get_cluster(name: str, target: Target) -> Cluster:
+    return Cluster(target)
+
+
+def get_pool_key(place: Place, node: Node) -> Place:
+    """Return the key under which `Connections` pools the connections to one node."""
+    return replace(place, name=f"{place.name}@{node.host}:{node.port}")
+
+
+@contextmanager
+def limit_time(budget: Budget, seconds: float) -> Iterator[None]:
+    """Shorten the budget's deadline while the block runs."""
+    deadline = budget.deadline
+    budget.deadline = min(deadline, monotonic() + seconds)
+    try:
+        yield
+    finally:
+        budget.deadline = deadline
+
+
+def classify_node_failure(broker: Broker, error: Exception, budget: Budget) -> Failure | None:
+    """Classify an error that can be specific to one node. Return None if no other node would do better."""
+    if isinstance(error, OutOfResources):
+        return None
+    try:
+        failure = broker.failure(error) or classify_network_error(error, budget)
+    except Exception:  # The error comes from neither the client library nor the network.
+        return None
+    return None if failure.error in _CONFIGURATION_ERRORS else failure
+
+
+def connect_node(place: Place, node: Node, budget: Budget, *, is_encrypted: bool) -> GuardedSocket:
+    """Validate a node and connect to it. Raises the same exceptions as `connect()`."""
+    target, addresses = validate_node(place, node, budget)
+    return connect(
+        target, budget, is_encrypted=is_encrypted, certificates=place.certificates, addresses=addresses
+    )
+
+
+def validate_node(place: Place, node: Node, budget: Budget) -> tuple[Target, list[str]]:
+    """Return the target whose name the node's certificate must have, and the address of an unnamed node.
+
+    An IP address that belongs to a host in the URL is treated as that host. ALLOW_HOSTS does not apply to any
+    other address, because an allowed host could otherwise redirect the worker to the whole private network.
+
+    Raises:
+        Refused: The node's name, address or port is not allowed.
+    """
+    if node.port not in place.net.rules.ports:
+        raise Refused("R4", "the port of a cluster node is not allowed", setting="EXTRA_PORTS")
+    try:
+        address = str(ip_address(node.host))
+    except ValueError:
+        return guard.validate_url(f"{place.target.scheme}://{node.host}:{node.port}", place.net).seeds[0], []
+    for seed in place.target.seeds:
+        with suppress(Refused, guard.ResolutionError):
+            if address in guard.resolve_and_validate(seed.host, place.net, timeout=budget.seconds_left()):
+                return replace(seed, port=node.port), [address]
+    addresses = guard.validate_lookup(address, guard.LookupResult((address,)), place.net)
+    return replace(place.target.seeds[0], port=node.port), addresses

@@ -1,0 +1,80 @@
+"""Make nats-py safe to use with a server or a producer that is not trusted.
+
+This is the only module that uses private members of nats-py.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from nats.aio.client import Client
+from nats.aio.msg import Msg
+from nats.errors import ProtocolError
+from nats.protocol.parser import AWAITING_CONTROL_LINE, Parser
+
+from .failover import MAX_DISCOVERED_NODES, Node
+
+MAX_LINE_BYTES: Final = 65_536
+_SLICE_BYTES: Final = 4_096
+
+
+class LimitedClient(Client):
+    """A nats-py client that limits the CPU time which a response can use, and accepts malformed messages.
+
+    Args:
+        on_error: Called when a response cannot be parsed.
+    """
+
+    def __init__(self, on_error: Callable[[Exception], None]) -> None:
+        super().__init__()
+        self._ps = _LimitedParser(self, on_error)
+        self.is_clustered = False
+        self.advertised_nodes: list[Node] = []
+
+    def set_public_key(self, public_key: str) -> None:
+        """Set the NKey that belongs to `signature_cb`. `connect()` has no argument for it."""
+        self._public_nkey, self._auth_configured = public_key, True
+
+    async def _process_info(self, info: dict[str, Any], *args: Any, **kwargs: Any) -> None:
+        """Record the advertised nodes. nats-py's own list is unlimited and takes quadratic time to update."""
+        self.is_clustered = bool(info.get("cluster"))
+        urls = (info.get("connect_urls") or [])[:MAX_DISCOVERED_NODES]
+        addresses = (url.rpartition(":") for url in urls)
+        self.advertised_nodes = [
+            Node(host.strip("[]").lower(), int(port)) for host, _, port in addresses if port.isdecimal()
+        ]
+
+    async def _process_headers(self, headers: Any) -> dict[str, str] | None:
+        """Ignore a malformed header block, which would otherwise block the stream that contains it."""
+        try:
+            return await super()._process_headers(headers)
+        except (IndexError, UnicodeDecodeError):
+            return None
+
+    def _build_message(self, sid: int, subject: bytes, *args: Any, **kwargs: Any) -> Msg:
+        """Accept a subject that is not UTF-8, as the server does."""
+        message: Msg = super()._build_message(sid, subject.decode(errors="replace").encode(), *args, **kwargs)
+        return message
+
+
+class _LimitedParser(Parser):
+    def __init__(self, client: Client, on_error: Callable[[Exception], None]) -> None:
+        super().__init__(client)
+        self._on_error = on_error
+
+    async def parse(self, data: bytes = b"") -> None:
+        try:
+            for start in range(0, len(data), _SLICE_BYTES):
+                await super().parse(data[start : start + _SLICE_BYTES])
+                self._check_incomplete_line()
+        except Exception:
+            # nats-py would log the exception, which can quote the response, and then stop reading silently.
+            self._on_error(ProtocolError())
+            raise ProtocolError from None
+
+    def _check_incomplete_line(self) -> None:
+        if self.state != AWAITING_CONTROL_LINE:
+            return
+        # nats-py's pattern for INFO takes quadratic time if a run of whitespace follows the keyword.
+        is_padded = self.buf.startswith(b"INFO") and self.buf[5:6].isspace()
+        if is_padded or len(self.buf) > MAX_LINE_BYTES:
+            raise ProtocolError

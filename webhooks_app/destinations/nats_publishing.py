@@ -1,0 +1,135 @@
+"""Publish a batch to JetStream, and match the acknowledgments to its events.
+
+The messages are pipelined with nats-py's core `publish()`. Its JetStream methods cannot attribute a
+permission error to a message, so one denied subject would make the whole batch time out.
+"""
+
+import asyncio
+import json
+import math
+from collections.abc import Mapping
+from time import monotonic
+from typing import Final, NamedTuple
+from uuid import uuid4
+from weakref import WeakKeyDictionary
+
+from ..core.states import AttemptResult
+from ..core.untrusted import format_field_name
+from ..net.sockets import Budget
+from .broker import refused, stored
+from .failover import Cluster
+from .nats_connection import PERMISSION_DENIED, Connection, has_no_responders
+
+# A stream that is electing a leader cannot be distinguished from a missing one. An election starts 4 to 9
+# seconds after the leader has failed.
+ELECTION_SECONDS: Final = 10.0
+_RETRY_INTERVAL_SECONDS: Final = 0.5
+# After a wait that found no leader, missing streams are reported immediately for this long.
+_MISSING_STREAM_SECONDS: Final = 60.0
+# A message that was routed to a failing leader gets no reply, so it is published again after this time.
+_REPLY_TIMEOUT_SECONDS: Final = 2.0
+# The server counts headers as part of the payload, but nats-py does not.
+_HEADER_BLOCK_OVERHEAD, _HEADER_OVERHEAD = 12, 4
+
+_NO_STREAM: Final = refused("target_missing", "no_stream")
+# The stream has no leader, or it is still storing an earlier copy of the message.
+_TRANSIENT_RESULTS: Final = (_NO_STREAM, refused("unavailable", 10008), refused("unavailable", 10158))
+# JetStream error codes. All other codes are reported as `unavailable`.
+_ERROR_CODES: Final = {
+    10002: "throttled",  # The account's limits are exceeded.
+    10023: "throttled",
+    10028: "throttled",
+    10047: "throttled",
+    10077: "throttled",  # The stream is full.
+    10039: "target_missing",  # JetStream is not enabled for the account.
+    10060: "target_missing",  # The stream does not match the expected-stream header.
+    10076: "target_missing",
+    10054: "payload_too_large",
+    10097: "payload_too_large",  # The headers are too large.
+}
+
+_no_retries_until: WeakKeyDictionary[Cluster, float] = WeakKeyDictionary()
+
+
+class Publication(NamedTuple):
+    """A message to publish. `position` is the event's index in the batch."""
+
+    position: int
+    subject: str
+    headers: dict[str, str]
+    body: bytes
+
+    @property
+    def size(self) -> int:
+        """The size in bytes that the server compares with its `max_payload`."""
+        text = "".join([*self.headers, *self.headers.values()]).encode()
+        return _HEADER_BLOCK_OVERHEAD + _HEADER_OVERHEAD * len(self.headers) + len(text) + len(self.body)
+
+
+class Publisher:
+    """Publish one batch on one connection. Republishing is safe, because streams discard duplicates."""
+
+    def __init__(self, connection: Connection, results: dict[int, AttemptResult], budget: Budget) -> None:
+        self._client, self._inbox = connection.client, connection.inbox
+        self._results, self._budget = results, budget
+
+    async def publish(self, messages: list[Publication], cluster: Cluster) -> None:
+        """Set the result of each message that has none yet. In a cluster, wait for a leader election."""
+        # The unique prefix prevents a late reply from being mistaken for a reply to the next batch.
+        prefix, pending = f"{self._inbox.subject}.{uuid4().hex[:12]}", dict[str, Publication]()
+        for message in messages:
+            if message.position in self._results:
+                continue
+            if message.size > self._client.max_payload:
+                self._results[message.position] = refused("payload_too_large", "max_payload")
+            else:
+                pending[f"{prefix}{message.position}"] = message
+        can_retry = self._client.is_clustered and monotonic() >= _no_retries_until.get(cluster, 0)
+        seconds = min(ELECTION_SECONDS, self._budget.seconds_left() * 0.75) if can_retry else 0
+        retry_until = monotonic() + seconds
+        while pending:
+            transient = await self._publish_once(pending)
+            if transient and monotonic() + _RETRY_INTERVAL_SECONDS < retry_until:
+                await asyncio.sleep(_RETRY_INTERVAL_SECONDS)
+            elif transient:
+                self._results.update(transient)
+                if can_retry:
+                    _no_retries_until[cluster] = monotonic() + _MISSING_STREAM_SECONDS
+            pending = {reply: each for reply, each in pending.items() if each.position not in self._results}
+
+    async def _publish_once(self, messages: Mapping[str, Publication]) -> dict[int, AttemptResult]:
+        """Publish messages keyed by reply subject. Store final results and return transient ones."""
+        inbox, waiting, transient = self._inbox, dict(messages), dict[int, AttemptResult]()
+        inbox.denied = 0
+        for reply_subject, message in messages.items():
+            await self._client.publish(message.subject, message.body, reply_subject, message.headers)
+        while len(waiting) > inbox.denied:
+            if not await self._wait_for_replies():
+                return transient
+            for reply in inbox.pop_all():
+                if published := waiting.pop(reply.subject, None):
+                    result = _NO_STREAM if has_no_responders(reply) else _parse_ack(reply.data)
+                    is_transient = result.error and result in _TRANSIENT_RESULTS
+                    (transient if is_transient else self._results)[published.position] = result
+        # Each message gets either a reply or a permission error.
+        self._results.update({message.position: refused(*PERMISSION_DENIED) for message in waiting.values()})
+        return transient
+
+    async def _wait_for_replies(self) -> bool:
+        """Return False if the cluster has lost the messages. An unresponsive node raises a timeout."""
+        if await self._inbox.wait(_REPLY_TIMEOUT_SECONDS if self._client.is_clustered else None):
+            return True
+        await self._client.flush(math.ceil(self._budget.seconds_left() / 2))
+        return await self._inbox.wait(_RETRY_INTERVAL_SECONDS)
+
+
+def _parse_ack(data: bytes) -> AttemptResult:
+    """Convert a stream's acknowledgment into a result."""
+    try:
+        ack = json.loads(data)
+        if error := ack.get("error"):
+            code = int(error["err_code"])
+            return refused(_ERROR_CODES.get(code, "unavailable"), code)
+        return stored({"stream": format_field_name(ack["stream"]), "sequence": int(ack["seq"])})
+    except (ValueError, TypeError, LookupError, AttributeError):
+        return refused("invalid_response", "acknowledgement")

@@ -39,7 +39,7 @@ REFUSED = [
     ("/events/batch", JSON, {"events": [{**EVENT, "type": "order."}]}),
     ("/webhooks/match", JSON, {"type": "*"}),
     ("/webhooks/match", JSON, {"type": "order.paid", "data": {}}),
-    ("/webhooks", JSON, {**WEBHOOK, "enabled": True}),
+    ("/webhooks", JSON, {**WEBHOOK, "paused": True}),
     ("/webhooks", JSON, {**WEBHOOK, "events": ["*.paid"]}),
     ("/webhooks", JSON, {**WEBHOOK, "events": ["order*"]}),
     ("/webhooks", JSON, {**WEBHOOK, "headers": [{"name": "X-A", "value": "1", "hidden": True}]}),

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 from django.apps import apps
+from django.urls import reverse
 
 from tests.conformance.consumer import HOST, Consumer
-from tests.conformance.driving import let_due
+from tests.conformance.driving import delivery, let_due
 from tests.net.servers import reply
 from tests.pipeline.conftest import Clock
 from webhooks_app import endpoints
@@ -144,3 +145,22 @@ def test_markup_and_size_limits(consumer: Consumer, emit: Emit, text: str):
 )
 def test_similar_url_is_not_detected(url: str):
     assert detect_chat_format(url) is None
+
+
+def test_pages_and_exports_hide_the_url(
+    urls: Any, product: Any, emit: Emit, client: Any, django_user_model: Any
+):
+    product(ACTOR_RESOLVER="tests.portal.conftest.actor_of")
+    client.force_login(django_user_model.objects.create_superuser("admin@acme"))
+    endpoint, _ = endpoints.create(urls["slack"], ["*"], "acme")
+    emit()
+    for name, *arguments in (
+        ("admin:webhooks_app_endpoint_change", endpoint.pk),
+        ("webhooks_portal:settings", endpoint.public_id),
+        ("webhooks_portal:export", "attempts", "csv"),
+        ("webhooks_portal:delivery", delivery().public_id),
+    ):
+        response = client.get(reverse(name, args=arguments), follow=True)
+        text = response.getvalue().decode()
+        assert (response.status_code, TOKEN in text) == (200, False)
+    assert "curl " in text

@@ -1,6 +1,7 @@
 """A project's own signature schemes and body formats."""
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -9,12 +10,13 @@ from django.test import Client
 
 from tests.actions.builders import OPERATOR
 from tests.conformance.consumer import Consumer
-from tests.conformance.driving import attempts, delivery, let_due
+from tests.conformance.driving import attempts, delivery, emit_event, let_due
 from tests.pipeline.conftest import Clock
+from tests.pipeline.driving import tick
 from webhooks_app import endpoints
 from webhooks_app.actions.access.actor import PERMISSIONS
 from webhooks_app.actions.access.api_keys import create_api_key
-from webhooks_app.destinations import extensions
+from webhooks_app.destinations import extensions, memory
 from webhooks_app.extensions import (
     BodyFormat,
     Content,
@@ -103,6 +105,7 @@ def test_failure_is_an_internal_error(
         assert (attempts()[0].error, endpoints.test(custom).error) == ("internal_error", "internal_error")
     state = endpoints.get(custom).state
     assert (state.consecutive_failures, delivery().step, consumer.requests) == (0, 0, [])
+    assert not state.is_unproven
     assert f'"{target.name}" failed' in caplog.text
     assert SECRET not in caplog.text
     let_due(clock)
@@ -128,3 +131,29 @@ def test_deliveries_wait_for_a_removed_class(
 def test_system_check_reports_unusable_class(product: Any, name: str, error: str):
     product(SIGNATURE_SCHEMES=[f"{__name__}.{name}"])
     assert [each.id for each in run_checks() if error in each.msg] == ["webhooks_app.E012"]
+
+
+@pytest.mark.parametrize(("ordering", "expected"), [("none", [b"1", b"3"]), ("fifo", [b"1"])])
+@pytest.mark.parametrize("failing", ["sign", "render"])
+def test_failure_within_a_broker_batch(
+    product: Any, monkeypatch: Any, clock: Clock, failing: str, ordering: Any, expected: list[bytes]
+):
+    def check(method: str, body: bytes) -> bytes:
+        assert (method, body) != (failing, b"2")
+        return body
+
+    product(**SETTINGS, DEV_RECEIVERS=True, DESTINATIONS=["memory"])
+    monkeypatch.setattr(Token, "sign", lambda self, request, keys: {"X-A": check("sign", request.body).hex()})
+    monkeypatch.setattr(
+        Lines, "render", lambda self, event, options: Content(check("render", event.data[-2:-1]))
+    )
+    queue = f"{failing}-{ordering}"
+    endpoints.create(
+        f"memory://localhost/{queue}", ["*"], signing=["token"], format="lines", ordering=ordering
+    )
+    for number in (1, 2, 3):
+        emit_event({"n": number})
+    for _ in range(4):
+        tick()
+        clock.ahead += timedelta(seconds=3)
+    assert sorted(record.body for record in memory.records_in(queue)) == expected

@@ -89,8 +89,8 @@ def parse_bounds(values: Mapping[str, object]) -> Bounds:
 
 
 STATUSES = (300, 599)
-SIGNING = ("v1", "v1a", "sha256")
-FORMATS = ("envelope", "cloudevents", "cloudevents-binary", "raw")
+SIGNING = ("v1", "v1a", "sha256", "svix", "django-webhook")
+FORMATS = ("envelope", "cloudevents", "cloudevents-binary", "raw", "django-webhook")
 MAX_IN_FLIGHT = 1000
 MIN_PERIOD_SECONDS = 0.1
 MAX_WARNINGS = 5

@@ -42,6 +42,7 @@ PUBLIC = {
     "webhooks_app.exceptions": None,
     "webhooks_app.inbound": None,
     "webhooks_app.inbound.urls": "app_name urlpatterns",
+    "webhooks_app.extensions": None,
     "webhooks_app.models": None,
     "webhooks_app.net.streams": "connect encrypt",
     "webhooks_app.portal.urls": "app_name urlpatterns",

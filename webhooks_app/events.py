@@ -95,8 +95,7 @@ def emit_many(events: Iterable[Mapping[str, Any]], *, using: str | None = None) 
         OutboxError: The call is outside `transaction.atomic()` and `REQUIRE_ATOMIC` is enabled.
         InvalidEvent: An item is invalid. The path starts with its index, such as `/3/data/price`.
     """
-    days, now = _build_retention_lookup(using), timezone.now()
-    drafts = [_draft_item(index, item, days, now) for index, item in enumerate(events)]
+    drafts = prepare_many(events, using)
     return record_drafts(drafts, using) if drafts else []
 
 
@@ -144,6 +143,12 @@ async def aemit_many(events: Iterable[Mapping[str, Any]], *, using: str | None =
 def prepare(values: Mapping[str, Any], using: str | None) -> Draft:
     """Validate the arguments of `emit()`, except for `data`, and return them as a draft."""
     return _validate_draft(build_draft(values, _build_retention_lookup(using), timezone.now()))
+
+
+def prepare_many(events: Iterable[Mapping[str, Any]], using: str | None) -> list[Draft]:
+    """Validate the items of `emit_many()`, except for their `data`, and return them as drafts."""
+    days, now = _build_retention_lookup(using), timezone.now()
+    return [_draft_item(index, item, days, now) for index, item in enumerate(events)]
 
 
 def _draft_item(index: int, item: Mapping[str, Any], days: RetentionLookup, now: datetime) -> Draft:

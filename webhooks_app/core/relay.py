@@ -51,7 +51,9 @@ def is_json(content_type: str) -> bool:
 
 
 def clean_content_type(value: object) -> str:
-    """Return a content type that is safe to send as a header, or an empty string."""
+    """Return a content type that is safe to send as a header, or an empty string for the default."""
+    if value is None or value == "application/json":
+        return ""
     text = value.strip() if isinstance(value, str) else ""
     # A receiver would mistake the data for the event itself.
     is_event = get_media_type(text).startswith("application/cloudevents")
@@ -98,7 +100,7 @@ def select_attributes(event: Mapping[str, Any], internal: Collection[str | None]
             selected[key] = value
         elif value != "":
             text = value if isinstance(value, str) else encode(value).decode()
-            selected[key] = _FORBIDDEN.sub(" ", text)
+            selected[key] = text if text.isprintable() else _FORBIDDEN.sub(" ", text)
     return _drop_longest(selected)
 
 
@@ -106,6 +108,8 @@ def _drop_longest(attributes: Attributes) -> Attributes:
     """Remove the longest attributes until the others fit the limit."""
     lengths = {name: len(name) + len(str(value)) for name, value in attributes.items()}
     excess = sum(lengths.values()) - MAX_ATTRIBUTES_LENGTH
+    if excess <= 0:
+        return attributes
     for name in sorted(lengths, key=lengths.__getitem__, reverse=True):
         if excess <= 0:
             break

@@ -5,9 +5,10 @@ subscription's `event_type`.
 """
 
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import cache, partial
 from typing import Any, Final
 
 from ..conf import current
@@ -18,10 +19,10 @@ from ..core.ids import topic_event_id
 from ..core.strict_json import encode_unchecked, loads
 from ..core.times import parse_time
 from ..core.validation import InvalidValue
-from ..events import prepare
+from ..events import prepare_many
 from ..models import TopicSubscription
 from ..pipeline.emit import MAX_FUTURE_OFFSET, MAX_SUBJECT_LENGTH, Draft
-from ..tenancy import MIN_RETENTION, RetentionLookup
+from ..tenancy import MIN_RETENTION, RetentionLookup, load_retention_days
 from .base import Record
 
 # An event that would expire sooner than this is retained from the time it is read instead.
@@ -38,16 +39,25 @@ class TopicEvent:
     time: datetime | None = None
 
 
-def build_draft(alias: str, subscription: TopicSubscription, record: Record) -> Draft:
-    """Validate a record and return its event. Raises InvalidValue or InvalidEvent."""
-    event = _convert_record(subscription, record)
-    attributes = encode_unchecked(event.attributes).decode() if event.attributes else None
-    return replace(prepare(event.arguments, alias), attributes=attributes, original_time=event.time)
+def build_drafts(alias: str, events: Sequence[TopicEvent]) -> list[Draft]:
+    """Validate events for the outbox. Raises InvalidEvent with a path that starts with the event's index."""
+    get_days = cache(partial(load_retention_days, alias))
+    return [
+        replace(
+            draft,
+            attributes=encode_unchecked(event.attributes).decode() if event.attributes else None,
+            original_time=event.time,
+            occurred_at=_choose_retention_start(event.time, draft, get_days),
+        )
+        for event, draft in zip(events, prepare_many([each.arguments for each in events], alias), strict=True)
+    ]
 
 
-def choose_retention_start(draft: Draft, get_retention_days: RetentionLookup) -> datetime:
+def _choose_retention_start(
+    time: datetime | None, draft: Draft, get_retention_days: RetentionLookup
+) -> datetime:
     """Return the record's own time, unless it is in the future or leaves too little time for delivery."""
-    time, now = draft.original_time, draft.occurred_at
+    now = draft.occurred_at
     if time is None or time > now + MAX_FUTURE_OFFSET:
         return now
     needed = now - time + MIN_DELIVERY_TIME
@@ -55,7 +65,8 @@ def choose_retention_start(draft: Draft, get_retention_days: RetentionLookup) ->
     return time if is_retained else now
 
 
-def _convert_record(subscription: TopicSubscription, record: Record) -> TopicEvent:
+def convert_record(subscription: TopicSubscription, record: Record) -> TopicEvent:
+    """Return the event that a record describes. Raises InvalidValue."""
     if record.fault:
         raise InvalidValue("", record.fault)
     if len(record.body) > max_input_bytes(current().MAX_BODY_BYTES):
@@ -116,7 +127,7 @@ def _extract_data(event: Mapping[str, Any]) -> relay.Data:
         body = b64decode(encoded, validate=True)
     except (TypeError, ValueError):
         raise InvalidValue("data_base64", "is not valid Base64") from None
-    return relay.convert_bytes(body, content_type or relay.OCTET_STREAM)
+    return relay.convert_bytes(body, content_type if event.get("datacontenttype") else relay.OCTET_STREAM)
 
 
 def _convert_cloudevent(

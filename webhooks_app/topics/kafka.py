@@ -4,6 +4,7 @@ The offsets are stored in the database in the same transaction as the events, so
 if it was not stored.
 """
 
+import sys
 from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Any, Final
@@ -143,7 +144,8 @@ class _Reader:
     def _poll(self) -> None:
         self._decoder.reset_limit()
         try:
-            fetched = self._consumer.poll(min(WAIT * 1000, self._get_timeout_ms()), MOST_RECORDS)
+            # Take all records. Otherwise the next fetch would omit a busy partition and wait for idle ones.
+            fetched = self._consumer.poll(min(WAIT * 1000, self._get_timeout_ms()), sys.maxsize)
         except errors.OffsetOutOfRangeError as error:
             (offsets,) = error.args
             for partition, expected in offsets.items():

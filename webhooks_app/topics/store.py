@@ -3,9 +3,7 @@
 import hashlib
 import logging
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
-from functools import cache, partial
 from typing import Final
 
 from django.db import DatabaseError, DataError, IntegrityError, transaction
@@ -19,11 +17,9 @@ from ..db.transactions import db_now, open_cursor
 from ..events import record_drafts
 from ..exceptions import InvalidEvent
 from ..models import Event, OutboxEntry, RefusedRecord, TopicSubscription
-from ..pipeline.emit import Draft
-from ..tenancy import load_retention_days
 from .base import IN_USE, Record
 from .claims import CLAIM_DURATION, ClaimLostError, filter_claimed
-from .events import build_draft, choose_retention_start
+from .events import TopicEvent, build_drafts, convert_record
 
 logger = logging.getLogger("webhooks_app.topics")
 
@@ -71,15 +67,13 @@ def _write_batch(
     alias: str, subscription: TopicSubscription, records: Sequence[Record], reasons: Reasons | None = None
 ) -> None:
     rejected = dict(reasons or {})
-    events: dict[int, Draft] = {}
+    events: dict[int, TopicEvent] = {}
     for index, record in enumerate(records):
         if index not in rejected:
             try:
-                events[index] = build_draft(alias, subscription, record)
+                events[index] = convert_record(subscription, record)
             except InvalidValue as error:
                 rejected[index] = str(error)
-            except InvalidEvent as error:
-                rejected[index] = f"{error.path}: {error.message}"
             except Exception as error:
                 logger.exception("Could not convert a record of subscription %s.", subscription)
                 rejected[index] = (
@@ -114,7 +108,7 @@ def _find_stored_before_upgrade(
     alias: str,
     subscription: TopicSubscription,
     records: Sequence[Record],
-    events: Mapping[int, Draft],
+    events: Mapping[int, TopicEvent],
 ) -> list[int]:
     """Return the indexes of the records that version 0.2.0 stored under another ID but with the same data."""
     ids = {
@@ -125,7 +119,9 @@ def _find_stored_before_upgrade(
     entries = OutboxEntry.objects.using(alias).filter(event_id__in=set(ids.values()))
     bodies = entries.values_list("event_id", "body")
     data = {event_id: loads(bytes(body)).get("data") for event_id, body in bodies if body}
-    return [index for index, key in ids.items() if key in data and data[key] == events[index].data]
+    return [
+        index for index, key in ids.items() if key in data and data[key] == events[index].arguments["data"]
+    ]
 
 
 def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
@@ -138,7 +134,7 @@ def _find_own_events(alias: str, records: Sequence[Record]) -> Collection[int]:
     return [index for index, event_id in sent.items() if event_id in own_ids]
 
 
-def _emit_valid_events(alias: str, events: Mapping[int, Draft], rejected: Reasons) -> int:
+def _emit_valid_events(alias: str, events: Mapping[int, TopicEvent], rejected: Reasons) -> int:
     """Emit the events in order, add invalid ones to `rejected`, and return the number of new events."""
     indexes, created = list(events), 0
     while indexes:
@@ -154,12 +150,8 @@ def _emit_valid_events(alias: str, events: Mapping[int, Draft], rejected: Reason
     return created
 
 
-def _emit_batch(alias: str, events: Mapping[int, Draft], indexes: Sequence[int]) -> int:
-    get_days = cache(partial(load_retention_days, alias))
-    drafts = [
-        replace(events[index], path=f"/{number}", occurred_at=choose_retention_start(events[index], get_days))
-        for number, index in enumerate(indexes)
-    ]
+def _emit_batch(alias: str, events: Mapping[int, TopicEvent], indexes: Sequence[int]) -> int:
+    drafts = build_drafts(alias, [events[index] for index in indexes])
     return sum(event.created for event in record_drafts(drafts, alias))
 
 

@@ -15,13 +15,13 @@ from ..tenancy import resolve_retention_days
 from .scheduler_state import get_scheduler_state
 from .work import Payload
 
-# An event's body, or None if it has been removed, and the `traceparent` of its `emit()` call.
-StoredBody = tuple[bytes | None, str | None]
+# An event's body, or None if it has been removed, and the `traceparent` and `attributes` of its outbox entry.
+StoredBody = tuple[bytes | None, str | None, str | None]
 Bodies = dict[int, StoredBody]
 
 _PAYLOADS_SQL = """SELECT e.id, e.public_id, e.type, COALESCE(e.body, o.body), e.outbox_alias, e.outbox_id,
 e.tenant_id, (SELECT t.retention_days FROM webhooks_app_tenant t WHERE t.id = e.tenant_id),
-e.replay_of, e.replay, e.partner_id, o.traceparent,
+e.replay_of, e.replay, e.partner_id, o.traceparent, o.attributes,
 COALESCE(e.subject, e.owner_kind || '/' || e.owner_id), e.environment
 FROM webhooks_app_event e LEFT JOIN webhooks_app_outboxentry o ON o.id = e.outbox_id AND e.outbox_alias = %s
 AND o.event_id = e.public_id WHERE {}"""
@@ -40,6 +40,7 @@ class _PayloadRow(NamedTuple):
     replay: Any
     partner_id: str | None
     traceparent: str | None
+    attributes: str | None
     subject: str | None
     environment: str
 
@@ -80,7 +81,7 @@ def build_payloads(alias: str, event_ids: Collection[int], raw_rows: Sequence[An
         if row.tenant_id not in days:
             continue
         payloads[row.id] = _build_payload(
-            row, (None if row.body is None else bytes(row.body), row.traceparent), days
+            row, (None if row.body is None else bytes(row.body), row.traceparent, row.attributes), days
         )
         if row.body is None and row.outbox_alias is not None and row.outbox_alias != alias:
             by_outbox.setdefault(row.outbox_alias, []).append(row)
@@ -108,13 +109,16 @@ def _build_replay_bodies(alias: str, copies: Sequence[_PayloadRow]) -> Bodies:
                 original.body, original_id=original.event_id, id=row.public_id, replay=row.replay.encode()
             ),
             original.traceparent,
+            original.attributes,
         )
         for row in copies
         if (original := originals.get(row.replay_of))
     }
 
 
-_OUTBOX_BODIES_SQL = "SELECT id, event_id, body, traceparent FROM webhooks_app_outboxentry WHERE {}"
+_OUTBOX_BODIES_SQL = (
+    "SELECT id, event_id, body, traceparent, attributes FROM webhooks_app_outboxentry WHERE {}"
+)
 
 
 def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodies:
@@ -124,18 +128,18 @@ def _read_outbox_bodies(outbox_alias: str, rows: Sequence[_PayloadRow]) -> Bodie
             condition, values = tx.dialect.in_condition("id", sorted(row.outbox_id for row in rows))
             tx.execute(_OUTBOX_BODIES_SQL.format(condition), values)
             stored = {
-                (key, event_id): (bytes(body), traceparent)
-                for key, event_id, body, traceparent in tx.fetchall()
+                (key, event_id): (bytes(body), traceparent, attributes)
+                for key, event_id, body, traceparent, attributes in tx.fetchall()
             }
     except (DatabaseError, InterfaceError, ConnectionDoesNotExist) as error:
         if outbox_alias in connections:
             close_if_broken(outbox_alias, error)  # The next query reconnects.
         return {}
-    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None)) for row in rows}
+    return {row.id: stored.get((row.outbox_id, row.public_id), (None, None, None)) for row in rows}
 
 
 def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | None, int]) -> Payload:
-    body, traceparent = stored
+    body, traceparent, attributes = stored
     return Payload(
         row.public_id,
         row.type,
@@ -143,6 +147,7 @@ def _build_payload(row: _PayloadRow, stored: StoredBody, days: Mapping[str | Non
         retention_days=days[row.tenant_id],
         partner_id=row.partner_id,
         traceparent=traceparent,
+        attributes=attributes,
         subject=row.subject,
         environment=row.environment,
         replay=row.replay,

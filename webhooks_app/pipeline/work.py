@@ -205,6 +205,7 @@ class Payload:
         is_deferred: the body was dropped because its send group exceeds the memory limit.
         traceparent: the span that emitted the event or its original.
         replay: set for a replay copy. See `core.formats`.
+        attributes: a JSON object with the attributes that are not in the envelope.
     """
 
     event_id: str
@@ -217,6 +218,7 @@ class Payload:
     subject: str | None = None
     environment: str = ""
     replay: str | None = None
+    attributes: str | None = None
     _contents: dict[FormatOptions, Content] = field(default_factory=dict, repr=False, compare=False)
     _filtered: dict[Rules, Event] = field(default_factory=dict, repr=False, compare=False)
 
@@ -233,7 +235,14 @@ class Payload:
         if shape is ENVELOPE and is_sent_as_stored(self.type):
             return Content(self.body)
         if shape not in self._contents:
-            event = Event(self.body, self.subject, self.environment, self.traceparent, self.replay)
+            event = Event(
+                self.body,
+                self.subject,
+                self.environment,
+                self.traceparent,
+                self.replay,
+                attributes=self.attributes,
+            )
             self._contents[shape] = render_content(self.type, event, shape, self._filtered)
         return self._contents[shape]
 

@@ -118,7 +118,7 @@ def test_configurations_are_isolated_between_clients(consumer: Consumer, db: Non
         ({"id": ["c"]}, "id"),
         ({"token": "a\r\nHost: b"}, "token"),
         ({"token": 7}, "token"),
-        ({"authentication": {"scheme": "Bearer"}}, "authentication"),
+        ({"authentication": {"credentials": "a"}}, "authentication"),
         ({"authentication": "Bearer"}, "authentication"),
         ({"authentication": {"scheme": "Bearer", "credentials": ["a"]}}, "authentication"),
         ({"token": "a", "authentication": {"scheme": "Bearer", "credentials": "é"}}, "authentication"),
@@ -202,3 +202,9 @@ def test_with_url_verification_required(product: Any, consumer: Consumer, db: No
 def test_invalid_update_is_rejected(db: None, update: Any):
     with pytest.raises(InvalidEvent), transaction.atomic():
         a2a.notify(update, tenant="acme")
+
+
+def test_credentials_are_optional(consumer: Consumer, notify: Notify):
+    assert ask("Create", url=consumer.url, taskId=TASK, authentication={"scheme": "Bearer"})["taskId"] == TASK
+    notify(status("WORKING"))
+    assert "authorization" not in consumer.requests[0].headers

@@ -197,7 +197,9 @@ def twilio_headers(tail: str) -> dict[str, str]:
 
 def post_twilio(tail: str, **extra: Any) -> Any:
     extra.setdefault("headers", twilio_headers(tail))
-    return Client().post(f"/webhooks/in/twilio/{tail}", urlencode(SMS), handlers.FORM_CONTENT_TYPE, **extra)
+    return Client().post(
+        f"/webhooks/in/twilio/{tail}", urlencode(SMS), "application/x-www-form-urlencoded", **extra
+    )
 
 
 def test_twilio_receives_twiml() -> None:

@@ -51,15 +51,15 @@ def incoming(request: Genuine, *, late: int = 0) -> InboundRequest:
     return InboundRequest(request.body.encode(), request.headers, url=request.url, now=NOW + late)
 
 
-def is_taken(request: Genuine, *secrets: str, late: int = 0) -> bool:
+def is_accepted(request: Genuine, *secrets: str, late: int = 0) -> bool:
     account = Account(request.provider, secrets or (request.secret,))
     return verify_request(PROVIDERS[request.provider], account, incoming(request, late=late))
 
 
 @ALL
 def test_valid_request_is_accepted(request_: Genuine) -> None:
-    assert is_taken(request_)
-    assert is_taken(request_, "another", request_.secret), "a secret is being rotated"
+    assert is_accepted(request_)
+    assert is_accepted(request_, "another", request_.secret), "a secret is being rotated"
     found = parse_events(PROVIDERS[request_.provider], incoming(request_))
     assert [[event.id, event.type] for event in found] == request_.events
 
@@ -69,37 +69,39 @@ def test_tampered_request_is_rejected(request_: Genuine) -> None:
     body = request_.body
     if request_.body_is_signed:
         changed = [body.replace(old, new) for old, new in (("hi", "ho"), ("1", "2"), ("o", "0"), ("7", "8"))]
-        assert [is_taken(replace(request_, body=each)) for each in changed if each != body].count(True) == 0
-        assert not is_taken(replace(request_, body=""))
-    assert not is_taken(request_, "another")
-    assert not is_taken(request_, request_.secret[:-1] + "0")
-    assert not is_taken(request_, "")
-    assert not is_taken(replace(request_, body="[" * 100_000, headers={}))
+        assert [is_accepted(replace(request_, body=each)) for each in changed if each != body].count(
+            True
+        ) == 0
+        assert not is_accepted(replace(request_, body=""))
+    assert not is_accepted(request_, "another")
+    assert not is_accepted(request_, request_.secret[:-1] + "0")
+    assert not is_accepted(request_, "")
+    assert not is_accepted(replace(request_, body="[" * 100_000, headers={}))
     proofs = [name for name in request_.headers if name.endswith(SIGNED)]
     for name in proofs:
-        assert not is_taken(replace(request_, headers={**request_.headers, name: "\xff=,=ü"}))
+        assert not is_accepted(replace(request_, headers={**request_.headers, name: "\xff=,=ü"}))
         others = {key: value for key, value in request_.headers.items() if key != name}
-        assert not is_taken(replace(request_, headers=others))
+        assert not is_accepted(replace(request_, headers=others))
     assert proofs or '"signature"' in body.lower() or "hmacSignature" in body
 
 
 @ALL
 def test_old_request_is_rejected_if_each_attempt_is_signed(request_: Genuine) -> None:
-    assert is_taken(request_, late=299)
+    assert is_accepted(request_, late=299)
     for late in (301, -301):
-        assert is_taken(request_, late=late) is (request_.provider not in FRESH)
+        assert is_accepted(request_, late=late) is (request_.provider not in FRESH)
 
 
 @ALL
 def test_signature_expires_before_its_event_is_pruned(request_: Genuine) -> None:
     assert timedelta(seconds=MAX_SIGNATURE_AGE_SECONDS) < MIN_DEDUPLICATION_PERIOD
-    assert is_taken(request_, late=MAX_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
+    assert is_accepted(request_, late=MAX_SIGNATURE_AGE_SECONDS + 1) is (request_.provider in UNDATED)
 
 
 def test_signed_string_cannot_be_split_into_other_fields() -> None:
     """Amazon also signs the messages that an attacker publishes to another topic."""
     theirs, ours = REQUESTS["sns, a text that looks signed"], REQUESTS["sns, version 2"]
-    assert is_taken(theirs)
+    assert is_accepted(theirs)
     genuine = json.loads(theirs.body)
     text, *fields = genuine["Message"].split("\n")
     cut = {"Message": text, **dict(zip(fields[::2], fields[1::2], strict=True))}
@@ -107,7 +109,7 @@ def test_signed_string_cannot_be_split_into_other_fields() -> None:
         f"\n{name}\n{genuine[name]}" for name in ("MessageId", "Timestamp", "TopicArn", "Type")
     )
     assert cut["TopicArn"] == ours.secret
-    assert not is_taken(replace(ours, body=json.dumps(genuine | cut)))
+    assert not is_accepted(replace(ours, body=json.dumps(genuine | cut)))
 
 
 @pytest.mark.parametrize(
@@ -119,13 +121,13 @@ def test_signed_string_cannot_be_split_into_other_fields() -> None:
     ],
 )
 def test_adyen_signature_cannot_be_moved_to_another_order(changes: dict[str, Any]) -> None:
-    told = REQUESTS["adyen"]
-    item = json.loads(told.body)["notificationItems"][0]["NotificationRequestItem"]
-    signature = hmac_base64(bytes.fromhex(told.secret), b"7914::A:5:R:1130:EUR:CAPTURE:true")
+    sample = REQUESTS["adyen"]
+    item = json.loads(sample.body)["notificationItems"][0]["NotificationRequestItem"]
+    signature = hmac_base64(bytes.fromhex(sample.secret), b"7914::A:5:R:1130:EUR:CAPTURE:true")
     item |= {"merchantReference": "5:R", "additionalData": {"hmacSignature": signature}}
     for sent, is_signed in ((item, True), (item | changes, False)):
         body = json.dumps({"notificationItems": [{"NotificationRequestItem": sent}]})
-        assert is_taken(replace(told, body=body)) is is_signed
+        assert is_accepted(replace(sample, body=body)) is is_signed
 
 
 @pytest.mark.parametrize(
@@ -138,18 +140,18 @@ def test_adyen_signature_cannot_be_moved_to_another_order(changes: dict[str, Any
 )
 def test_shopify_signed_query_string_is_rejected(shown: str) -> None:
     """Shopify signs the query string of merchants' redirects with the same secret."""
-    told = REQUESTS["shopify"]
+    sample = REQUESTS["shopify"]
     for body, is_webhook in ((shown, False), ('{"id": 1}', True)):
-        signature = hmac_base64(told.secret.encode(), body.encode())
-        headers = {**told.headers, "x-shopify-hmac-sha256": signature}
-        assert is_taken(replace(told, body=body, headers=headers)) is is_webhook
+        signature = hmac_base64(sample.secret.encode(), body.encode())
+        headers = {**sample.headers, "x-shopify-hmac-sha256": signature}
+        assert is_accepted(replace(sample, body=body, headers=headers)) is is_webhook
 
 
 @pytest.mark.parametrize("region", ["us-east-1", "us-gov-west-1", "ap-southeast-5", "cn-north-1"])
 def test_certificate_urls_of_all_aws_regions_are_accepted(region: str, fetched: list[str]) -> None:
-    told = REQUESTS["sns, version 2"]
+    sample = REQUESTS["sns, version 2"]
     host = f"{region}.amazonaws.com{'.cn' if region.startswith('cn-') else ''}"
-    assert is_taken(replace(told, body=told.body.replace("eu-west-1.amazonaws.com", host)))
+    assert is_accepted(replace(sample, body=sample.body.replace("eu-west-1.amazonaws.com", host)))
     assert host in fetched[0]
 
 
@@ -168,27 +170,27 @@ def test_certificate_urls_of_all_aws_regions_are_accepted(region: str, fetched: 
     ],
 )
 def test_sns_certificates_are_fetched_only_from_amazon(url: str, fetched: list[str]) -> None:
-    told = REQUESTS["sns, version 2"]
-    body = told.body.replace("https://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem", url)
-    assert body != told.body
-    assert not is_taken(replace(told, body=body))
+    sample = REQUESTS["sns, version 2"]
+    body = sample.body.replace("https://sns.eu-west-1.amazonaws.com/SimpleNotificationService-0f.pem", url)
+    assert body != sample.body
+    assert not is_accepted(replace(sample, body=body))
     assert not fetched
 
 
 def test_paypal_certificates_are_fetched_only_from_paypal(fetched: list[str]) -> None:
-    told = REQUESTS["paypal"]
+    sample = REQUESTS["paypal"]
     for url in (
         "https://api.paypal.com.evil.example/c",
         "https://api.paypal.com/../c?x",
         "https://paypal.com/c",
     ):
-        assert not is_taken(replace(told, headers={**told.headers, "paypal-cert-url": url}))
+        assert not is_accepted(replace(sample, headers={**sample.headers, "paypal-cert-url": url}))
     assert not fetched
 
 
 def test_a_certificate_is_fetched_once(fetched: list[str]) -> None:
-    assert is_taken(REQUESTS["sns, version 1"])
-    assert is_taken(REQUESTS["sns, version 2"])
+    assert is_accepted(REQUESTS["sns, version 1"])
+    assert is_accepted(REQUESTS["sns, version 2"])
     assert len(fetched) == 1
 
 
@@ -197,20 +199,20 @@ def test_cached_certificate_is_used_if_the_refresh_fails(
 ) -> None:
     """An attacker can occupy the download lock with made-up URLs."""
     monkeypatch.setattr(certificates, "CACHE_SECONDS", 0.0)
-    assert is_taken(REQUESTS["paypal"])
+    assert is_accepted(REQUESTS["paypal"])
     monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
-    assert is_taken(REQUESTS["paypal"])
+    assert is_accepted(REQUESTS["paypal"])
 
 
 def test_certificate_cache_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert is_taken(REQUESTS["sns, version 1"])
+    assert is_accepted(REQUESTS["sns, version 1"])
     monkeypatch.setattr(certificates, "_keys", {})
     monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
-    assert is_taken(REQUESTS["sns, version 1"])
+    assert is_accepted(REQUESTS["sns, version 1"])
     monkeypatch.setattr(certificates, "_keys", {})
     monkeypatch.setattr(certificates, "cache", None)  # Every cache operation now raises an exception.
     with pytest.raises(CertificateUnavailable):
-        is_taken(REQUESTS["sns, version 1"])
+        is_accepted(REQUESTS["sns, version 1"])
 
 
 def test_certificate_is_fetched_with_the_guarded_transport(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -245,4 +247,4 @@ def test_unavailable_certificate_raises_an_error(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(certificates, "fetch_certificate", unavailable)
     for _ in range(2):
         with pytest.raises(CertificateUnavailable):
-            is_taken(REQUESTS["paypal"])
+            is_accepted(REQUESTS["paypal"])

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.core.cache import cache
 from django.db import connection
 from django.http import HttpResponse
@@ -88,7 +89,7 @@ def test_invalid_request_is_rejected() -> None:
         assert send(path="/webhooks/in/paypal/").status_code == 404
         assert send(path="/webhooks/in/stripe/acme/").status_code == 404
         assert Client().get("/webhooks/in/stripe/").status_code == 405
-        with override_settings(DATA_UPLOAD_MAX_MEMORY_SIZE=10):
+        with override_settings(WEBHOOKS={**settings.WEBHOOKS, "INBOUND_MAX_BODY_BYTES": 10}):
             assert send().status_code == 413
     assert not InboundEvent.objects.exists()
 

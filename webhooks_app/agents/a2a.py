@@ -37,7 +37,7 @@ EVENTS: Final = ["a2a.task.*"]
 FINAL: Final = frozenset(f"TASK_STATE_{state}" for state in ("COMPLETED", "FAILED", "CANCELED", "REJECTED"))
 MEMBERS: Final = ("task", "message", "statusUpdate", "artifactUpdate")
 PARTS: Final = ("scheme", "credentials")
-SENT_BACK: Final = "X-A2A-Notification-Token"
+NOTIFICATION_HEADER: Final = "X-A2A-Notification-Token"
 # A configuration expires after this time even if its task has not finished.
 LIFETIME: Final = timedelta(days=30)
 
@@ -57,6 +57,7 @@ def notify(
 
     Raises:
         InvalidEvent: The update is not a valid `StreamResponse` or has no task ID.
+        EventTooLarge: The update is larger than MAX_BODY_BYTES.
         OutboxError: See `emit()`.
     """
     name, body = next(iter(update.items()), ("", None)) if len(update) == 1 else ("", None)
@@ -186,15 +187,19 @@ def _build_headers(params: Json) -> dict[str, dict[str, Any]]:
     """Return a configuration's secret headers, keyed by the A2A field that each comes from."""
     result = {}
     if token := params.get("token"):
-        result["token"] = {"name": SENT_BACK, "value": token, "secret": True}
+        result["token"] = {"name": NOTIFICATION_HEADER, "value": token, "secret": True}
     if authentication := params.get("authentication"):
         scheme, credentials = (
             map(authentication.get, PARTS) if isinstance(authentication, Mapping) else ("", "")
         )
-        if not (isinstance(scheme, str) and isinstance(credentials, str) and scheme and credentials):
-            raise InvalidRequest([("authentication", "must have a scheme and credentials")])
-        value = f"{scheme} {credentials}"
-        result["authentication"] = {"name": "Authorization", "value": value, "secret": True}
+        if not (isinstance(scheme, str) and scheme):
+            raise InvalidRequest([("authentication", "must have a scheme")])
+        if not isinstance(credentials, str | None):
+            raise InvalidRequest([("authentication", "credentials must be a string")])
+        # Credentials are optional. Without them, there is no Authorization header to send.
+        if credentials:
+            value = f"{scheme} {credentials}"
+            result["authentication"] = {"name": "Authorization", "value": value, "secret": True}
     for name, header in result.items():
         # A client must not be able to send its tenant's stored secrets to its own URL.
         if contains_reference(header["value"]):

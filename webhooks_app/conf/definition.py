@@ -11,6 +11,7 @@ from ..core.inbound import Account, parse_accounts
 from ..core.overrides import BOUND_LIMITS, Bounds, parse_bounds
 from ..core.policies import Policy
 from ..core.rate import Rate, parse_rate
+from ..core.service_level import EventClasses, parse_event_classes
 from . import parsers as parse
 from .development import derive_keys, is_development, is_test_run
 
@@ -201,6 +202,9 @@ class Settings:
         repr=False,
         metadata=_read(parse_accounts, 'Write {"stripe": "whsec_…"}, or the path of a function.'),
     )
+    INBOUND_MAX_BODY_BYTES: int | None = field(
+        default=None, metadata=_read(parse.optional(parse.integer(1, 200_000_000)))
+    )
     MCP_EVENTS: bool = field(default=False, metadata=_read(parse.boolean))
     KEY_SERVICE: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
     SECRET_RESOLVER: str | None = field(default=None, metadata=_read(parse.optional(parse.string)))
@@ -210,6 +214,10 @@ class Settings:
             parse.optional(parse_principal_arn), 'Write "arn:aws:iam::123456789012:role/webhooks".'
         ),
     )
+    EVENT_CLASSES: EventClasses = field(
+        default=(), metadata=_read(parse_event_classes, 'Write {"orders": ["order.*"]}.')
+    )
+    KEEP_ALL_RESPONSES: bool = field(default=False, metadata=_read(parse.boolean))
     TRACING: bool = field(default=False, metadata=_read(parse.boolean))
     TESTING: bool = field(default=False, metadata=_read(parse.boolean))
     # The minimum is enough for the largest recovery job.

@@ -138,7 +138,9 @@ class _Verifier:
             if allow_text and not key.startswith((PUBLIC_PREFIX, *_ENCODED_KEY_PREFIXES)):
                 self._secrets.append(parse_shared_secret(key))
             elif key.startswith(Secret.PREFIX):
-                self._secrets.append(Secret.parse(key))
+                # Some senders show their secrets without base64 padding.
+                padding = "=" * (-len(key.removeprefix(Secret.PREFIX)) % 4)
+                self._secrets.append(Secret.parse(key + padding))
             else:
                 self._public_keys.append(_parse_public_key(key))
         if not keys:

@@ -8,14 +8,14 @@ from datetime import datetime
 from fnmatch import fnmatchcase
 from inspect import iscoroutinefunction
 from typing import Any
-from urllib.parse import parse_qsl
 
+from django.core.files.uploadedfile import UploadedFile
 from django.utils import timezone
 
 from ..exceptions import ConfigurationError
+from .forms import is_form, parse_data, parse_files
 from .proofs import Proof, get_proof
 
-FORM_CONTENT_TYPE = "application/x-www-form-urlencoded"
 # The key of the signed query string in `InboundEvent.headers`. It is not a valid header name.
 QUERY_KEY = ":query"
 
@@ -46,15 +46,19 @@ class InboundWebhook:
 
     @property
     def data(self) -> Any:
-        """The parsed JSON body, or a dict of form fields. Raises ValueError for any other body."""
-        if self.headers.get("content-type", "").startswith(FORM_CONTENT_TYPE):
-            return dict(parse_qsl(self.body.decode(), keep_blank_values=True))
-        return json.loads(self.body)
+        """The parsed JSON payload, or a dict of form fields. Raises ValueError for any other body."""
+        content_type = self.headers.get("content-type", "")
+        return parse_data(self.body, content_type) if is_form(content_type) else json.loads(self.body)
+
+    @property
+    def files(self) -> dict[str, UploadedFile]:
+        """The files of a multipart form by field name, such as the attachments of an email from Mailgun."""
+        return parse_files(self.body, self.headers.get("content-type", ""))
 
     @property
     def proves(self) -> Proof:
         """The outcome that the event confirms, according to `PROOFS`."""
-        return get_proof(self.provider, self.type)
+        return get_proof(self.provider, self.type, self.tenant)
 
 
 Handler = Callable[[InboundWebhook], object]

@@ -30,10 +30,24 @@ PROOFS: dict[str, dict[str, Proof]] = {
     "sendgrid": {"delivered": Proof.DELIVERED, "bounce": Proof.FAILED, "dropped": Proof.FAILED},
     "sns": {"Delivery": Proof.DELIVERED, "Bounce.Permanent": Proof.FAILED, "Reject": Proof.FAILED},
     "stripe": {"payment_intent.succeeded": Proof.PAID, "invoice.paid": Proof.PAID},
-    "twilio": {"delivered": Proof.DELIVERED, "undelivered": Proof.FAILED, "failed": Proof.FAILED},
+    "twilio": {
+        "delivered": Proof.DELIVERED,
+        "undelivered": Proof.FAILED,
+        "failed": Proof.FAILED,
+        "com.twilio.messaging.message.delivered": Proof.DELIVERED,
+        "com.twilio.messaging.message.undelivered": Proof.FAILED,
+        "com.twilio.messaging.message.failed": Proof.FAILED,
+    },
 }
 
 
-def get_proof(provider: str, event_type: str) -> Proof:
-    """Return the outcome that an event type confirms."""
+def get_proof(provider: str, event_type: str, tenant: str | None = None) -> Proof:
+    """Return the outcome that an event type confirms. A custom name inherits the entries of its scheme."""
+    # The providers import the HTTP client and the cryptography library.
+    from .accounts import find_account
+    from .providers import PROVIDERS
+
+    is_inherited = provider not in PROVIDERS and event_type not in PROOFS.get(provider, {})
+    if is_inherited and (account := find_account(provider, tenant)):
+        provider = account.scheme
     return PROOFS.get(provider, {}).get(event_type, Proof.UNKNOWN)

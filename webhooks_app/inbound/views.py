@@ -1,8 +1,10 @@
 """The view that verifies and stores inbound webhooks. Handlers run later, in a worker."""
 
+from io import BytesIO
 from time import time as now
 from urllib.parse import quote, unquote, urlsplit
 
+from django.conf import settings
 from django.core.exceptions import RequestDataTooBig
 from django.db import connections
 from django.http import HttpRequest, HttpResponse, JsonResponse
@@ -29,11 +31,12 @@ def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> H
     backend = None if account is None else get_provider(account)
     if account is None or backend is None:
         return _build_error_response(404, "unknown_provider", "no provider is configured for this URL")
+    limit = _get_body_limit(backend.max_body_bytes)
     try:
-        body = request.body
+        body = _read_body(request, limit)
     except RequestDataTooBig:
         return _build_error_response(
-            413, "payload_too_large", "the body is larger than DATA_UPLOAD_MAX_MEMORY_SIZE"
+            413, "payload_too_large", f"the body is larger than {limit} bytes (INBOUND_MAX_BODY_BYTES)"
         )
     except UnreadablePostError:
         return _build_error_response(400, "invalid_body", "the request body could not be read")
@@ -57,6 +60,30 @@ def receive(request: HttpRequest, provider: str, tenant: str | None = None) -> H
 receive.login_required = False  # type: ignore[attr-defined]
 # Verification can download a certificate, which must not happen inside a transaction.
 receive._non_atomic_requests = set(connections)  # type: ignore[attr-defined]
+
+
+def _get_body_limit(provider_limit: int) -> int | None:
+    """Return the configured limit, or else the larger of the provider's limit and the site-wide one."""
+    site_limit = settings.DATA_UPLOAD_MAX_MEMORY_SIZE
+    return current().INBOUND_MAX_BODY_BYTES or (
+        None if site_limit is None else max(site_limit, provider_limit)
+    )
+
+
+@sensitive_variables()
+def _read_body(request: HttpRequest, limit: int | None) -> bytes:
+    """Return `request.body`, but apply `limit` instead of DATA_UPLOAD_MAX_MEMORY_SIZE."""
+    if limit is None:
+        return request.body
+    length = str(request.META.get("CONTENT_LENGTH", ""))
+    if length.isdecimal() and float(length) > limit:
+        raise RequestDataTooBig
+    body = request.body if getattr(request, "_read_started", False) else request.read(limit + 1)
+    if len(body) > limit:
+        raise RequestDataTooBig
+    # Django caches the body in these attributes, so that middleware can read it after the view.
+    vars(request).update(_body=body, _stream=BytesIO(body))
+    return body
 
 
 def _build_error_response(status: int, code: str, detail: str) -> HttpResponse:

@@ -10,6 +10,9 @@ from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final
 
+from ..forms import is_form, parse_data
+
+MEBIBYTE: Final = 1_048_576
 # The maximum age of a signature from a provider that signs each attempt separately.
 TOLERANCE_SECONDS: Final = 300
 # The maximum age for other providers. It is longer than their retry periods and shorter than the retention
@@ -32,11 +35,18 @@ class InboundRequest:
     ) -> None:
         self.body, self.headers, self.url, self.now = body, headers, url, now
         self.urls = (url, *other_urls)
+        self.content_type = headers.get("content-type", "")
 
     @cached_property
     def data(self) -> Any:
         """The body as JSON. Raises ValueError, or RecursionError for one that is nested too deeply."""
         return json.loads(self.body)
+
+    def parse_payload(self) -> Any:
+        """Return the fields of a form, or the result of `parse_leniently()` for any other body."""
+        if is_form(self.content_type) and not self.body.startswith(b"{"):
+            return parse_data(self.body, self.content_type)
+        return parse_leniently(self.body)
 
     def is_fresh(self, timestamp: str) -> bool:
         """Return whether a Unix timestamp is within five minutes of the current time."""
@@ -85,6 +95,8 @@ class Provider:
     # Returns the response body, which is sent with `response_type` unless it is empty.
     respond: Callable[[InboundRequest], str] = lambda request: ""
     response_type: str = "text/plain"
+    # The default size limit of a request.
+    max_body_bytes: int = 5 * MEBIBYTE
 
 
 def parse_leniently(body: bytes) -> Any:

@@ -5,6 +5,7 @@ import logging
 import os
 import threading
 import time
+from concurrent.futures import Future
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final
@@ -26,21 +27,58 @@ DOWNLOAD_TIMEOUT_SECONDS: Final = 5.0
 CACHE_SECONDS: Final = 86_400.0
 MAX_CACHED_KEYS: Final = 32
 MAX_BYTES: Final = 32_768
+MAX_CONCURRENT_DOWNLOADS: Final = 8
+# How long downloads stay restricted after one has timed out.
+RESTRICTION_SECONDS: Final = 60.0
 
 
 # The public key and refresh time for each URL. A key stays usable until a refresh succeeds. Only successful
 # downloads are stored, both here and in Django's cache, which can survive a restart.
 _keys: dict[str, tuple[rsa.RSAPublicKey, float]] = {}
-_download_lock = threading.Lock()
 
 
-def _after_fork() -> None:
-    """Replace the lock, which another thread may have held during the fork."""
-    global _download_lock
-    _download_lock = threading.Lock()
+class _Downloads:
+    """The downloads in progress. Requests that need the same certificate share one download.
+
+    An unverified request can name a URL that hangs. To keep such requests from occupying every web thread,
+    only one thread at a time can wait for a certificate after a download has timed out.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Clear the state. A forked process inherits none of the threads that it belongs to."""
+        self._lock = threading.Lock()
+        self._running: dict[str, Future[rsa.RSAPublicKey | None]] = {}
+        self._restricted_until = 0.0
+
+    def get_key(self, url: str, *, wait: bool) -> rsa.RSAPublicKey | None:
+        """Download a key, or return None. With `wait`, also wait for another thread that downloads it."""
+        started = time.monotonic()
+        with self._lock:
+            running = self._running.get(url)
+            if self._running and started < self._restricted_until:
+                return None
+            if running is None:
+                if len(self._running) >= MAX_CONCURRENT_DOWNLOADS:
+                    return None
+                self._running[url] = Future()
+        if running is not None:
+            return running.result() if wait else None
+        key = None
+        try:
+            key = _download_key(url)
+        finally:
+            with self._lock:
+                if key is None and time.monotonic() - started > DOWNLOAD_TIMEOUT_SECONDS / 2:
+                    self._restricted_until = time.monotonic() + RESTRICTION_SECONDS
+                self._running.pop(url).set_result(key)
+        return key
 
 
-os.register_at_fork(after_in_child=_after_fork)
+_downloads = _Downloads()
+os.register_at_fork(after_in_child=_downloads.reset)
 
 
 def verify_rsa(url: str, signature: str, content: bytes, algorithm: HashAlgorithm) -> bool:
@@ -63,12 +101,9 @@ def _get_key(url: str) -> rsa.RSAPublicKey:
         return cached
     if key := _load_cached_key(url):
         return _cache_in_process(url, key)
-    try:
-        return _download_key(url)
-    except CertificateUnavailable:
-        if cached is None:
-            raise
-        return cached
+    if key := _downloads.get_key(url, wait=cached is None) or cached:
+        return key
+    raise CertificateUnavailable
 
 
 def _load_cached_key(url: str) -> rsa.RSAPublicKey | None:
@@ -78,10 +113,7 @@ def _load_cached_key(url: str) -> rsa.RSAPublicKey | None:
     return None
 
 
-def _download_key(url: str) -> rsa.RSAPublicKey:
-    # An attacker can submit URLs that hang, so only one thread downloads and the others do not wait.
-    if not _download_lock.acquire(blocking=False):
-        raise CertificateUnavailable
+def _download_key(url: str) -> rsa.RSAPublicKey | None:
     try:
         pem = fetch_certificate(url)
         key = _parse_public_key(pem)
@@ -89,9 +121,7 @@ def _download_key(url: str) -> rsa.RSAPublicKey:
     except Exception as error:
         reason = error if isinstance(error, CertificateUnavailable) else type(error).__name__
         logger.warning("Could not download a provider's certificate: %s", reason)
-        raise CertificateUnavailable from error
-    finally:
-        _download_lock.release()
+        return None
     with suppress(Exception):
         cache.set(_build_cache_key(url), pem, CACHE_SECONDS)
     return _cache_in_process(url, key)

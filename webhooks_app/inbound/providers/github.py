@@ -4,6 +4,7 @@ from dataclasses import replace
 from urllib.parse import parse_qsl
 
 from .base import (
+    MEBIBYTE,
     InboundRequest,
     Provider,
     ProviderEvent,
@@ -35,5 +36,17 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
 
 
 GITHUB = Provider(
-    verify=_verify_request, events=_parse_events, headers=(SIGNATURE, DELIVERY, EVENT), id_headers=(DELIVERY,)
+    verify=_verify_request,
+    events=_parse_events,
+    headers=(
+        SIGNATURE,
+        DELIVERY,
+        EVENT,
+        "x-github-hook-id",
+        "x-github-hook-installation-target-id",
+        "x-github-hook-installation-target-type",
+        "x-github-enterprise-host",
+    ),
+    id_headers=(DELIVERY,),
+    max_body_bytes=26 * MEBIBYTE,
 )

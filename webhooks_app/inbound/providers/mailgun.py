@@ -4,7 +4,11 @@ The token is therefore used as the event ID, so a captured signature cannot be r
 the event is stored. Older signatures are rejected.
 """
 
+from typing import Any
+
+from ..forms import is_form, parse_fields
 from .base import (
+    MEBIBYTE,
     InboundRequest,
     Provider,
     ProviderEvent,
@@ -14,19 +18,41 @@ from .base import (
     make_event,
 )
 
+# An event of a subaccount is also signed with the primary account's key.
+SIGNATURES = ("signature", "parent-signature")
+# JSON is parsed before it is verified. Only forms contain whole emails and need a higher limit.
+MAX_JSON_BYTES = 5 * MEBIBYTE
+
+
+def _get_signature_fields(request: InboundRequest) -> Any:
+    """Return the signature object of an event, or the same fields of a form that a route has posted."""
+    if is_form(request.content_type):
+        return parse_fields(request.body, request.content_type, ("timestamp", "token", *SIGNATURES))
+    if len(request.body) > MAX_JSON_BYTES:
+        raise ValueError("The body is too large for a Mailgun event.")
+    return request.data["signature"] if isinstance(request.data["signature"], dict) else request.data
+
 
 def _verify_request(secret: str, request: InboundRequest) -> bool:
-    fields = request.data["signature"]
-    expected = hmac_hex(secret.encode(), (fields["timestamp"] + fields["token"]).encode())
-    return constant_time_equal(expected, fields["signature"]) and request.is_within_retention(
-        fields["timestamp"]
-    )
+    fields = _get_signature_fields(request)
+    timestamp = str(fields["timestamp"])
+    expected = hmac_hex(secret.encode(), (timestamp + fields["token"]).encode())
+    is_signed = any(constant_time_equal(expected, get_string(fields, name)) for name in SIGNATURES)
+    return is_signed and request.is_within_retention(timestamp)
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
-    name, severity = (get_string(request.data, "event-data", field) for field in ("event", "severity"))
-    event_type = f"{name}.{severity}" if name and severity else name
-    return [make_event(request.data["signature"]["token"], event_type, request.body)]
+    return [
+        make_event(_get_signature_fields(request)["token"], _get_type(request.parse_payload()), request.body)
+    ]
 
 
-MAILGUN = Provider(verify=_verify_request, events=_parse_events)
+def _get_type(data: Any) -> str:
+    # An email's headers become fields too, so its sender could add one that is named `event`.
+    if any(name in data for name in ("body-plain", "body-mime", "message-url")):
+        return "inbound"
+    name, severity = (get_string(data.get("event-data", data), field) for field in ("event", "severity"))
+    return f"{name}.{severity}" if name and severity else name
+
+
+MAILGUN = Provider(verify=_verify_request, events=_parse_events, max_body_bytes=50 * MEBIBYTE)

@@ -2,7 +2,15 @@
 
 import base64
 
-from .base import InboundRequest, Provider, ProviderEvent, constant_time_equal, get_string, parse_leniently
+from .base import (
+    MEBIBYTE,
+    InboundRequest,
+    Provider,
+    ProviderEvent,
+    constant_time_equal,
+    get_string,
+    parse_leniently,
+)
 
 
 def _check_secret(secret: str) -> None:
@@ -20,6 +28,8 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     data = parse_leniently(request.body)
     event_type = get_string(data, "RecordType")
+    if not event_type and (get_string(data, "FromFull") or get_string(data, "MessageStream") == "inbound"):
+        event_type = "Inbound"
     if event_type == "Bounce" and get_string(data, "Type"):
         event_type = f"Bounce.{data['Type']}"
     return [
@@ -27,4 +37,6 @@ def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     ]
 
 
-POSTMARK = Provider(verify=_verify_request, events=_parse_events, check_secret=_check_secret)
+POSTMARK = Provider(
+    verify=_verify_request, events=_parse_events, check_secret=_check_secret, max_body_bytes=50 * MEBIBYTE
+)

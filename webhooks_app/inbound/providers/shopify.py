@@ -39,6 +39,16 @@ SHOPIFY = Provider(
     headers=tuple(
         f"{prefix}shopify-{name}"
         for prefix in ("x-", "")
-        for name in ("hmac-sha256", "webhook-id", "event-id", "topic", "shop-domain", "api-version")
+        for name in (
+            "hmac-sha256",
+            "webhook-id",
+            "event-id",
+            "topic",
+            "shop-domain",
+            "api-version",
+            "triggered-at",
+            "name",
+            "test",
+        )
     ),
 )

@@ -8,7 +8,6 @@ from .base import (
     get_string,
     hmac_hex,
     make_event,
-    parse_leniently,
 )
 
 SIGNATURE, TIMESTAMP = "x-slack-signature", "x-slack-request-timestamp"
@@ -22,10 +21,16 @@ def _verify_request(secret: str, request: InboundRequest) -> bool:
 
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
-    data = parse_leniently(request.body)
-    if get_string(data, "type") == CHALLENGE_TYPE:
+    data = request.parse_payload()
+    outer_type = get_string(data, "type")
+    if outer_type == CHALLENGE_TYPE or get_string(data, "ssl_check"):
         return []
-    return [make_event(get_string(data, "event_id"), get_string(data, "event", "type"), request.body)]
+    event_id, event_type = get_string(data, "event_id"), get_string(data, "event", "type")
+    other_type = get_string(data, "command") or outer_type
+    if other_type and other_type != "event_callback" and not event_type:
+        # Commands, interactions and rate limit notices have no event ID, so their content identifies them.
+        return [ProviderEvent(event_id, other_type, request.body)]
+    return [make_event(event_id, event_type, request.body)]
 
 
 def _build_response(request: InboundRequest) -> str:

@@ -17,8 +17,9 @@ def _get_header(request: InboundRequest, name: str) -> str:
 
 
 def _decode_secret(secret: str) -> bytes:
-    """Decode a base64 secret with an optional `whsec_` prefix. Raises ValueError."""
-    key = base64.b64decode(secret.removeprefix("whsec_"), validate=True)
+    """Decode a base64 secret whose `whsec_` prefix and padding are optional. Raises ValueError."""
+    encoded = secret.removeprefix("whsec_").rstrip("=")
+    key = base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
     if not key:
         raise ValueError("the secret is empty")
     return key

@@ -1,24 +1,40 @@
 """Twilio signs the public URL and the sorted form fields. For JSON, the URL contains the body's digest.
 
 The event type is the status of the message or call, such as `delivered`, `undelivered` or `completed`.
+Callbacks of other products are named after their event or their own status.
 """
 
 from collections.abc import Mapping
 from hashlib import sha256
 from urllib.parse import parse_qsl, urlsplit, urlunsplit
 
+from ...core.json_slices import array_items
 from .base import (
     InboundRequest,
     Provider,
     ProviderEvent,
     compute_fingerprint,
     constant_time_equal,
+    get_string,
     hmac_base64,
+    make_event,
+    parse_leniently,
 )
 
 SIGNATURE, SETTINGS = "x-twilio-signature", "x-twilio-webhooks-signature-settings"
 IDEMPOTENCY_HEADER = "i-twilio-idempotency-token"
 STATUSES = ("MessageStatus", "SmsStatus", "CallStatus")
+# The first of these fields that is present gives the event type. The prefixes keep a failed recording, for
+# example, from reaching the handlers for failed messages.
+TYPE_PREFIXES = {
+    **dict.fromkeys((*STATUSES, "EventType", "StatusCallbackEvent", "StreamEvent", "TranscriptionEvent"), ""),
+    "TranscriptionStatus": "transcription.",
+    "RecordingStatus": "recording.",
+    "AnsweredBy": "answered_by.",
+    "UsageCategory": "usage.",
+    "Level": "debugger.",
+    "type": "",
+}
 # The form is parsed before it is verified, so its size must be limited.
 MAX_FIELDS = 1_000
 EMPTY_TWIML = '<?xml version="1.0" encoding="UTF-8"?><Response/>'
@@ -55,10 +71,16 @@ def _parse_form(request: InboundRequest) -> list[tuple[str, str]]:
 
 def _parse_events(request: InboundRequest) -> list[ProviderEvent]:
     query = parse_qsl(urlsplit(request.url).query, keep_blank_values=True, errors="surrogateescape")
-    form = {} if dict(query).get("bodySHA256") else dict(_parse_form(request))
-    status = next((form[name] for name in STATUSES if name in form), "")
+    data = parse_leniently(request.body) if dict(query).get("bodySHA256") else dict(_parse_form(request))
+    if isinstance(data, list) and any(get_string(item, "type") for item in data):
+        # Event Streams sends an array of CloudEvents.
+        return [
+            make_event(get_string(item, "id"), get_string(item, "type"), body)
+            for item, body in zip(data, array_items(request.body), strict=True)
+        ]
+    types = (prefix + value for name, prefix in TYPE_PREFIXES.items() if (value := get_string(data, name)))
     token = request.headers.get(IDEMPOTENCY_HEADER, "")
-    return [ProviderEvent(token, status, request.body, "" if token else compute_fingerprint(query))]
+    return [ProviderEvent(token, next(types, ""), request.body, "" if token else compute_fingerprint(query))]
 
 
 def _matches_stored(

@@ -212,7 +212,7 @@ def test_abandoned_claim_is_taken_over(mine: Api) -> None:
 
 
 def test_claim_outlasts_the_receiver_timeout(mine: Api) -> None:
-    """The wait is limited to 10 seconds under any policy. Another 30 seconds cover the remaining work."""
+    """The wait is limited to a minute under any policy. Another 30 seconds cover the remaining work."""
     mine.post("/events", EVENT, **KEY)
     leave_in_progress()
     age(LONGEST_WAIT + 15)

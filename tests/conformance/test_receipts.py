@@ -287,3 +287,27 @@ def test_documented_sample_produces_same_signature(wanting: Endpoint, emit: Emit
     emit()
     (request,) = consumer.requests
     assert sent(scope["receipt"](request.body, request.headers, SECRET)) == (200, "")
+
+
+def test_cancellation_stops_the_wait_for_a_receipt(wanting: Endpoint, emit: Emit):
+    emit()
+    cancel(OPERATOR, delivery())
+    assert [(each.status, each.error, each.next_attempt_at) for each in attempts()] == [
+        ("failed", "receipt_missing", None)
+    ]
+
+
+def test_disabling_stops_the_wait_for_a_receipt(wanting: Endpoint, emit: Emit, clock: Clock):
+    emit()
+    update_endpoint(OPERATOR, wanting, {"enabled": False})
+    clock.advance(minutes=10)
+    tick()
+    assert [each.status for each in attempts()] == ["dead"]
+
+
+def test_receipt_finishes_all_attempts_and_counts_latency(wanting: Endpoint, emit: Emit, consumer: Consumer):
+    emit()
+    resend(OPERATOR, delivery())
+    sent(signed(consumer.requests[1]))
+    assert [each.status for each in attempts()] == ["failed", "succeeded"]
+    assert scrape()["webhook_delivery_latency_seconds_count{other}{failed}"] == 1

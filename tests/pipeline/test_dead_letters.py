@@ -5,12 +5,13 @@ from typing import Any
 
 import pytest
 
-from tests.actions.builders import tenant
+from tests.actions.builders import OPERATOR, tenant
+from webhooks_app.actions.deliveries.replay import replay
 from webhooks_app.actions.endpoints.update import update_endpoint
 from webhooks_app.exceptions import InvalidRequest
 from webhooks_app.models import Delivery, Endpoint
 
-from .driving import run_path, waiting
+from .driving import attempt, committed, run_path, waiting
 from .factories import EndpointFactory, emit_for
 from .receiver import Receiver, headers_of, reply
 
@@ -31,9 +32,9 @@ def test_permanently_failed_event_goes_to_dead_letter_endpoint(receiver: Receive
     receiver.always(endpoint, FINAL)
     waiting(endpoint, 3)
     run_path()
-    given_up, sent = receiver.to(endpoint), receiver.to(letters)
-    assert len(given_up) == len(sent) == 3
-    assert {request.body for request in sent} == {request.body for request in given_up}
+    failed, sent = receiver.to(endpoint), receiver.to(letters)
+    assert len(failed) == len(sent) == 3
+    assert {request.body for request in sent} == {request.body for request in failed}
     headers = headers_of(sent[0])
     assert headers["x-webhookid"] == endpoint.public_id
     assert (headers["x-webhookerror"], headers["x-webhookattempts"]) == ("aborted_by_consumer", "1")
@@ -99,3 +100,32 @@ def test_dead_letter_endpoint_must_have_same_owner(receiver: Receiver):
             update_endpoint(owner, endpoint, {"dead_letter_to": wrong})
     assert update_endpoint(owner, endpoint, {"dead_letter_to": None}).dead_letter_to is None
     assert update_endpoint(owner, endpoint, {"dead_letter_to": letters.public_id}).dead_letter_to
+
+
+@committed
+@pytest.mark.parametrize("separately", [False, True])
+def test_shared_target_gets_one_letter_per_failed_endpoint(receiver: Receiver, separately: bool):
+    first, letters = pair()
+    endpoints = [
+        first,
+        *(EndpointFactory(dead_letter_to=letters.public_id, tenant_id="acme") for _ in range(2)),
+    ]
+    for endpoint in endpoints:
+        receiver.always(endpoint, FINAL)
+    event_id = waiting(first)[0].event.public_id
+    if separately:
+        attempt(first)
+    run_path()
+    for endpoint in endpoints:  # A second failure at the same endpoint adds no letter.
+        replay(OPERATOR, endpoint, event_ids=[event_id])
+    run_path()
+    assert len(receiver.to(first)) == 2
+    requests = receiver.to(letters)
+    assert sorted(headers_of(each)["x-webhookid"] for each in requests) == sorted(
+        each.public_id for each in endpoints
+    )
+    assert len(set(receiver.ids(letters))) == 3
+    bodies = [json.loads(each.body) for each in requests]
+    assert [body["replay"]["original_event_id"] for body in bodies if body["id"] != event_id] == [
+        event_id
+    ] * 2

@@ -50,7 +50,7 @@ def test_totals_include_aggregated_and_recent_counts(monkeypatch: pytest.MonkeyP
     count(NOON, 5)
     count(NOON + MINUTE, 2, outcome="failed", error="timeout", latency=30)
     expected = {(ATTEMPTS, ""): 5, (ATTEMPTS, "timeout"): 2, (DEAD, ""): 2}
-    expected |= {(DURATIONS, "10"): 5, (DURATIONS, "30"): 2}
+    expected |= {(DURATIONS, "10"): 5, (DURATIONS, "30"): 2, ("dead_by_class", "other"): 2}
     assert read_totals("default") == expected
     # Only the first minute is old enough to be aggregated.
     pass_time(monkeypatch, NOON + 2 * MINUTE + timedelta(seconds=59))

@@ -22,7 +22,7 @@ from webhooks_app.actions.retention.erase import erase
 from webhooks_app.destinations import memory
 from webhooks_app.events import emit
 from webhooks_app.exceptions import InvalidEvent
-from webhooks_app.models import Delivery, OutboxEntry
+from webhooks_app.models import Attempt, Delivery, OutboxEntry
 from webhooks_app.pipeline import tracing
 from webhooks_app.pipeline.fan_out import batch
 from webhooks_app.worker import inline
@@ -144,6 +144,7 @@ def test_a_delivery_that_expires_unsent_is_an_error(spans: Spans, receiver: Rece
         "webhook.event_type": "order.paid",
         "webhook.attempts": 0,
         "webhook.state": "expired",
+        "webhook.event_age_seconds": pytest.approx(7_200, abs=120),
     }
 
 
@@ -261,3 +262,17 @@ def test_a_broker_gets_the_trace_of_each_event(spans: Spans, configure: Callable
     assert len(sent) == 3
     assert {span.kind for span in attempts} == {SpanKind.PRODUCER}
     assert {parent_of(span) for span in attempts} == {span.context.span_id for span in spans("emit")}
+
+
+@committed
+def test_every_failed_attempt_stores_its_trace_id(spans: Spans, receiver: Receiver, clock: Clock):
+    endpoint = EndpointFactory()
+    receiver.always(endpoint, reply(500))
+    emit_for(endpoint)
+    for _ in range(5):
+        run_path()
+        clock.advance(hours=3)
+    [emitted] = spans("emit")
+    assert [each.trace_id for each in Attempt.objects.all()] == [
+        f"{emitted.get_span_context().trace_id:032x}"
+    ] * 5

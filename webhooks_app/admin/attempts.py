@@ -48,7 +48,7 @@ class AttemptAdmin(ExportAdmin):
         ("event_link", "event_type"),
         ("status_name", "result", "detail"),
         ("created_at", "duration_ms", "next_attempt_at"),
-        ("host", "target_ip"),
+        ("host", "target_ip", "trace_id"),
         "digest",
         "signature",
         "reply_headers_display",

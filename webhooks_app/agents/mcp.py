@@ -50,7 +50,6 @@ from ..exceptions import (
 )
 from ..ids import new_token
 from ..models import Endpoint, EndpointState
-from ..pipeline.manual import LONGEST_WAIT
 from .webhooks import delete_all, found_or_made, webhooks_of
 
 __all__ = ["METHODS", "Refusal", "answer", "list_types", "subscribe", "terminate", "unsubscribe"]
@@ -92,6 +91,7 @@ RESUMED: Final = frozenset({EXPIRED, _Reason.FAILING, _Reason.GONE, _Reason.CONS
 # In MCP, the statuses 410 and 413 reject a single event.
 RETRIED: Final = [status for status in range(300, 600) if status not in (410, 413)]
 POLICY: Final = {"retried": RETRIED, "gone_disables": False, "breaker": False}
+VERIFICATION_TIMEOUT_SECONDS: Final = 10.0
 
 
 class Refusal(ActionError):
@@ -392,7 +392,7 @@ def _verify_url(actor: Actor, endpoint: Endpoint) -> None:
     Otherwise, delete the endpoint if it is new and raise Refusal.
     """
     nonce = proof.new_challenge()
-    with limit_waiting(actor, LONGEST_WAIT):
+    with limit_waiting(actor, VERIFICATION_TIMEOUT_SECONDS):
         result = _send_control_message(_load_config(endpoint), {"type": "verification", "challenge": nonce})
     if result.ok and _echoes_challenge(result.body, nonce):
         return
@@ -420,7 +420,9 @@ def _send_control_message(config: EndpointConfig, payload: Json) -> AttemptResul
         number=1,
         timestamp=int(_now().timestamp()),
     )
-    return https.send(proof.build_challenge_config(config.with_max_timeout(LONGEST_WAIT)), message).result
+    return https.send(
+        proof.build_challenge_config(config.with_max_timeout(VERIFICATION_TIMEOUT_SECONDS)), message
+    ).result
 
 
 def _load_config(endpoint: Endpoint) -> EndpointConfig:

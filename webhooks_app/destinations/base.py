@@ -76,9 +76,11 @@ class SentRequest:
         signature: The value of `webhook-signature`, and a `name: value` line for each other signature header.
         body_sha256: The raw SHA-256 digest of the request body.
         summary: The `core.request_summary` of an HTTP request.
+        traceparent: The span of the request, if it was traced.
     """
 
     result: AttemptResult
     signature: str = ""
     body_sha256: bytes | None = None
     summary: str | None = None
+    traceparent: str | None = None

@@ -178,6 +178,7 @@ class Attempt(TolerantJsonModel):
     request_summary = models.TextField(
         null=True, help_text="The signed timestamp, the method and the names of the custom headers."
     )
+    trace_id = models.CharField("trace ID", max_length=32, null=True)
     reply_headers = models.JSONField(default=list)
     reply_body = models.BinaryField(default=b"")
     next_attempt_at = models.DateTimeField(null=True)

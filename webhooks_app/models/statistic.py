@@ -7,12 +7,26 @@ from django.db import models
 from django.db.models import Case, F, Sum, When
 
 
+class _AttemptManager(models.Manager["Statistic"]):
+    def get_queryset(self) -> models.QuerySet["Statistic"]:
+        return super().get_queryset().exclude(endpoint_id__lt=0)
+
+
+class _LatencyManager(models.Manager["Statistic"]):
+    def get_queryset(self) -> models.QuerySet["Statistic"]:
+        return super().get_queryset().filter(endpoint_id__lt=0)
+
+
 class Statistic(models.Model):
     """The number of attempts with one outcome, per endpoint and minute.
 
     Older minutes are merged into hours.
 
     Completed minutes also have summary rows for all endpoints, without event types or errors.
+
+    Rows with a negative `endpoint_id` hold delivery latencies until they are added to the totals. They share
+    this table so that one statement writes both kinds, and only the `latencies` manager returns them. Their
+    `event_type` is `<first attempt>:<event class>`, `latency` indexes `LATENCY_BOUNDS`, and `count` is 0.
     """
 
     # The `endpoint_id` of the summary rows.
@@ -51,6 +65,11 @@ class Statistic(models.Model):
     window_exceeded = models.BigIntegerField(db_default=0)
     dead_lettered = models.BigIntegerField(db_default=0)
     cancelled = models.BigIntegerField(db_default=0)
+    latency_count = models.BigIntegerField(null=True)
+    latency_sum_ms = models.BigIntegerField(null=True)
+
+    objects = _AttemptManager()
+    latencies = _LatencyManager()
 
     class Meta:
         indexes = [

@@ -5,6 +5,7 @@ This module requires prometheus-client. No label identifies an endpoint, event o
 
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import accumulate
 from typing import Any
 
 from django.db import Error
@@ -16,12 +17,23 @@ from prometheus_client.registry import Collector
 
 from ..conf import current
 from ..core.histogram import get_upper_bound_ms
+from ..core.service_level import DEFAULT_CLASS, LATENCY_BOUNDS
 from ..core.states import DELIVERED, ERRORS, PENDING
 from ..db.locks import SWEEP_LOCK
 from ..db.transactions import db_now
 from ..models import Delivery, Endpoint, EndpointState, Job, OutboxEntry, PipelineLock, Statistic
 from ..pipeline.fan_out.entries import get_oldest_pending_time
-from ..pipeline.totals import ATTEMPTS, DEAD, DISABLES, DURATIONS, FINAL_STATES, Totals, read_totals
+from ..pipeline.totals import (
+    ATTEMPTS,
+    DEAD,
+    DEAD_BY_CLASS,
+    DISABLES,
+    DURATIONS,
+    FINAL_STATES,
+    LATENCIES,
+    Totals,
+    read_totals,
+)
 from .backlog import find_oldest_due
 
 # Backlog gauges stop counting here. For larger backlogs, the age gauges are more useful.
@@ -49,7 +61,9 @@ class DatabaseCollector(Collector):
         """Yield every metric."""
         alias = current().DATABASE
         now = db_now(alias)
-        yield from _collect_counters(read_totals(alias))
+        totals = read_totals(alias)
+        yield from _collect_counters(totals)
+        yield from _collect_by_event_class(totals)
         yield from _collect_deliveries(alias, now)
         yield from _collect_outboxes()
         yield _collect_endpoints(alias)
@@ -61,6 +75,9 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
     for error in _get_label_values(counters, ATTEMPTS, {"", *ERRORS}):
         attempts.add_metric([error or "succeeded"], counters[ATTEMPTS, error])
     yield attempts
+    yield CounterMetricFamily(
+        "webhook_ssrf_blocked", "Attempts that SSRF protection blocked.", counters[ATTEMPTS, "ssrf_blocked"]
+    )
     # This counter has no labels, because deployed alert rules add it to a series without labels.
     yield CounterMetricFamily("webhook_dead", "Deliveries that failed permanently.", counters[DEAD, ""])
     finished = CounterMetricFamily(
@@ -91,6 +108,25 @@ def _collect_counters(counters: Totals) -> Iterator[Metric]:
         [*buckets, ("+Inf", float(sum(steps.values())))],
         sum_value=None,
     )
+
+
+def _collect_by_event_class(counters: Totals) -> Iterator[Metric]:
+    dead = CounterMetricFamily(
+        "webhook_dead_by_class", "Deliveries that failed permanently, by event class.", labels=["event_class"]
+    )
+    latency = HistogramMetricFamily(
+        "webhook_delivery_latency_seconds",
+        "Time from an event to the first successful attempt of a delivery.",
+        labels=["event_class", "first_attempt"],
+    )
+    bounds = [*(str(float(bound)) for bound in LATENCY_BOUNDS), "+Inf"]
+    for event_class in sorted({DEFAULT_CLASS, *dict(current().EVENT_CLASSES)}):
+        dead.add_metric([event_class], counters[DEAD_BY_CLASS, event_class])
+        for first_attempt, name in LATENCIES.items():
+            counts = accumulate(counters[name, f"{event_class}:{index}"] for index in range(len(bounds)))
+            seconds = counters[name, f"{event_class}:sum"] / 1000
+            latency.add_metric([event_class, first_attempt], list(zip(bounds, counts, strict=True)), seconds)
+    yield from (dead, latency)
 
 
 def _get_label_values(counters: Totals, name: str, known: Iterable[str] = ()) -> list[str]:

@@ -123,7 +123,7 @@ def report_failed_deliveries(deliveries: Collection[FailedDelivery], now: dateti
     endpoints = _get_endpoint_ids({each.endpoint_id for each in deliveries})
     events = _get_event_ids({each.event_id for each in deliveries})
     if current().TRACING:
-        tracing.trace_failures(deliveries, endpoints, events)
+        tracing.trace_failures(deliveries, endpoints, events, now)
     totals = Counter((each.endpoint_id, each.state, each.error) for each in deliveries)
     seen: Counter[tuple[int, str, str]] = Counter()
     for each in deliveries:

@@ -7,10 +7,13 @@ letter that fails is not forwarded again.
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from json import dumps
-from typing import Final
+from json import dumps, loads
+from typing import Final, NamedTuple
 
+from ..core.ids import system_event_id
 from ..db.transactions import Tx
+from ..models import Delivery, Event
+from .event_copies import build_copy, insert_copies
 from .scheduling import mark_endpoints_due
 from .work import FailedDelivery
 
@@ -20,20 +23,27 @@ _EXCLUDED_ERRORS: Final = frozenset({"event_unavailable", "endpoint_deleted"})
 _TARGETS_SQL: Final = """SELECT e.id, e.public_id, t.id FROM webhooks_app_endpoint e
 JOIN webhooks_app_endpoint t ON t.public_id = e.dead_letter_to AND t.deleted_at IS NULL WHERE {}"""
 
-_LETTER_TYPES: Final = {"given_up": "bigint", "target": "bigint", "note": "text"}
-# `WHERE TRUE` keeps SQLite from reading ON CONFLICT as a join condition.
+_LETTER_TYPES: Final = {"target": "bigint", "event": "bigint", "failed": "bigint", "attributes": "text"}
 _INSERT: Final = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position, priority, occurred_at,
 state, due_at, started_at, attempts, step, deferrals, lapses, last_error, created_at, dead_letter)
-SELECT v.target, d.event_id, 0, 1, d.occurred_at, 'pending', {now}, {now}, 0, 0, 0, 0, '', {now}, v.note
-FROM {letters} JOIN webhooks_app_delivery d ON d.id = v.given_up
-WHERE d.dead_letter IS NULL AND {condition} ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
+SELECT v.target, v.event, 0, 1, d.occurred_at, 'pending', {now}, {now}, 0, 0, 0, 0, '', {now}, v.attributes
+FROM {letters} JOIN webhooks_app_delivery d ON d.id = v.failed
+WHERE d.dead_letter IS NULL AND {condition} ON CONFLICT (endpoint_id, event_id) DO NOTHING
+RETURNING endpoint_id, event_id, dead_letter"""
+
+
+class _Letter(NamedTuple):
+    target_id: int
+    event_id: int
+    failed_delivery_id: int
+    attributes: str
 
 
 def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -> set[int]:
     """Create dead-letter deliveries and return the IDs of their endpoints.
 
-    An endpoint that already has a delivery of the event gets no second one. If its state row is locked, the
-    next periodic sweep marks it as due.
+    A target gets one dead letter for each endpoint at which an event failed, unless it has an ordinary
+    delivery of that event. If its state row is locked, the next periodic sweep marks it as due.
     """
     forwarded = [each for each in ended if each.error not in _EXCLUDED_ERRORS]
     if not forwarded:
@@ -50,14 +60,56 @@ def write_dead_letters(tx: Tx, ended: Sequence[FailedDelivery], now: datetime) -
                 "webhookerror": each.error or each.state,
                 "webhookattempts": each.attempts,
             }
-            letters.append((each.delivery_id, target, dumps(extensions)))
+            letters.append(_Letter(target, each.event_id, each.delivery_id, dumps(extensions)))
     if not letters:
         return set()
-    target_ids = {target for _, target, _ in letters}
+    target_ids = {letter.target_id for letter in letters}
     mark_endpoints_due(replace(tx, skip_locked=True), target_ids, now)
+    skipped = _insert_letters(tx, letters, now)
+    if skipped and (copies := _copy_events(tx, skipped, now)):
+        _insert_letters(tx, copies, now)
+    return target_ids
+
+
+def _insert_letters(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Letter]:
+    """Insert the deliveries, and return the letters that were skipped."""
     item, params = tx.dialect.values_table(_LETTER_TYPES, sorted(letters))
-    condition, ids = tx.dialect.in_condition("d.id", [delivery_id for delivery_id, _, _ in letters])
+    condition, ids = tx.dialect.in_condition("d.id", [letter.failed_delivery_id for letter in letters])
     timestamp = tx.dialect.adapt_datetime(now)
     statement = _INSERT.format(now="%s", letters=item, condition=condition)
     tx.execute(statement, [timestamp, timestamp, timestamp, *params, *ids])
-    return target_ids
+    inserted = set(tx.fetchall())
+    return [each for each in letters if (each.target_id, each.event_id, each.attributes) not in inserted]
+
+
+def _copy_events(tx: Tx, letters: Sequence[_Letter], now: datetime) -> list[_Letter]:
+    """Return the letters that conflict with another endpoint's letter, each with a new copy of its event.
+
+    A target has only one delivery per event, and its receiver would discard a second request with the same
+    ID. The ID of a copy is deterministic, so a delivery that fails again does not create another letter.
+    """
+    stored = Delivery.objects.using(tx.alias).filter(
+        event_id__in={letter.event_id for letter in letters}, dead_letter__isnull=False
+    )
+    sources = {(row.endpoint_id, row.event_id): _get_source(str(row.dead_letter)) for row in stored}
+    letter_ids = {row.pk for row in stored}
+    rows = Event.objects.using(tx.alias).defer("body")
+    events = rows.in_bulk({event_id for _, event_id in sources})
+    events |= rows.in_bulk({event.replay_of for event in events.values() if event.replay_of})
+    copies: dict[_Letter, Event] = {}
+    for letter in letters:
+        source, event = _get_source(letter.attributes), events.get(letter.event_id)
+        has_conflict = sources.get((letter.target_id, letter.event_id), source) != source
+        if event is None or not has_conflict or letter.failed_delivery_id in letter_ids:
+            continue
+        if original := events.get(event.replay_of or event.pk):
+            public_id = system_event_id(at=event.recorded_at, seed=f"dead letter {source} {event.public_id}")
+            copies[letter] = build_copy(original, public_id, now)
+    insert_copies(tx, list(copies.values()))
+    saved = rows.in_bulk([copy.public_id for copy in copies.values()], field_name="public_id")
+    return [letter._replace(event_id=saved[copy.public_id].pk) for letter, copy in copies.items()]
+
+
+def _get_source(attributes: str) -> str:
+    """Return the public ID of the endpoint at which a dead letter's event failed."""
+    return str(loads(attributes)["webhookid"])

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection
 from datetime import datetime
 
+from ..core.states import CANCELLED
 from ..db.transactions import Tx
 from .operational_events import write_failure_events
 from .ordering import schedule_group_heads
@@ -15,6 +16,17 @@ _FINISH = """UPDATE webhooks_app_delivery SET state = %s, last_error = COALESCE(
 finished_at = %s, due_at = NULL, lease_token = NULL, lease_until = NULL
 WHERE {ids} AND state = 'pending' AND (lease_until IS NULL OR lease_until < %s)
 RETURNING id, endpoint_id, event_id, state, last_error, attempts, {occurred}, {created}, lane"""
+
+
+def stop_awaiting_receipts(tx: Tx, delivery_ids: Collection[int], *, status: str) -> None:
+    """Give a final status to the attempts of finished deliveries that still await a receipt."""
+    if delivery_ids:
+        condition, ids = tx.dialect.in_condition("delivery_id", sorted(delivery_ids))
+        tx.execute(
+            f"""UPDATE webhooks_app_attempt SET status = %s, next_attempt_at = NULL
+            WHERE {condition} AND status = 'awaiting_receipt'""",
+            [status, *ids],
+        )
 
 
 def finish_without_request(
@@ -52,6 +64,8 @@ def finish_without_request(
             [count, endpoint_id],
         )
     count_finished_without_request(tx, ended)
+    attempted_ids = [each.delivery_id for each in ended if each.attempts]
+    stop_awaiting_receipts(tx, attempted_ids, status="failed" if state == CANCELLED else "dead")
     # The next deliveries of their ordering groups become due.
     lanes = {(endpoint_id, lane) for _id, endpoint_id, *_, lane in rows if lane is not None}
     mark_endpoints_due(tx, schedule_group_heads(tx, lanes, now, limit=schedule_limit), now)

@@ -25,8 +25,9 @@ from .states import lock_states
 from .work import Lease
 
 RECORD_RETRY_SECONDS = 0.2
-# A user and a web server thread wait for the response, so this caps the policy's timeout.
-LONGEST_WAIT = 10.0
+# A web server thread waits for the response. This cap equals the default of `max_total_timeout`, so it
+# shortens a policy's timeout only in projects that have raised that bound.
+LONGEST_WAIT = 60.0
 
 
 class InFlightError(Exception):

@@ -3,11 +3,14 @@
 Callers hold the locks on the endpoints' state rows, so no other transaction updates the same counters.
 """
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
+from ..conf import current
 from ..core.histogram import get_bucket
+from ..core.service_level import LATENCY_BOUNDS, get_event_class
 from ..db.dialect import get_column_types
 from ..db.transactions import Tx, db_now
 from ..models import Attempt, Statistic
@@ -18,22 +21,31 @@ from .work import FailedDelivery
 DELIVERED, RETRIED, FAILED = Statistic.Outcome.values
 _KEY = "at, endpoint_id, event_type, outcome, error, http_status, latency"
 _STATE_COLUMNS = Statistic.STATE_COLUMNS
-_ATTEMPT_TYPES = get_column_types(Statistic, f"{_KEY}, count")
-_ALL_TYPES = get_column_types(Statistic, f"{_KEY}, count, {', '.join(_STATE_COLUMNS)}")
+_COUNTERS = ("count", "latency_count", "latency_sum_ms")
+_ATTEMPT_TYPES = get_column_types(Statistic, f"{_KEY}, {', '.join(_COUNTERS)}")
+_ALL_TYPES = get_column_types(Statistic, f"{_KEY}, {', '.join(_COUNTERS)}, {', '.join(_STATE_COLUMNS)}")
 ADD_ON_CONFLICT = f"ON CONFLICT ({_KEY}) DO UPDATE SET " + ", ".join(
-    f"{column} = webhooks_app_statistic.{column} + excluded.{column}" for column in ("count", *_STATE_COLUMNS)
+    f"{column} = webhooks_app_statistic.{column} + excluded.{column}"
+    for column in (*_COUNTERS, *_STATE_COLUMNS)
 )
+
+# The event type, whether the first attempt succeeded, and the seconds from the event to the success.
+LatencySample = tuple[str, bool, float]
 
 _DELIVERY_DETAILS = """SELECT d.id, (SELECT type FROM webhooks_app_event WHERE id = d.event_id), e.tenant_id,
 COALESCE(e.partner_id, (SELECT partner_id FROM webhooks_app_tenant WHERE id = e.tenant_id))
 FROM webhooks_app_delivery d LEFT JOIN webhooks_app_endpoint e ON e.id = d.endpoint_id WHERE {}"""
 
 
-def count_delivered(tx: Tx, attempt: Attempt, now: datetime) -> None:
+def count_delivered(tx: Tx, attempt: Attempt, now: datetime, samples: Sequence[LatencySample]) -> None:
     """Count an attempt as successful when its receipt arrives."""
     status, latency = attempt.http_status or 0, get_bucket(attempt.duration_ms)
     add_counts(
-        tx, {Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency): 1}, {}, now
+        tx,
+        {Group(attempt.endpoint_id, attempt.event_type, DELIVERED, "", status, latency): 1},
+        {},
+        now,
+        samples=samples,
     )
 
 
@@ -57,16 +69,58 @@ def count_finished_without_request(tx: Tx, deliveries: Sequence[FailedDelivery])
 
 
 def add_counts(
-    tx: Tx, attempts: Mapping[Group, int], states: Mapping[Group, Counter[str]], now: datetime
+    tx: Tx,
+    attempts: Mapping[Group, int],
+    states: Mapping[Group, Counter[str]],
+    now: datetime,
+    *,
+    samples: Sequence[LatencySample] = (),
 ) -> None:
-    """Add attempts and final states to the current minute. Each group in `states` must be in `attempts`."""
+    """Add attempts, final states and latencies to the current minute, with one statement.
+
+    Each group in `states` must be in `attempts`.
+    """
     if not attempts:
         return
     minute = tx.dialect.adapt_datetime(now.replace(second=0, microsecond=0))
     # Most batches have no permanent failure, and use the shorter statement.
     types, columns = (_ALL_TYPES, _STATE_COLUMNS) if states else (_ATTEMPT_TYPES, ())
-    rows = [
-        (minute, *group, count, *(states[group][column] if group in states else 0 for column in columns))
+    rows: list[tuple[object, ...]] = [
+        (
+            minute,
+            *group,
+            count,
+            None,
+            None,
+            *(states[group][column] if group in states else 0 for column in columns),
+        )
         for group, count in sorted(attempts.items())
     ]
+    # The whole batch uses the key of one locked endpoint, so it needs few rows and waits for no other worker.
+    key = -min(attempts).endpoint_id
+    rows += [
+        (
+            minute,
+            key,
+            labels,
+            DELIVERED,
+            "",
+            0,
+            bucket,
+            0,
+            len(values),
+            round(sum(values) * 1000),
+            *[0] * len(columns),
+        )
+        for (labels, bucket), values in _group_samples(samples).items()
+    ]
     tx.insert("webhooks_app_statistic", types, rows, suffix=ADD_ON_CONFLICT)
+
+
+def _group_samples(samples: Sequence[LatencySample]) -> dict[tuple[str, int], list[float]]:
+    """Return the latencies by their labels and bucket."""
+    classes, groups = current().EVENT_CLASSES, defaultdict(list)
+    for event_type, is_first_attempt, seconds in samples:
+        labels = ("succeeded:" if is_first_attempt else "failed:") + get_event_class(classes, event_type)
+        groups[labels, bisect_left(LATENCY_BOUNDS, seconds)].append(max(0.0, seconds))
+    return groups

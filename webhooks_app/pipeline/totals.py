@@ -10,8 +10,10 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from django.db.models import Min, Q, QuerySet
+from django.db.models import Min, Q, QuerySet, Sum
 
+from ..conf import current
+from ..core.service_level import get_event_class
 from ..db.dialect import get_column_types
 from ..db.locks import try_lock
 from ..db.transactions import Tx, db_now, run_transaction
@@ -21,6 +23,11 @@ from ..models.statistic import statistic_sums
 
 ATTEMPTS, DEAD, DURATIONS, DISABLES = "attempts", "dead", "durations", "disables"
 FINAL_STATES = "final_states"
+DEAD_BY_CLASS = "dead_by_class"
+# The latency totals by the result of the first attempt. Labels are `<class>:<bucket>` and `<class>:sum`.
+LATENCIES = {"succeeded": "latency_first", "failed": "latency_retried"}
+# Latency rows outlive their addition to the totals, because a concurrent reader may still need them.
+_LATENCY_RETENTION = timedelta(minutes=5)
 # This row holds the Unix timestamp up to which the totals are complete. One query reads it with the totals.
 _UNTIL = ("until", "")
 # All transactions that count toward a minute have committed this long after it ends.
@@ -34,7 +41,7 @@ _AGGREGATE_SQL = f"""INSERT INTO webhooks_app_statistic
 (endpoint_id, at, event_type, outcome, error, http_status, latency, {", ".join(_COUNTERS)})
 SELECT {Statistic.TOGETHER}, at, '', outcome, '', 0, latency, {", ".join(map("sum({})".format, _COUNTERS))}
 FROM webhooks_app_statistic
-WHERE at >= %s AND at < %s AND endpoint_id <> {Statistic.TOGETHER} GROUP BY at, outcome, latency"""
+WHERE at >= %s AND at < %s AND endpoint_id > {Statistic.TOGETHER} GROUP BY at, outcome, latency"""
 _ADD = """ON CONFLICT (name, label) DO UPDATE SET count = webhooks_app_total.count + excluded.count"""
 
 Totals = Counter[tuple[str, str]]
@@ -74,6 +81,10 @@ def _add_period(tx: Tx, until: datetime) -> None:
         counts[_UNTIL] = int(until.timestamp()) - seconds
         tx.insert("webhooks_app_total", _TYPES, [(*key, counts[key]) for key in sorted(counts)], suffix=_ADD)
         tx.execute(_AGGREGATE_SQL, [tx.dialect.adapt_datetime(since), tx.dialect.adapt_datetime(until)])
+        tx.execute(
+            "DELETE FROM webhooks_app_statistic WHERE endpoint_id < 0 AND at < %s",
+            [tx.dialect.adapt_datetime(since - _LATENCY_RETENTION)],
+        )
 
 
 def get_combined_statistics(alias: str, since: datetime) -> QuerySet[Statistic]:
@@ -90,7 +101,7 @@ def _read_stored(alias: str) -> Totals:
 
 
 def _count_period(alias: str, *, since: datetime, until: datetime | None = None) -> Totals:
-    counts: Totals = Counter()
+    counts = _count_latencies(alias, since, until)
     attempts = Statistic.objects.using(alias).exclude(endpoint_id=Statistic.TOGETHER).order_by()
     attempts = attempts.filter(**_between("at", since, until))
     groups: Iterable[Any] = attempts.values("error", "outcome", "latency").annotate(**statistic_sums())
@@ -102,10 +113,27 @@ def _count_period(alias: str, *, since: datetime, until: datetime | None = None)
             counts.update(
                 {(FINAL_STATES, state): group[f"total_{state}"] for state in Statistic.STATE_COLUMNS}
             )
+    if counts[DEAD, ""]:
+        failed = attempts.filter(outcome=Statistic.Outcome.FAILED).values_list("event_type")
+        for event_type, total in failed.annotate(total=statistic_sums()["total"]):
+            counts[DEAD_BY_CLASS, get_event_class(current().EVENT_CLASSES, event_type)] += total
     entries = AuditEntry.objects.using(alias).filter(DISABLE_ENTRIES, **_between("created_at", since, until))
     for reason in entries.values_list("details__reason", flat=True):
         counts[DISABLES, str(reason)] += 1
     return +counts  # Unary plus drops the zero counts.
+
+
+def _count_latencies(alias: str, since: datetime, until: datetime | None) -> Totals:
+    counts: Totals = Counter()
+    rows = Statistic.latencies.using(alias).filter(latency_count__gt=0, **_between("at", since, until))
+    groups: Iterable[Any] = rows.values_list("event_type", "latency").annotate(
+        Sum("latency_count"), Sum("latency_sum_ms")
+    )
+    for labels, bucket, count, sum_ms in groups:
+        first_attempt, _, event_class = labels.partition(":")
+        counts[LATENCIES[first_attempt], f"{event_class}:{bucket}"] += count
+        counts[LATENCIES[first_attempt], f"{event_class}:sum"] += sum_ms
+    return counts
 
 
 def _between(column: str, since: datetime, until: datetime | None) -> dict[str, Any]:

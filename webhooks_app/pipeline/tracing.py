@@ -10,6 +10,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import datetime
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-Attributes = Mapping[str, str | int]
+Attributes = Mapping[str, str | float]
 
 
 @contextmanager
@@ -83,7 +84,7 @@ def exchange(config: EndpointConfig, message: Message, parent: str | None) -> St
         raise
     status = sent.result.http_status
     span.end(sent.result.error, {} if status is None else {"http.response.status_code": status})
-    return sent
+    return replace(sent, traceparent=span.traceparent)
 
 
 def exchange_batch(
@@ -105,7 +106,10 @@ def exchange_batch(
         raise
     for span, sent in zip(spans, results, strict=True):
         span.end(sent.result.error if sent else "not_sent")
-    return results
+    return [
+        sent and replace(sent, traceparent=span.traceparent)
+        for span, sent in zip(spans, results, strict=True)
+    ]
 
 
 def _start_attempt_span(
@@ -130,7 +134,10 @@ def _start_attempt_span(
 
 
 def trace_failures(
-    deliveries: Collection["FailedDelivery"], endpoints: Mapping[int, str], events: Mapping[int, str]
+    deliveries: Collection["FailedDelivery"],
+    endpoints: Mapping[int, str],
+    events: Mapping[int, str],
+    now: datetime,
 ) -> None:
     """Record a span for each unsuccessful delivery, except canceled ones.
 
@@ -148,6 +155,7 @@ def trace_failures(
             "webhook.event_type": event_type,
             "webhook.attempts": each.attempts,
             "webhook.state": each.state,
+            "webhook.event_age_seconds": round(max(0.0, now.timestamp() - each.occurred), 3),
         }
         _Span("webhook.given_up", "INTERNAL", attributes, parent=parent).end(each.error or each.state)
 

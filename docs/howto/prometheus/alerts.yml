@@ -77,6 +77,16 @@ groups:
           summary: Deliveries are more than two minutes overdue
           description: Run webhooks_doctor to find the endpoint and the limit that delays it.
 
+      # Retried deliveries are excluded, because their latency depends on the receiver.
+      - alert: WebhookDeliveriesSlow
+        expr: >
+          histogram_quantile(0.95, rate(webhook_delivery_latency_seconds_bucket{first_attempt="succeeded"}[10m])) > 30
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: More than 5% of first attempts succeed over 30 seconds after their event
+          description: Run webhooks_doctor to find the backlog or limit that delays them. Add workers if all are busy.
+
       - alert: WebhookEventsSetAside
         expr: webhook_outbox_set_aside > 0
         for: 15m

@@ -162,9 +162,10 @@ class RequestSlots:
             self._taken.remove(owner)
 
 
-# Seconds of waiting for each owner. The burst covers three receiver timeouts, and the refill rate equals half
-# of one thread.
+# The seconds of waiting for each owner. The refill rate equals half of one thread.
 WAIT_BUDGET = Rate(per_second=0.5, burst=35.0)
+# An operation reserves at most this much of the budget. It is charged for any further time when it ends.
+MAX_RESERVED_SECONDS: Final = 10.0
 
 _slots = RequestSlots("too many requests are waiting for a receiver, a DNS server or the database")
 
@@ -222,7 +223,7 @@ def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
     if owner is None:
         yield
         return
-    key = f"waiting:{owner}"
+    key, seconds = f"waiting:{owner}", min(seconds, MAX_RESERVED_SECONDS)
     with transaction.atomic(using=conf.current().DATABASE):
         left, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
     if left < 0:

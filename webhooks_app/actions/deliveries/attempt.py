@@ -41,7 +41,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     other failure leaves its state and retry schedule unchanged. Pauses, circuit breakers and delivery rate
     limits do not apply.
 
-    The call blocks for up to the policy's total timeout, at most 10 seconds. Call it outside a transaction.
+    The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
     Raises:
         Conflict: The code is `delivery_in_flight`, `webhook_disabled`, `tenant_suspended`, `not_subscribed`
@@ -121,7 +121,7 @@ def send_test(
     successful test, the endpoint is shown as healthy until a delivery fails. If it was disabled as
     `url_changed` or `unverified`, a successful test that satisfies URL_PROOF enables it.
 
-    The call blocks for up to the policy's total timeout, at most 10 seconds. Call it outside a transaction.
+    The call blocks for up to the policy's total timeout, at most a minute. Call it outside a transaction.
 
     Args:
         event_type: A registered event type whose example is sent instead.
@@ -231,4 +231,5 @@ def _populate_attempt(attempt: Attempt, config: EndpointConfig, message: Message
     attempt.url, attempt.target_ip = config.display_url, result.target_ip
     attempt.body_sha256, attempt.signature = sent.body_sha256, sent.signature
     attempt.request_summary = sent.summary
-    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:TRUNCATED_BODY_BYTES]
+    limit = None if conf.current().KEEP_ALL_RESPONSES else TRUNCATED_BODY_BYTES
+    attempt.reply_headers, attempt.reply_body = list(result.headers), result.body[:limit]

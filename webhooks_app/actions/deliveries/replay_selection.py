@@ -6,14 +6,13 @@ from datetime import datetime
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
-from ...core.envelope import encode, format_timestamp
 from ...core.ids import EVENT_ID
 from ...core.states import PENDING, UNDELIVERED_STATES
 from ...core.texts import say
 from ...exceptions import InvalidRequest
 from ...ids import new_id
 from ...models import Delivery, Endpoint, Event
-from ...models.event import REPLAY_COPY_ALIAS
+from ...pipeline.event_copies import build_copy
 from ..endpoints.fields import ErrorCollector
 from .eligible import EligibleEvents, has_payload
 
@@ -151,22 +150,6 @@ def _build_request_filter(alias: str, request: ReplayRequest, source_id: int) ->
     return condition
 
 
-_COPIED_FIELDS = (
-    "type",
-    "tenant_id",
-    "partner_id",
-    "identity_id",
-    "owner_kind",
-    "owner_id",
-    "sequence",
-    "subject",
-    "environment",
-    "occurred_at",
-    "expires_at",
-    "about_endpoint_id",
-)
-
-
 @dataclass(frozen=True, slots=True)
 class ReplayMetadata:
     """The time and request ID of a replay, stored in each copy's `replay` field."""
@@ -193,22 +176,7 @@ def create_copies(alias: str, events: Sequence[Event], metadata: ReplayMetadata)
     Copies are never fanned out, so the caller must create their deliveries. If the original's body is removed
     before a copy is sent, the delivery fails with `event_unavailable`.
     """
-    copies = Event.objects.using(alias).bulk_create([_build_copy(event, metadata) for event in events])
-    return {event.pk: copy for event, copy in zip(events, copies, strict=True)}
-
-
-def _build_copy(event: Event, metadata: ReplayMetadata) -> Event:
-    replay = {
-        "original_event_id": event.public_id,
-        "replayed_at": format_timestamp(metadata.replayed_at),
-        "request_id": metadata.request_id,
-    }
-    return Event(
-        **{name: getattr(event, name) for name in _COPIED_FIELDS},
-        public_id=new_id("evt"),
-        recorded_at=metadata.replayed_at,
-        fanned_out_at=metadata.replayed_at,
-        replay_of=event.pk,
-        outbox_alias=REPLAY_COPY_ALIAS,
-        replay=encode(replay).decode(),
+    copies = Event.objects.using(alias).bulk_create(
+        [build_copy(event, new_id("evt"), metadata.replayed_at, metadata.request_id) for event in events]
     )
+    return {event.pk: copy for event, copy in zip(events, copies, strict=True)}

@@ -164,10 +164,13 @@ class Attempt(serializers.Serializer):
     )
     reply = serializers.SerializerMethodField(
         help_text="The receiver's response. Null if you may not read the event. Empty for failures between "
-        "the third and the last attempt of a delivery."
+        "the third and the last attempt of a delivery, unless the sender keeps all responses."
     )
     request = serializers.SerializerMethodField(
         help_text="Details of the request. Null if you may not read the event."
+    )
+    trace_id = serializers.CharField(
+        allow_null=True, help_text="The OpenTelemetry trace ID. Null if the attempt was not traced."
     )
     next_attempt_at = Timestamp(allow_null=True)
     created_at = Timestamp()

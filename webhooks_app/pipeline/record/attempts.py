@@ -2,7 +2,8 @@
 
 To keep a failing receiver from filling the disk, only a failed first attempt stores a large response. Later
 problems still show up in the first attempts of new events. Other attempts store the start of the response.
-Failures after the first few, except the last, store only the status and error.
+Failures after the first few, except the last, store only the status and error. The KEEP_ALL_RESPONSES
+setting stores every response instead.
 
 Responses count toward the owner's storage quota, and are not stored once it is used up.
 """
@@ -14,6 +15,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
+from ...conf import current
 from ...core.histogram import get_bucket
 from ...db.dialect import Dialect, get_column_types
 from ...db.transactions import Tx
@@ -23,12 +25,16 @@ from ..scheduler_state import get_scheduler_state
 from ..statistic_groups import Group
 from ..statistics import DELIVERED, FAILED, RETRIED, add_counts
 from ..work import Lease
+from .latency import measure_attempts
 from .outcomes import EvaluatedAttempt
 
 # The stored size of a response body, except for a failed first attempt.
 TRUNCATED_BODY_BYTES: Final = 1_024
 # After this many attempts, a failure stores no response or signature unless it is the last attempt.
 DETAILED_ATTEMPTS: Final = 3
+
+# The position of the trace ID in a `traceparent` value.
+_TRACE_ID: Final = slice(3, 35)
 
 # The stored part of a response: its headers as JSON, and its body.
 StoredResponse = tuple[str, bytes]
@@ -38,7 +44,7 @@ _TYPES = get_column_types(
     Attempt,
     """id, delivery_id, endpoint_id, event_id, event_type, number, trigger, status, error, detail,
     http_status, duration_ms, url, target_ip, body_sha256, signature, request_summary, reply_headers,
-    reply_body, next_attempt_at, created_at""",
+    reply_body, next_attempt_at, created_at, trace_id""",
 )
 
 
@@ -48,7 +54,8 @@ def insert_attempts(tx: Tx, lease: Lease, evaluated: Sequence[EvaluatedAttempt],
     For those endpoints, no response is stored, and only a delivery's first few failures and its last get a
     row.
     """
-    pairs = [(attempt, _get_stored_response(attempt)) for attempt in evaluated]
+    keep_all = current().KEEP_ALL_RESPONSES
+    pairs = [(attempt, _get_stored_response(attempt, keep_all=keep_all)) for attempt in evaluated]
     used_up = _charge(tx, lease, pairs, now)
     over_quota = {
         attempt.delivery.endpoint_id for attempt in evaluated if _get_quota_key(lease, attempt) in used_up
@@ -108,7 +115,9 @@ def _is_intermediate_failure(attempt: EvaluatedAttempt) -> bool:
     )
 
 
-def _get_stored_response(attempt: EvaluatedAttempt) -> StoredResponse:
+def _get_stored_response(attempt: EvaluatedAttempt, *, keep_all: bool) -> StoredResponse:
+    if keep_all:
+        return _as_json(attempt.result.headers), attempt.result.body
     if _is_intermediate_failure(attempt):
         return _NO_RESPONSE
     # Operational events are excluded: one failure can send one to each of the owner's endpoints, which can
@@ -134,7 +143,10 @@ def _build_row(
     dialect: Dialect, lease: Lease, attempt: EvaluatedAttempt, response: StoredResponse
 ) -> tuple[Any, ...]:
     delivery, outcome, result = attempt.delivery, attempt.outcome, attempt.result
-    payload, sent = attempt.done.payload, None if _is_intermediate_failure(attempt) else attempt.done.sent
+    omit_details = _is_intermediate_failure(attempt) and not current().KEEP_ALL_RESPONSES
+    payload, sent = attempt.done.payload, None if omit_details else attempt.done.sent
+    # An attempt that fails before its request has no span, but it belongs to the trace of its event.
+    traceparent = (attempt.done.sent and attempt.done.sent.traceparent) or (payload and payload.traceparent)
     return (
         f"{lease.attempt_id(delivery):032x}",
         None if delivery.is_ping else delivery.id,
@@ -156,6 +168,7 @@ def _build_row(
         *response,
         dialect.adapt_datetime(outcome.due_at),
         dialect.adapt_datetime(attempt.done.finished_at),
+        traceparent[_TRACE_ID] if traceparent else None,
     )
 
 
@@ -183,7 +196,7 @@ def count_attempts(
         attempts[group] += 1
         if attempt.ends:
             states[group][attempt.outcome.state] += 1
-    add_counts(tx, attempts, states, now)
+    add_counts(tx, attempts, states, now, samples=measure_attempts(tx, evaluated))
 
 
 def _get_group(attempt: EvaluatedAttempt) -> Group:

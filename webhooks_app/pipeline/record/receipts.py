@@ -15,12 +15,14 @@ from ...core.states import CANCELLED, DELIVERED, FAILED_PERMANENT
 from ...db.transactions import Tx
 from ...models import Attempt, Delivery, EndpointState, Receipt
 from .. import publisher
+from ..ending import stop_awaiting_receipts
 from ..operational_events import write_failure_events
 from ..ordering import schedule_group_heads
 from ..scheduling import mark_endpoints_due
 from ..statistics import count_delivered, count_finished_without_request
 from ..work import FailedDelivery, Lease
 from .evidence import append_receipt
+from .latency import measure_receipt
 from .outcomes import EvaluatedAttempt
 
 MISSING, MISMATCH = "receipt_missing", "receipt_mismatch"
@@ -74,7 +76,7 @@ def apply_stored_receipts(
         Receipt.objects.using(tx.alias).filter(delivery_id__in=delivery_ids) if delivery_ids else ()
     ):
         if apply_receipt(tx, receipt, now, ended=ended, is_recorded=True) != "waits":
-            receipt.delete(using=tx.alias)
+            tx.execute("DELETE FROM webhooks_app_receipt WHERE delivery_id = %s", [receipt.delivery_id])
     return ended
 
 
@@ -83,7 +85,7 @@ def fail_unconfirmed_attempts(tx: Tx, lease: Lease, evaluated: Sequence[Evaluate
     retried_ids = [
         each.delivery.id
         for each in _filter_needing_receipts(lease, evaluated)
-        if each.delivery.number > 1 and each.delivery.trigger != "manual"
+        if each.delivery.number > 1 and (each.delivery.trigger != "manual" or each.ends)
     ]
     if retried_ids:
         condition, ids = tx.dialect.in_condition("delivery_id", retried_ids)
@@ -119,7 +121,7 @@ def _finish_delivery(
         if delivery.first_delivered_at is None and delivery.state != CANCELLED:
             result["previously_failed_at"] = delivery.previously_failed_at or delivery.finished_at
         state.update(delivered=F("delivered") + 1, last_success_at=now)
-        count_delivered(tx, attempt, now)
+        count_delivered(tx, attempt, now, measure_receipt(delivery, attempt))
     else:
         values |= {"status": Attempt.Status.DEAD, "error": MISMATCH}
         result = {"state": FAILED_PERMANENT, "last_error": MISMATCH}
@@ -131,6 +133,8 @@ def _finish_delivery(
         write_failure_events(tx, ended[-1:], now)
     rows.update(due_at=None, finished_at=now, **result)
     Attempt.objects.using(tx.alias).filter(pk=attempt.pk).update(**values)
+    if delivery.attempts > 1:
+        stop_awaiting_receipts(tx, [delivery.pk], status="failed")
     append_receipt(tx, attempt, receipt, now)
     if delivery.lane is not None:
         mark_endpoints_due(tx, schedule_group_heads(tx, {(delivery.endpoint_id, delivery.lane)}, now), now)

@@ -1,0 +1,62 @@
+"""Measure the time from an event to the first success of each of its deliveries."""
+
+from collections.abc import Sequence
+
+from ...core.states import PENDING
+from ...db.transactions import Tx
+from ...models import Attempt, Delivery
+from ..statistics import LatencySample
+from .outcomes import EvaluatedAttempt
+
+_LIVE = int(Delivery.Priority.LIVE)
+
+
+def measure_attempts(tx: Tx, evaluated: Sequence[EvaluatedAttempt]) -> list[LatencySample]:
+    """Return a sample for each delivery that these recorded attempts completed for the first time."""
+    first, repeated = [], {}
+    for attempt in evaluated:
+        delivery = attempt.delivery
+        if not attempt.succeeded or delivery.is_ping or delivery.dead_letter is not None:
+            continue
+        restart_delay = delivery.started - delivery.created
+        if delivery.state == PENDING and _is_original_schedule(delivery.priority, restart_delay):
+            first.append(attempt)
+        elif _follows_earlier_attempts(delivery.number, restart_delay):
+            repeated[delivery.id] = attempt
+    if repeated:  # Only a replayed or resent delivery can have succeeded before.
+        condition, ids = tx.dialect.in_condition("id", sorted(repeated))
+        tx.execute(
+            f"SELECT id FROM webhooks_app_delivery WHERE {condition} AND first_delivered_at = finished_at",
+            ids,
+        )
+        first += [repeated[key] for (key,) in tx.fetchall()]
+    return [
+        (
+            each.done.payload.type if each.done.payload else "",
+            each.delivery.attempts == 0,
+            each.done.finished_at.timestamp() - each.delivery.occurred,
+        )
+        for each in first
+    ]
+
+
+def measure_receipt(delivery: Delivery, attempt: Attempt) -> list[LatencySample]:
+    """Return the sample, if any, for a delivery that a receipt is about to complete."""
+    restart_delay = ((delivery.started_at or delivery.created_at) - delivery.created_at).total_seconds()
+    is_original = delivery.state == PENDING and _is_original_schedule(delivery.priority, restart_delay)
+    is_measured = is_original or _follows_earlier_attempts(attempt.number, restart_delay)
+    if not is_measured or delivery.first_delivered_at or delivery.dead_letter is not None:
+        return []
+    return [
+        (attempt.event_type, attempt.number == 1, (attempt.created_at - delivery.occurred_at).total_seconds())
+    ]
+
+
+def _is_original_schedule(priority: int, restart_delay: float) -> bool:
+    """Return whether the retry schedule started with the event, which precedes the delivery's creation."""
+    return priority == _LIVE or restart_delay < 0
+
+
+def _follows_earlier_attempts(number: int, restart_delay: float) -> bool:
+    """Return whether a delivery was attempted before. One that a replay created has no restart delay."""
+    return number > 1 and restart_delay != 0

@@ -95,6 +95,14 @@ groups:
           summary: Events were quarantined because fan-out failed
           description: Fix the error in the webhooks_app.pipeline log, then retry the outbox entries in the admin.
 
+      - alert: WebhookInternalError
+        expr: increase(webhook_attempts_total{result="internal_error"}[15m]) > 0
+        for: 0m
+        labels: {severity: page}
+        annotations:
+          summary: A custom signature scheme, body format or payload converter is failing
+          description: Fix the error in the webhooks_app.pipeline log. The deliveries are retried automatically.
+
       - alert: WebhookSecretUnavailable
         expr: increase(webhook_attempts_total{result="secret_unavailable"}[15m]) > 0
         for: 0m

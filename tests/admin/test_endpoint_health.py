@@ -122,14 +122,14 @@ def test_stale_form_does_not_enable_endpoint_or_overwrite_health(
     assert AuditEntry.objects.latest("id").action == "webhook.updated"
 
 
-def test_changing_enabled_in_a_stale_form_reports_a_conflict(boss: Client) -> None:
+def test_disabling_in_a_stale_form_keeps_the_automatic_reason(boss: Client) -> None:
     endpoint = rows.endpoint()
     url = settings_url(endpoint.pk)
     opened = fields_of(text(boss, url))
     del opened["enabled"]
     EndpointState.objects.update(enabled=False, disabled_reason="failing", disabled_at=AT)
     answer = boss.post(url, opened)
-    assert "changed after you opened the page" in str(answer.context["adminform"].form.errors["enabled"])
+    assert answer.status_code == 302
     assert EndpointState.objects.get().disabled_reason == "failing"
 
 

@@ -113,7 +113,7 @@ def test_settings_tab_shows_form_errors(boss: Client, failing: Endpoint) -> None
     assert f'<a href="{url}" aria-current="page">Settings</a>' in page
     assert "Change webhook</h1>" not in page
     answer = boss.post(url, fields_of(page, url="nonsense"))
-    assert answer.context["adminform"].form.errors["url"]
+    assert answer.context["form"].errors["url"]
     assert f'<a href="{url}" aria-current="page">Settings</a>' in answer.content.decode()
 
 

@@ -158,6 +158,14 @@ def test_delivery_options(editor: Editor) -> None:
     assert (endpoint.rate_limit, endpoint.policy_overrides) == (None, {"waits": []})
 
 
+def test_payload_version_is_pinned_and_released(editor: Editor, settings: Any) -> None:
+    configure(settings, API_VERSION="2026-01-01")
+    editor.add(api_version="latest")
+    configure(settings, API_VERSION="2026-06-01")
+    assert editor.save(format="raw").api_version == "2026-01-01"
+    assert editor.save(api_version="").api_version is None
+
+
 def test_untouched_settings_are_kept(editor: Editor) -> None:
     overrides = {
         "waits": [7.5, 90],

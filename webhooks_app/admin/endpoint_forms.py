@@ -1,8 +1,10 @@
 """The admin's variants of the endpoint form."""
 
+from typing import Any
+
 from ..pages.endpoint_form.form import ADVANCED_SECTIONS, BASIC_SECTIONS, EndpointForm
 from . import endpoint_sections as sections
-from .forms import MergingForm
+from .forms import OUTDATED_FORM_MESSAGE, MergingForm
 
 _ADVANCED_SECTIONS = (
     *ADVANCED_SECTIONS,
@@ -20,6 +22,12 @@ class RegisterForm(EndpointForm):
 
     basic_section_classes = (sections.EndpointOwnerSection, *BASIC_SECTIONS, sections.EnabledSection)
     advanced_section_classes = _ADVANCED_SECTIONS
+
+    def clean(self) -> dict[str, Any]:
+        """Reject a page from version 0.2.0, whose JSON fields would otherwise be dropped silently."""
+        if "headers" in self.data:
+            self.add_error(None, OUTDATED_FORM_MESSAGE)
+        return super().clean()
 
 
 class UpdateForm(EndpointForm, MergingForm):

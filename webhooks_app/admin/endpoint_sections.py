@@ -223,7 +223,9 @@ def _build_number(path: str, label: str, help_text: str = "", *, is_list: bool =
 
 def _build_choice(path: str, label: str, choices: dict[object, str]) -> OverrideField:
     values = {str(value): value for value in choices}
-    widget = forms.Select(choices={**_POLICY_DEFAULT, **{str(key): text for key, text in choices.items()}})
+    widget = forms.Select(
+        choices=[*_POLICY_DEFAULT.items(), *((str(key), text) for key, text in choices.items())]
+    )
     return OverrideField(path, label, parse=lambda text: values.get(text, text), widget=widget)
 
 

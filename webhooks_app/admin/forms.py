@@ -8,12 +8,12 @@ from django import forms
 
 from .. import conf
 from ..pages.endpoint_form.base import SectionedForm, Values
-from ..pages.endpoint_form.delivery import SigningField as SigningField
 from ..pages.forms import TrimMixin
 from ..tenancy import find_tenants, load_tenant_names
 
 # Maximum number of tenants offered for autocompletion. Users can enter any other tenant by ID.
 MAX_SUGGESTED_TENANTS = 500
+OUTDATED_FORM_MESSAGE = "This form is out of date. Open the page again."
 
 
 class ActionForm(TrimMixin, forms.ModelForm):  # type: ignore[type-arg]
@@ -50,7 +50,7 @@ class MergingForm(SectionedForm):
         """Return the arguments that this user changed. Add an error for any that another user changed too."""
         loaded, stored = self.cleaned_data["loaded"].split(), self.stored_values()
         if not loaded:
-            self.add_error(None, "This form is out of date. Open the page again.")
+            self.add_error(None, OUTDATED_FORM_MESSAGE)
             return {}
         differences = super().find_changes()
         changes = {

@@ -135,6 +135,9 @@ def _add_recovery_link(page: WebhooksAdmin, endpoint: Endpoint, message: object)
 
 def render_keys_page(page: WebhooksAdmin, request: HttpRequest, obj: Any, keys: NewKeys) -> HttpResponse:
     """Show the secret or public keys that the receiver needs to verify requests."""
+    if not keys.secret and not keys.public_keys:
+        messages.success(request, "The webhook was saved. It uses the existing secret.")
+        return redirect(display.admin_url(page.admin_site, "endpoint_change", obj.pk))
     label = "secret" if keys.secret else "public key"
     return render_secret_page(
         page, request, obj, label=label, secret=keys.secret, public_keys=keys.public_keys
@@ -184,7 +187,7 @@ def render_sectioned_form(
     editable: bool = True,
 ) -> HttpResponse:
     """Render an add or change page with the form, followed by the read-only fieldsets in `details`."""
-    details_form = forms.modelform_factory(page.model, ActionForm, fields=())(instance=form.instance)
+    details_form: Any = forms.modelform_factory(page.model, ActionForm, fields=())(instance=form.instance)
     response: Any = change_form(page, request, details_form, details, editable=editable)
     # The explicit URL drops the fragment of a link to a field, which would scroll past the error summary.
     response.context_data.update(

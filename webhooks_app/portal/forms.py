@@ -56,4 +56,4 @@ class RotateForm(SectionedForm):
 class SinceForm(TrimMixin, forms.Form):
     """The start time of a recovery."""
 
-    since = TimestampField()
+    since = TimestampField(label=_("Since"))

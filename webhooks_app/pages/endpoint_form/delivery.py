@@ -32,8 +32,9 @@ _SCHEME_LABELS: Final = {
 
 def get_scheme_label(name: str) -> str:
     """Return the display name of a signature scheme."""
-    label = _SCHEME_LABELS.get(name) or getattr(get_schemes().get(name), "label", name)
-    return str(label) if label.lower() == name else f"{label} ({name})"
+    scheme = get_schemes().get(name)
+    label = str(_SCHEME_LABELS.get(name, scheme.label if scheme else name))
+    return label if label.lower() == name else f"{label} ({name})"
 
 
 def _get_scheme_choices() -> list[tuple[str, str]]:
@@ -99,7 +100,7 @@ class SigningSection(Section):
 
 
 class FormatSection(Section):
-    """The body format and the HTTP method."""
+    """The body format, the HTTP method and the payload version."""
 
     title = gettext_lazy("Request format")
     option = "format"
@@ -115,6 +116,11 @@ class FormatSection(Section):
                 help_text=_("A change applies only to new events.") if self.instance else "",
             ),
             "method": SelectField(_("HTTP method"), {name: name for name in METHODS}, initial="POST"),
+            "api_version": SelectField(
+                _("Payload version"),
+                {"": _("Always use the newest version"), "latest": _("Pin the current version")},
+                current=self.instance.api_version if self.instance else "",
+            ),
         }
 
     @property
@@ -125,6 +131,7 @@ class FormatSection(Section):
     def apply(self, data: Data, values: Values) -> None:
         """Set the selected values. The action chooses a format if there is none."""
         values.update({name: data[name] for name in self.fields if data[name]})
+        values.setdefault("api_version", None)
 
 
 class RateLimitSection(Section):

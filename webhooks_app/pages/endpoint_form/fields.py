@@ -72,7 +72,7 @@ class NumberField(forms.FloatField):
     def __init__(self, label: Any, help_text: Any = "") -> None:
         super().__init__(label=label, help_text=help_text, required=False)
 
-    def to_python(self, value: Any) -> float | None:
+    def to_python(self, value: Any) -> Any:
         """Return the number, or None for blank input."""
         number = super().to_python(value)
         return None if number is None else simplify_number(number)
@@ -83,7 +83,7 @@ class LinesField(TextField):
 
     widget = forms.Textarea(attrs={"rows": 3})
 
-    def to_python(self, value: Any) -> list[str]:
+    def to_python(self, value: Any) -> list[str]:  # type: ignore[override]
         """Return the lines that are not blank."""
         return [trim(line) for line in (value or "").splitlines() if trim(line)]
 

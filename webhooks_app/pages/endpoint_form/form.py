@@ -1,5 +1,6 @@
 """The form that creates or updates an endpoint."""
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from django import forms
@@ -16,15 +17,15 @@ from ...destinations.network import parse_stored_url
 from ...event_types import event_types
 from ...exceptions import ActionError
 from .authentication import AuthenticationSection, move_url_credentials
-from .base import SectionedForm, Values
+from .base import Section, SectionedForm, Values
 from .basics import MIN_TYPES_FOR_SEARCH, DestinationSection, EventsSection, group_event_choices
 from .credentials import CertificatesSection, LoginSection, RoleSection, get_public_credentials
 from .delivery import FormatSection, RateLimitSection, SigningSection
 from .headers import HeadersSection, split_pasted_headers
 from .retries import RetriesSection
 
-BASIC_SECTIONS: Final = (DestinationSection, EventsSection)
-ADVANCED_SECTIONS: Final = (
+BASIC_SECTIONS: Final[Sequence[type[Section]]] = (DestinationSection, EventsSection)
+ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
     AuthenticationSection,
     HeadersSection,
     LoginSection,

@@ -164,8 +164,6 @@ class RequestSlots:
 
 # The seconds of waiting for each owner. The refill rate equals half of one thread.
 WAIT_BUDGET = Rate(per_second=0.5, burst=35.0)
-# An operation reserves at most this much of the budget. It is charged for any further time when it ends.
-MAX_RESERVED_SECONDS: Final = 10.0
 
 _slots = RequestSlots("too many requests are waiting for a receiver, a DNS server or the database")
 
@@ -223,7 +221,7 @@ def _charge_wait_time(actor: Actor, seconds: float) -> Iterator[None]:
     if owner is None:
         yield
         return
-    key, seconds = f"waiting:{owner}", min(seconds, MAX_RESERVED_SECONDS)
+    key = f"waiting:{owner}"
     with transaction.atomic(using=conf.current().DATABASE):
         left, _ = _deduct_tokens(key, WAIT_BUDGET, seconds)
     if left < 0:

@@ -33,6 +33,9 @@ from ..endpoints.update import confirm_url, update_endpoint
 from .cancel import build_in_flight_error
 from .eligible import EligibleEvents, get_partner_id, is_payload_removed
 
+# A request reserves this much of its owner's waiting budget. Any further time is charged when it ends.
+RESERVED_SECONDS = 10.0
+
 
 def resend(actor: Actor, delivery: Delivery) -> Attempt:
     """Send the delivery once and return the attempt, whether or not it succeeded.
@@ -61,7 +64,7 @@ def resend(actor: Actor, delivery: Delivery) -> Attempt:
     check_event_sendable(actor, row)
     check_quota(actor)
     try:
-        with limit_waiting(actor, manual.LONGEST_WAIT):
+        with limit_waiting(actor, RESERVED_SECONDS):
             outcome = manual.send_now(alias, row.pk)
     except manual.InFlightError:
         raise build_in_flight_error() from None
@@ -166,7 +169,7 @@ def send_test(
         event = proof.EVENT_TYPE, {"challenge": challenge}
     config, message = _prepare_test(current, config, attempt, event)
     check_quota(actor)
-    with limit_waiting(actor, LONGEST_WAIT):
+    with limit_waiting(actor, RESERVED_SECONDS):
         stored_bytes, config = config.policy.reply_bytes, config.with_max_timeout(LONGEST_WAIT)
         config = proof.build_challenge_config(config) if challenge else config
         needs_handshake = can_challenge and proof.needs_verification(current.state, "handshake")

@@ -311,3 +311,11 @@ def test_receipt_finishes_all_attempts_and_counts_latency(wanting: Endpoint, emi
     sent(signed(consumer.requests[1]))
     assert [each.status for each in attempts()] == ["failed", "succeeded"]
     assert scrape()["webhook_delivery_latency_seconds_count{other}{failed}"] == 1
+
+
+def test_turning_receipts_off_stops_the_wait(wanting: Endpoint, emit: Emit, clock: Clock):
+    emit()
+    update_endpoint(OPERATOR, wanting, {"receipts": False})
+    clock.advance(minutes=10)
+    tick()
+    assert [each.status for each in attempts()] == ["failed", "succeeded"]

@@ -10,7 +10,7 @@ from email.parser import HeaderParser
 from typing import Any, Final
 from urllib.parse import unquote_plus
 
-from django.core.files.uploadedfile import SimpleUploadedFile, UploadedFile
+from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils.http import parse_header_parameters
 
 URLENCODED, MULTIPART = "application/x-www-form-urlencoded", "multipart/form-data"
@@ -70,11 +70,11 @@ def parse_data(body: bytes, content_type: str) -> dict[str, Any]:
     return payload
 
 
-def parse_files(body: bytes, content_type: str) -> dict[str, UploadedFile]:
+def parse_files(body: bytes, content_type: str) -> dict[str, SimpleUploadedFile]:
     """Return the files of a multipart form by field name."""
     if not content_type.lower().startswith(MULTIPART):
         return {}
-    files: dict[str, UploadedFile] = {}
+    files: dict[str, SimpleUploadedFile] = {}
     for name, headers, content in _iter_parts(body, content_type):
         if (path := headers.get_filename()) is not None:
             filename = path.replace("\\", "/").rpartition("/")[2]

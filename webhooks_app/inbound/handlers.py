@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from inspect import iscoroutinefunction
 from typing import Any
 
-from django.core.files.uploadedfile import UploadedFile
+from django.core.files.uploadedfile import SimpleUploadedFile
 from django.utils import timezone
 
 from ..exceptions import ConfigurationError
@@ -51,7 +51,7 @@ class InboundWebhook:
         return parse_data(self.body, content_type) if is_form(content_type) else json.loads(self.body)
 
     @property
-    def files(self) -> dict[str, UploadedFile]:
+    def files(self) -> dict[str, SimpleUploadedFile]:
         """The files of a multipart form by field name, such as the attachments of an email from Mailgun."""
         return parse_files(self.body, self.headers.get("content-type", ""))
 

@@ -51,7 +51,7 @@ def insert_copies(tx: Tx, copies: Sequence[Event]) -> None:
     fields = [field for field in Event._meta.concrete_fields if not field.primary_key]
     connection = connections[tx.alias]
     rows = [
-        [field.get_db_prep_save(getattr(copy, field.attname), connection) for field in fields]
+        tuple(field.get_db_prep_save(getattr(copy, field.attname), connection) for field in fields)
         for copy in copies
     ]
     types = get_column_types(Event, ", ".join(field.attname for field in fields))

@@ -13,7 +13,7 @@ from ...db import transactions
 from ...destinations.kinds import get_destination_type
 from ...destinations.network import parse_stored_url
 from ...exceptions import Conflict
-from ...models import Endpoint, EndpointState
+from ...models import Attempt, Endpoint, EndpointState
 from ..access import audit
 from ..access.actor import VIEW_EVENT, WEBHOOKS_MANAGE, Actor, require, require_django_permissions
 from ..access.audit import Check, locked_endpoint
@@ -189,6 +189,8 @@ def update_endpoint(
         elif exposed := _find_exposed_patterns(current, columns):
             require_event_access(actor, exposed)
         _apply_changes(actor, current, state, columns, target=url_change, keep=keep)
+        if columns.get("receipts") is False:
+            _stop_awaiting_receipts(current)
         is_renewed = "expires_at" in columns and state.disabled_reason == EXPIRED
         if "enabled" in changes or is_renewed:
             current = (
@@ -199,6 +201,15 @@ def update_endpoint(
             make_retries_due(actor, current)
     chat.mask_attempt_urls(current, previous_url)
     return current
+
+
+def _stop_awaiting_receipts(endpoint: Endpoint) -> None:
+    """Mark unconfirmed attempts as failed. A retry does that only while the endpoint requires receipts."""
+    alias = conf.current().DATABASE
+    attempts = Attempt.objects.using(alias).filter(
+        delivery__in=select_pending(alias, endpoint.pk).filter(attempts__gt=0)
+    )
+    attempts.filter(status=Attempt.Status.AWAITING_RECEIPT).update(status=Attempt.Status.FAILED)
 
 
 def _clean_changes(endpoint: Endpoint, changes: Mapping[str, Any], errors: ErrorCollector) -> dict[str, Any]:

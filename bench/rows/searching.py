@@ -32,6 +32,7 @@ SEARCHES = {
     "missing_order": "order 99999999999",
     "missing_word": "refund",
 }
+ADMIN_SEARCHES = {"tenant_and_type": "Tenant order.sent", "tenant_and_number": "tenant 123457"}
 
 
 def search_and_export(run: Run) -> Iterator[Result]:
@@ -56,18 +57,19 @@ def _log_in(*, is_staff: bool = False) -> Client:
 
 def _measure_searches(path: str, repetitions: int) -> Mapping[str, float]:
     """Return the median latencies. The searches alternate, so that other load affects them equally."""
-    client = _log_in(is_staff=path == LISTS["admin"])
-    durations: dict[str, list[float]] = {name: [] for name in ("unfiltered", *SEARCHES)}
+    is_admin = path == LISTS["admin"]
+    client, searches = _log_in(is_staff=is_admin), SEARCHES | (ADMIN_SEARCHES if is_admin else {})
+    durations: dict[str, list[float]] = {name: [] for name in ("unfiltered", *searches)}
     for _ in range(repetitions):
         for name, samples in durations.items():
             started = time.perf_counter()
-            response = client.get(path, {"q": SEARCHES[name]} if name in SEARCHES else {})
+            response = client.get(path, {"q": searches[name]} if name in searches else {})
             samples.append(time.perf_counter() - started)
             has_rows = b"dlv_" in response.content or b'id="result_list"' in response.content
             if response.status_code != 200 or has_rows == name.startswith("missing"):
                 raise RuntimeError(f"{path} returned a wrong result for the search {name}.")
     metrics = {f"{name}_ms": round(median(samples) * 1000, 1) for name, samples in durations.items()}
-    slowest = max(metrics[f"{name}_ms"] for name in SEARCHES)
+    slowest = max(metrics[f"{name}_ms"] for name in searches)
     return {**metrics, "slowest_ratio": round(slowest / metrics["unfiltered_ms"], 2)}
 
 

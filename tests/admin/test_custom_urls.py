@@ -55,7 +55,7 @@ def crawl(client: Client, start: str, prefix: str) -> set[str]:
         response = client.get(url)
         assert response.status_code == 200, url
         for attribute, target in re.findall(
-            r'(href|action)="(/(?!static/)[^"]+)"', response.content.decode()
+            r'(href|action)="(/(?!static/)[^"]+)"', response.getvalue().decode()
         ):
             assert target.startswith(prefix), url
             key = target if "tab=" in target else target.partition("?")[0]

@@ -36,7 +36,7 @@ def test_failed_delivery(boss: Client, lost: Delivery) -> None:
     assert "Failed: acme's server returned 500 Internal Server Error." in told
     assert "order.paid to acme · Order sync" in told
     assert 'Response 500 Internal Server Error Server: nginx { "error":' in told
-    assert re.search(r'Request https://\S+ webhook-id: \S+ { "data": { "n": 1 } }', told)
+    assert re.search(r'Request POST https://\S+ .* webhook-id: \S+ .* { "data": { "n": 1 } }', told)
 
 
 def test_other_deliveries_of_the_event_are_listed(boss: Client, lost: Delivery) -> None:

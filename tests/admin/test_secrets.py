@@ -196,13 +196,16 @@ def test_encrypted_header_values_are_not_shown(boss: Client) -> None:
         assert header["sealed"] not in page
 
 
-def test_url_path_appears_only_on_the_endpoint_page(boss: Client) -> None:
+def test_url_path_appears_only_in_settings_and_requests(boss: Client, staff: Any) -> None:
     endpoint = rows.endpoint()
     job = rows.delivery(endpoint)
     seen = rows.attempt(job)
     own = settings_url(endpoint.pk)
     assert "S3CRET" in boss.get(own).content.decode()
-    urls = [page_url("delivery", job.pk), page_url("attempt", seen.pk), page_url("event", job.event_id)]
+    clerk = staff("view_delivery", "view_attempt", "view_event")
+    assert "S3CRET" not in clerk.get(page_url("delivery", job.pk)).content.decode()
+    assert "/T1/S3CRET" in boss.get(page_url("delivery", job.pk)).content.decode()
+    urls = [page_url("attempt", seen.pk), page_url("event", job.event_id)]
     for model in ("endpoint", "delivery", "attempt", "auditentry"):
         urls.append(list_url(model))
     for url in urls:

@@ -11,7 +11,6 @@ from tests.api import rows
 from tests.api.client import Api
 from tests.api.every import PLATFORM, operations
 from webhooks_app.actions.access.portal_links import create_link
-from webhooks_app.api.serializers.fields import PageQuery
 from webhooks_app.models import Endpoint
 
 pytestmark = pytest.mark.django_db
@@ -40,7 +39,7 @@ WALK = [(method, path, each.id) for method, path, each in operations() if "{id}"
 LISTS = {
     path: frozenset(each.query().fields)
     for _, path, each in operations()
-    if each.query and issubclass(each.query, PageQuery) and "{" not in path and path[1:] not in PLATFORM
+    if each.query and "cursor" in each.query().fields and "{" not in path and path[1:] not in PLATFORM
 }
 STRANGERS = ["tenant:b", "tenant:c", "tenant:d", "tenant:nobody", "partner:q", "partner:nobody"]
 each_operation = pytest.mark.parametrize(

@@ -98,7 +98,7 @@ def test_message_ids_differ_between_subscriptions(consumer: Consumer, emit: Emit
     ]
     assert len(sent) == 3
     assert len(set(sent)) == len({message for _, message in sent}) == 2
-    shown = {describe_attempt(each, "Your", may_read=True).request.splitlines()[1] for each in attempts()}
+    shown = {describe_attempt(each, "Your", may_read=True).request.splitlines()[3] for each in attempts()}
     assert shown == {f"webhook-id: {message}" for _, message in sent}
 
 

@@ -94,7 +94,11 @@ def _get_related_deliveries(alias: str, delivery: Delivery) -> QuerySet[Delivery
 
 
 def _collect_ids(delivery: Delivery, event: Event | None, last: Sequence[Attempt]) -> dict[str, str]:
-    attempts = {"Delivery": delivery.public_id, "Event": event.public_id if event else ""}
+    ids = {"Delivery": delivery.public_id, "Event": event.public_id if event else ""}
     for attempt in last:
-        attempts |= {"Last attempt": attempt.public_id, "Sent to": attempt.target_ip or ""}
-    return {name: id for name, id in attempts.items() if id}
+        ids |= {
+            "Last attempt": attempt.public_id,
+            "Sent to": attempt.target_ip or "",
+            "Trace": attempt.trace_id or "",
+        }
+    return {name: id for name, id in ids.items() if id}

@@ -49,11 +49,13 @@ def find_events(rows: QuerySet[Event], text: str) -> FoundEvents:
     unindexed = (labels if is_numbered else anywhere) | Q(tenant_id__in=tenants[text])
     scanned = rows.filter(unindexed) | matches.rows if matches.ids is None else rows.filter(unindexed)
     newest = rows.aggregate(newest=Max("pk", default=0))["newest"]
-    searches = [
-        rows.filter(by_id, anywhere).order_by("-public_id"),
-        scanned.filter(pk__gt=newest - MAX_SCANNED_ROWS).order_by("-pk"),
-        *(_limit_to_tenant(rows, scanned, each) for each in set[str]().union(*tenants.values())),
-    ]
+    searches = [rows.filter(by_id, anywhere).order_by("-public_id")]
+    # Several words that the index has matched, such as "acme 4711", need no scan for tenants and types.
+    if not (matches.ids and is_numbered and len(words) > 1) or tenants[text]:
+        searches += [
+            scanned.filter(pk__gt=newest - MAX_SCANNED_ROWS).order_by("-pk"),
+            *(_limit_to_tenant(rows, scanned, each) for each in set[str]().union(*tenants.values())),
+        ]
     results = [list(each.values_list("pk", flat=True)[:MAX_MATCHES_PER_FIELD]) for each in searches]
     return FoundEvents(
         list(set(matches.ids or ()).union(*results)),

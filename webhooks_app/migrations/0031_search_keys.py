@@ -6,15 +6,27 @@ from webhooks_app.models.search_key import SearchKey
 
 from ._concurrently import AddField, AddIndex, RemoveIndex, RunDDL, routed_tables
 
+TABLE = "webhooks_app_event"
+COLUMNS = ("subject", "owner_id")
+KEY_SQL = """lower(COALESCE(NULLIF(ltrim({0}, translate({0}, '0123456789', '')), ''), {0})) COLLATE "C" """
 
-def analyze_events(apps, schema_editor):
-    """PostgreSQL has no statistics for an indexed expression until the table is analyzed."""
-    table = "webhooks_app_event"
-    if schema_editor.connection.vendor == "postgresql" and table in routed_tables(apps, schema_editor):
+
+def create_statistics(apps, schema_editor):
+    """PostgreSQL's planner ignores the statistics of a partial index, so the keys need their own."""
+    if schema_editor.connection.vendor == "postgresql" and TABLE in routed_tables(apps, schema_editor):
+        for column in COLUMNS:
+            key = KEY_SQL.format(column)
+            schema_editor.execute(f"CREATE STATISTICS IF NOT EXISTS {TABLE}_{column} ON ({key}) FROM {TABLE}")
         # Statistics of an empty table would cause sequential scans while it fills.
         schema_editor.execute(
-            f"DO $$ BEGIN IF EXISTS (SELECT 1 FROM {table}) THEN ANALYZE {table}; END IF; END $$"
+            f"DO $$ BEGIN IF EXISTS (SELECT 1 FROM {TABLE}) THEN ANALYZE {TABLE}; END IF; END $$"
         )
+
+
+def drop_statistics(apps, schema_editor):
+    if schema_editor.connection.vendor == "postgresql" and TABLE in routed_tables(apps, schema_editor):
+        for column in COLUMNS:
+            schema_editor.execute(f"DROP STATISTICS IF EXISTS {TABLE}_{column}")
 
 
 class Migration(migrations.Migration):
@@ -48,6 +60,6 @@ class Migration(migrations.Migration):
                 name="webhooks_event_owner_key",
             ),
         ),
-        RunDDL(analyze_events, migrations.RunPython.noop),
+        RunDDL(create_statistics, drop_statistics),
         RemoveIndex(model_name="event", name="webhooks_event_by_subject"),
     ]

@@ -44,7 +44,8 @@ def values(area, name, parameter):
     if parameter == "id":
         return [first(ID_MODELS.get(name.split("-")[0], "Endpoint")).public_id]
     verbs = list(ACTIONS) if area == "admin" else ["delete"]
-    return {"app_label": ["webhooks_app"], "name": ["order.paid"], "verb": verbs}[parameter]
+    exports = {"table": ["attempts"], "file_format": ["csv"]}
+    return {**exports, "app_label": ["webhooks_app"], "name": ["order.paid"], "verb": verbs}[parameter]
 
 
 def accepts_get(api_path):

@@ -189,8 +189,7 @@ def update_endpoint(
         elif exposed := _find_exposed_patterns(current, columns):
             require_event_access(actor, exposed)
         _apply_changes(actor, current, state, columns, target=url_change, keep=keep)
-        if columns.get("receipts") is False:
-            _stop_awaiting_receipts(current)
+        _stop_awaiting_receipts(current, columns)
         is_renewed = "expires_at" in columns and state.disabled_reason == EXPIRED
         if "enabled" in changes or is_renewed:
             current = (
@@ -203,8 +202,10 @@ def update_endpoint(
     return current
 
 
-def _stop_awaiting_receipts(endpoint: Endpoint) -> None:
-    """Mark unconfirmed attempts as failed. A retry does that only while the endpoint requires receipts."""
+def _stop_awaiting_receipts(endpoint: Endpoint, columns: Mapping[str, Any]) -> None:
+    """Mark unconfirmed attempts as failed if receipts are turned off, because retries no longer do that."""
+    if columns.get("receipts") is not False:
+        return
     alias = conf.current().DATABASE
     attempts = Attempt.objects.using(alias).filter(
         delivery__in=select_pending(alias, endpoint.pk).filter(attempts__gt=0)

@@ -71,6 +71,10 @@ class Result:
         self.rowcount = -1
 
 
+# The result of every statement whose rows are not needed.
+_IGNORED = Result()
+
+
 class BatchCursor:
     """A cursor that delays its statements. An error is raised by the call that sends them."""
 
@@ -90,12 +94,14 @@ class BatchCursor:
 
     def begin(self, timeouts_sql: str) -> None:
         """Queue the start of a transaction."""
-        self._queue += [("BEGIN", (), Result()), (timeouts_sql, (), Result())]
+        settings_sql = f"{timeouts_sql},{SET_PLANNER_SQL.removeprefix('SELECT')}"
+        self._queue += [("BEGIN", (), _IGNORED), (settings_sql, (), _IGNORED)]
+        self._is_planner_set = True
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
         """Queue a single statement."""
         if not self._is_planner_set:
-            self._queue.append((SET_PLANNER_SQL, (), Result()))
+            self._queue.append((SET_PLANNER_SQL, (), _IGNORED))
             self._is_planner_set = True
         self._last = Result()
         self._queue.append((statement, params, self._last))
@@ -134,13 +140,13 @@ class BatchCursor:
 
     def commit(self) -> None:
         """Send the queue together with COMMIT."""
-        self._queue += [("COMMIT", (), Result()), *self._after_commit]
+        self._queue += [("COMMIT", (), _IGNORED), *self._after_commit]
         self.flush()
 
     def flush_before(self, execute: Callable[..., Any], *args: Any) -> Any:
         """Send the queue before an ORM query. Install this with `connection.execute_wrapper()`."""
         if self._is_planner_set:  # The query may come from the project's TENANCY class.
-            self._queue.append((_RESET_PLANNER_SQL, (), Result()))
+            self._queue.append((_RESET_PLANNER_SQL, (), _IGNORED))
             self._is_planner_set = False
         self.flush()
         return execute(*args)
@@ -165,18 +171,27 @@ class _Session:
         self._transformer = Transformer(self.driver_connection)
         self._can_prepare = connection.settings_dict.get(PREPARE_STATEMENTS, False)
         self._prepared: dict[tuple[Any, ...], bytes] = {}
+        statuses = self._psycopg.pq.ExecStatus
+        self._success_statuses = {statuses.COMMAND_OK, statuses.TUPLES_OK}
         self._numbers = count(1)
 
     def render(self, statement: str, params: Sequence[Any]) -> bytes:
-        """Return the SQL that runs a statement. psycopg quotes the parameters."""
-        quote = self._transformer.as_literal
-        literals = [b"NULL" if value is None else quote(value) for value in params]
+        """Return the SQL that runs a statement."""
+        literals = [self._quote(value) for value in params]
         if self._can_prepare and statement not in ("BEGIN", "COMMIT"):
             arguments = b",".join(literals)
             has_fixed_plan = len(arguments) <= MAX_PREPARED_ARGUMENT_BYTES or statement.startswith("INSERT")
             if has_fixed_plan and (name := self._prepare(statement, params)):
                 return b"EXECUTE %s(%s)" % (name, arguments) if params else b"EXECUTE " + name
         return statement.encode() % tuple(literals)
+
+    def _quote(self, value: Any) -> bytes:
+        """Return a value as an SQL literal. psycopg quotes every value that can contain arbitrary text."""
+        if value is None:
+            return b"NULL"
+        if type(value) is datetime:
+            return b"'%s'::timestamptz" % value.isoformat().encode()
+        return self._transformer.as_literal(value)
 
     def _prepare(self, statement: str, params: Sequence[Any]) -> bytes | None:
         """Prepare a statement on first use and return its name, or None if too many are prepared."""
@@ -186,7 +201,7 @@ class _Session:
             types = ", ".join(_PARAMETER_TYPES.get(type(value), "unknown") for value in params)
             signature = f"{name}({types})" if params else name
             body = statement % tuple(f"${number}" for number in range(1, len(params) + 1))
-            self.run(f"PREPARE {signature} AS {body}".encode(), [Result()])
+            self.run(f"PREPARE {signature} AS {body}".encode(), [_IGNORED])
             self._prepared[key] = name.encode()
         return self._prepared.get(key)
 
@@ -197,19 +212,21 @@ class _Session:
         except BaseException:  # Unread responses would make the connection unusable.
             self.driver_connection.close()
             raise
-        statuses = self._psycopg.pq.ExecStatus
         for index, result in enumerate(results):
             response = responses[index]
-            if response.status == statuses.TUPLES_OK:
-                self._transformer.set_pgresult(response)
-                result.rows = self._transformer.load_rows(0, response.ntuples, tuple)
-            elif response.status == statuses.COMMAND_OK:
-                result.rows = []
-            else:
+            if response.status not in self._success_statuses:
                 self._handle_error(response, is_optional=result.is_optional)
                 break
-            result.rowcount = response.command_tuples
-        self._transformer.set_pgresult(None)
+            if result is not _IGNORED:
+                result.rows, result.rowcount = self._load_rows(response), response.command_tuples
+
+    def _load_rows(self, response: Any) -> list[Any]:
+        if not response.ntuples:
+            return []
+        self._transformer.set_pgresult(response)
+        rows: list[Any] = self._transformer.load_rows(0, response.ntuples, tuple)
+        self._transformer.set_pgresult(None)  # Free the response's memory.
+        return rows
 
     def _exchange(self, sql: bytes) -> list[Any]:
         """Send a query string with libpq's asynchronous API, and return all responses."""

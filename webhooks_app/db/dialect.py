@@ -19,8 +19,13 @@ def format_array_literal(column_type: str, values: Iterable[Any]) -> str:
 
     Raises KeyError for a type that has no entry here.
     """
-    format_value = _FORMATTERS[column_type]
-    return "{" + ",".join(["NULL" if value is None else format_value(value) for value in values]) + "}"
+    format_value, values = _FORMATTERS[column_type], list(values)
+    if len(values) > 1 and values[0] == values[-1] and values.count(values[0]) == len(values):
+        # Most columns of a batch have the same value in every row.
+        items = ["NULL" if values[0] is None else format_value(values[0])] * len(values)
+    else:
+        items = ["NULL" if value is None else format_value(value) for value in values]
+    return "{" + ",".join(items) + "}"
 
 
 def _format_text(value: str) -> str:
@@ -186,6 +191,9 @@ class PostgreSQL:
         cursor.execute(sql, _build_column_arrays(types, rows))
 
     def values_table(self, types: dict[str, str], rows: Sequence[Row]) -> tuple[str, list[Any]]:
+        if len(rows) == 1:  # PostgreSQL then needs no join.
+            columns = ", ".join(f"%s::{kind} AS {name}" for name, kind in types.items())
+            return f"(SELECT {columns}) AS v", list(rows[0])
         arrays = ", ".join(f"%s::{kind}[]" for kind in types.values())
         return f"unnest({arrays}) AS v({', '.join(types)})", _build_column_arrays(types, rows)
 

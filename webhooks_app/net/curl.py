@@ -272,7 +272,7 @@ class Loop:
                 self._get_host(transfer).tunnel_address = choose_address(transfer.addresses)
             remaining = max(0.001, remaining - (monotonic() - transfer.started))
         # Setting options takes time, and consecutive requests usually have the same values.
-        settings = (target.url, request.method, remaining, request.connect_timeout, transfer.is_retry)
+        settings = (request.url, request.method, remaining, request.connect_timeout, transfer.is_retry)
         if transfer.applied_settings != settings:
             transfer.applied_settings = settings
             setopt(pycurl.URL, target.url)

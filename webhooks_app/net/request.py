@@ -101,11 +101,14 @@ class BadRequestError(Exception):
 
 
 @lru_cache(maxsize=4_096)
-def _normalize_header_name(name: str) -> str:
-    """Return a header name in lowercase. Raises BadRequestError if it is invalid."""
-    if not _NAME.fullmatch(name):
+def _validate_names(method: str, names: tuple[str, ...]) -> frozenset[str]:
+    """Return header names in lowercase. Raises BadRequestError if the method or a name is invalid."""
+    if not _METHOD.fullmatch(method):
+        raise BadRequestError("method")
+    lowercase = frozenset(name.lower() for name in names)
+    if not all(map(_NAME.fullmatch, names)) or len(lowercase) < len(names) or lowercase & TRANSPORT_HEADERS:
         raise BadRequestError("header")
-    return name.lower()
+    return lowercase
 
 
 def prepare_headers(request: Request) -> dict[str, str]:
@@ -114,19 +117,13 @@ def prepare_headers(request: Request) -> dict[str, str]:
     Order and case are preserved. Names must be unique tokens and values must be printable ASCII (RFC 9110
     5.1, 5.5), because the HTTP libraries would send folded lines and raw bytes unchanged.
     """
-    if not _METHOD.fullmatch(request.method):
-        raise BadRequestError("method")
-    values = "".join([value for _, value in request.headers])
-    if not (values.isascii() and values.isprintable()):
-        raise BadRequestError("header")
-    names = set()
-    for name, value in request.headers:
-        if value != value.strip(" "):
-            raise BadRequestError("header")
-        names.add(_normalize_header_name(name))
-    if len(names) < len(request.headers) or names & TRANSPORT_HEADERS:
-        raise BadRequestError("header")
     headers = dict(request.headers)
+    names = _validate_names(request.method, tuple(headers))
+    values = "".join(headers.values())
+    if len(headers) < len(request.headers) or not (values.isascii() and values.isprintable()):
+        raise BadRequestError("header")
+    if " " in values and any(value != value.strip(" ") for value in headers.values()):
+        raise BadRequestError("header")
     if "user-agent" not in names:
         headers["User-Agent"] = USER_AGENT
     headers["Accept-Encoding"] = "identity"

@@ -184,7 +184,7 @@ _BODYLESS_STATUSES = frozenset({204, 304})
 MAX_PRIORITY_HEADERS = 4
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Body:
     """The stored part of a response body. `note` is the error detail if reading it failed."""
 
@@ -198,7 +198,7 @@ def sanitize_headers(
 ) -> tuple[tuple[str, str], ...]:
     """Return up to 64 headers, 1 kB in total, with secrets redacted and control characters replaced."""
     received = tuple(headers)
-    if not is_searchable(_measure_headers(received), hidden):
+    if hidden and not is_searchable(_measure_headers(received), hidden):
         priority = [
             (name, value)
             for name, value in received
@@ -207,7 +207,7 @@ def sanitize_headers(
         received = tuple(priority[:MAX_PRIORITY_HEADERS])
     if hidden:
         received = tuple((_redact(name, hidden), _redact(value, hidden)) for name, value in received)
-    if len(received) <= MAX_HEADERS and _PLAIN("".join(name + value for name, value in received)):
+    if len(received) <= MAX_HEADERS and _PLAIN("".join(map("".join, received))):
         return received
     rows = [(_sanitize_text(name), _sanitize_text(value)) for name, value in received]
     if len(rows) > MAX_HEADERS or _measure_headers(rows) > MAX_HEADER_BYTES:

@@ -232,13 +232,14 @@ class Transfer:
             except ProxyUnavailable as failure:
                 return failure
             return AttemptResult(error=error, detail=detail, duration_ms=self.duration_ms(), target_ip=peer)
-        hidden = get_secret_fragments(self.request.secrets)
+        hidden = get_secret_fragments(self.request.secrets) if self.request.secrets else []
         body = sanitize_body(
             self.body,
             self.request.reply_bytes,
             hidden,
             is_complete=not code and not self.is_truncated,
-            is_compressed=any(name.lower() == "content-encoding" for name, _ in self.headers),
+            is_compressed=bool(hidden)
+            and any(name.lower() == "content-encoding" for name, _ in self.headers),
             note=f"body_{self._describe_body_error(code, message)}" if code and not self.is_truncated else "",
         )
         return AttemptResult(

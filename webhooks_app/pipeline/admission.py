@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from ..core import stored_json
-from ..core.breaker import Admission, check_admission
+from ..core.breaker import CLOSED, Admission, check_admission
 from ..core.health import SLOW_CONCURRENCY, SLOW_MS
 from ..core.matching import FIFO
 from ..core.policies import Policy
@@ -31,7 +31,7 @@ FAST_RESPONSE_MS, FAST_DELIVERIES_PER_SLOT = 50, 4
 SLOTS_PER_FREE_SLOT = 4
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class EndpointSnapshot:
     """An endpoint's locked state row and configuration at the time of a lease.
 
@@ -106,6 +106,8 @@ class EndpointSnapshot:
 
     def admission(self, now: datetime) -> Admission:
         """Return which requests the circuit breaker allows."""
+        if self.state.breaker == CLOSED:
+            return "all"
         probing = self.state.probe_until is not None and self.state.probe_until >= now
         return check_admission(self.policy.breaker, self.state.circuit, now, probing=probing)
 

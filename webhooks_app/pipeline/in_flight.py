@@ -15,7 +15,7 @@ from ..destinations.base import SentRequest, Steps
 from ..destinations.config import EndpointConfig, load_configs
 from ..exceptions import OutOfResources
 from . import announce
-from .admission import EndpointSnapshot
+from .admission import MAX_LEASE_SIZE, EndpointSnapshot
 from .lease.probes import build_ping_payloads
 from .limits import charge_bytes, count_size_tokens
 from .payloads import build_payloads, read_payloads
@@ -25,7 +25,7 @@ from .work import MAX_BATCH_BYTES, MAX_GROUP_SECONDS, ClaimedDelivery, Lease, Pa
 
 logger = logging.getLogger("webhooks_app.pipeline")
 
-RECORD_BATCH_SIZE = 100
+RECORD_BATCH_SIZE = MAX_LEASE_SIZE
 MAX_RECORD_DELAY_SECONDS = 0.1
 # The maximum total size of the bodies that wait in one send group. All tenants share the process's memory.
 MAX_WAITING_BYTES = 262_144
@@ -142,9 +142,10 @@ class InFlight:
         After the first failure, or at the group's time limit, the remaining deliveries are released without
         an attempt.
         """
+        url = config.display_url if config else ""
         for index, delivery in enumerate(group, 1):
             done = yield from self._send(delivery, config, stopping)
-            done.url = config.display_url if config else ""
+            done.url = url
             if not self._should_continue(done):
                 self.finish([done, *map(self._build_unsent_result, group[index:])])
                 return

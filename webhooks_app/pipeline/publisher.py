@@ -28,9 +28,11 @@ PRUNE = "webhooks_app.prune"
 RUN_JOBS = "webhooks_app.run_jobs"
 ALERT = "webhooks_app.alert"
 
-# The minimum interval between messages. A woken worker keeps polling frequently for longer than this.
-MIN_INTERVAL_SECONDS = 0.05
-# Each emitting process sends up to 20 wake-up messages per second, and each message counts as a task.
+# Wake-ups that are less than this far apart form a stream. A worker keeps polling during a stream (see
+# `worker.polling`), so the interval between messages doubles from the minimum to the maximum.
+STREAM_GAP_SECONDS = 0.035
+MIN_INTERVAL_SECONDS, MAX_INTERVAL_SECONDS = 0.0125, 0.4
+# Each emitting process sends up to about 30 wake-up messages per second, and each message counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
 # After a failure, the publisher thread retries. Without a thread, publishing pauses instead.
@@ -157,7 +159,7 @@ def register_queue(name: str, factory: Callable[[], Queue]) -> None:
 
 
 class Publisher:
-    """Merges wake-up messages and publishes them from a thread: immediately, then at most every 50 ms."""
+    """Publishes wake-up messages from a thread, and merges those that follow each other closely."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -168,7 +170,8 @@ class Publisher:
         self._idle = threading.Event()
         self._idle.set()
         self._thread: threading.Thread | None = None
-        self._paused_until = 0.0
+        self._paused_until = self._woken_at = 0.0
+        self._interval = MIN_INTERVAL_SECONDS
 
     def wake(self, task: str) -> None:
         """Queue a wake-up message.
@@ -185,6 +188,9 @@ class Publisher:
         with self._lock:
             self._waiting[task] = None
             self._idle.clear()
+            previous, self._woken_at = self._woken_at, time.monotonic()
+            if self._woken_at - previous > STREAM_GAP_SECONDS:
+                self._interval = MIN_INTERVAL_SECONDS
         if self._has_thread():
             self._wakeup.set()
         elif time.monotonic() >= self._paused_until and not self._publish():
@@ -223,7 +229,19 @@ class Publisher:
             if not self._publish():
                 time.sleep(RETRY_SECONDS)
                 self._wakeup.set()
-            time.sleep(MIN_INTERVAL_SECONDS)
+            self._wait_for_interval()
+
+    def _wait_for_interval(self) -> None:
+        """Sleep until the next message may be sent, which is at the end of the interval or of the stream."""
+        published_at = time.monotonic()
+        time.sleep(MIN_INTERVAL_SECONDS)
+        while True:
+            until = min(published_at + self._interval, self._woken_at + STREAM_GAP_SECONDS)
+            if (remaining := until - time.monotonic()) <= 0:
+                break
+            time.sleep(remaining)
+        with self._lock:
+            self._interval = min(2 * self._interval, MAX_INTERVAL_SECONDS)
 
     def _publish(self) -> bool:
         with self._lock:

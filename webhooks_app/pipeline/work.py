@@ -20,6 +20,7 @@ from ..destinations.payload import is_sent_as_stored, render_content
 from ..models import Delivery
 from .admission import EndpointSnapshot
 
+SECONDS_PER_DAY: Final = 86_400.0
 LIVE = (Delivery.Priority.LIVE, Delivery.Priority.ORDERED)
 
 
@@ -276,4 +277,4 @@ def get_retention_deadline(
     days = endpoint.retention_days
     if payload is not None and payload.retention_days is not None:
         days = min(days, payload.retention_days)
-    return delivery.occurred + timedelta(days=days).total_seconds()
+    return delivery.occurred + days * SECONDS_PER_DAY

@@ -218,11 +218,13 @@ class Worker:
             can_claim = self._has_capacity() and not self._last_lease_full
             result = fan_out_batch(self.alias, source, self._claim if can_claim else None)
         del self._fan_out_retry_at[source]
+        self._poller.record_events(result.events)
         self._unscheduled |= result.unscheduled
         if result.endpoint_ids:
             self.bulk_throttle.record_live_traffic()
         if result.lease is not None:
             self._send(result.lease)
+            self._poll_soon()  # The lease may have postponed deliveries, for example because of a rate limit.
         else:
             self._has_due_endpoints = self._has_due_endpoints or bool(result.endpoint_ids)
         if result.locked and result.has_more:
@@ -255,6 +257,8 @@ class Worker:
         else:
             self._max_endpoints = min(MAX_LEASE_SIZE, 2 * self._max_endpoints)
         self._has_due_endpoints = lease.has_more or len(lease.endpoints) == self._max_endpoints
+        if lease.groups:
+            poller.record_activity()
         # A due endpoint is skipped if another worker has locked its row, so poll again soon.
         self._poll_soon()
         self._send(lease)
@@ -263,7 +267,6 @@ class Worker:
         self._last_lease_full = len(lease.deliveries) >= FULL_LEASE_SIZE
         self._has_due_endpoints = self._has_due_endpoints or lease.has_more
         if lease.groups or lease.lost:
-            self._poller.record_activity()
             if lease.is_live:
                 self.bulk_throttle.record_live_traffic()
             in_flight = prepare_sending(self.alias, lease, self.configs, self.senders.put)
@@ -307,8 +310,8 @@ class Worker:
         try:
             recorded = in_flight.record(self.alias)
             self._has_due_endpoints = self._has_due_endpoints or recorded.has_more
-            # A retry or an operational event may be due next.
-            self._poll_soon()
+            if recorded.events or recorded.has_poll_time:
+                self._poll_soon()
         except ResultsNotRecordedError:
             raise
         # The database is unavailable or temporarily read-only.

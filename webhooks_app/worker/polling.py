@@ -14,6 +14,7 @@ from ..db.transactions import fetch_rows, open_cursor
 from ..pipeline.fan_out.entries import HAS_PENDING_SQL, PENDING_SAMPLE_SQL, has_pending_entries
 from ..pipeline.fan_out.errors import postponed_tenants
 from ..pipeline.fan_out.write import PENDING_OPERATIONAL_SQL
+from ..pipeline.publisher import STREAM_GAP_SECONDS
 from ..pipeline.states import EPOCH
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -22,8 +23,10 @@ logger = logging.getLogger("webhooks_app.pipeline")
 ACTIVE_POLL_SECONDS, BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.0125, 0.03, 0.25
 # An old snapshot can make polls slow. The interval then grows, so that polling takes about 2% of the time.
 INTERVAL_PER_QUERY_SECOND = 50.0
-# How long frequent polling continues after the last work. It exceeds the interval between wake-up messages.
+# How long frequent polling continues after the last work.
 ACTIVE_PERIOD_SECONDS = 0.1
+# After this many fan-outs without a poll, the worker polls again to find due endpoints.
+MAX_SKIPPED_POLLS = 3
 # A process that was woken this recently is assumed to be the one in its pool that receives the messages.
 RECENT_WAKEUP_SECONDS = 1.0
 # A poll time is the time of a transaction that may have started a little before it committed.
@@ -103,8 +106,10 @@ def has_overdue_work(alias: str, result: PollResult) -> bool:
 
 
 class Poller:
-    """Schedules polls: immediately after a wake-up, frequently while busy, and otherwise a few times per
-    second.
+    """Schedules polls according to the rate at which events arrive.
+
+    Each occasional event has its own wake-up message, so the worker polls only a few times per second. During
+    a stream of events, publishers send few messages, and the worker polls frequently instead.
 
     Attributes:
         next_poll_at: the time of the next poll, on the monotonic clock.
@@ -115,12 +120,29 @@ class Poller:
         self.next_poll_at, self.since = 0.0, EPOCH
         self._alias, self._idle, self._pool_index = alias, idle, pool_index
         self._busy_at = self._woken_at = self._next_due_at = self._min_interval = 0.0
+        self._events_at = 0.0
+        # Whether the outbox probably has events, so that a query to find out would be wasted.
+        self._expects_events = False
+        self._skipped_polls = MAX_SKIPPED_POLLS
         # The database time and the monotonic time of the last poll.
         self._polled_at: tuple[datetime, float] = EPOCH, 0.0
 
     def wake(self) -> None:
         """Schedule an immediate poll after a wake-up message."""
         self.next_poll_at, self._woken_at = 0.0, time.monotonic()
+        self._expects_events = True
+
+    def record_events(self, count: int) -> None:
+        """Record how many events a fan-out found, and poll frequently if more are likely to follow."""
+        now = time.monotonic()
+        self._expects_events = count > 1
+        if count:
+            # The margin allows for the varying time between a commit and its fan-out.
+            is_stream = count > 1 or now - self._events_at < STREAM_GAP_SECONDS + ACTIVE_POLL_SECONDS / 2
+            self._events_at = now
+            if is_stream or now - self._woken_at > RECENT_WAKEUP_SECONDS:
+                self.record_activity()
+                self.poll_soon(is_full=False)
 
     def record_activity(self) -> None:
         """Record activity, so that polling stays frequent for a while."""
@@ -137,7 +159,13 @@ class Poller:
         `is_full` means that leases are full, so polls are less frequent.
         """
         now = time.monotonic()
+        expects_events, self._expects_events = self._expects_events, False
+        if expects_events and not is_full and self._can_skip_query(now):
+            self.next_poll_at = now + self._get_interval(is_full=False)
+            self._skipped_polls += 1
+            return PollResult(self.get_database_time(), outboxes=[self._alias])
         result = poll_database(self._alias, self.since)
+        self._skipped_polls = 0
         self._polled_at, self.since = (result.now, now), result.since
         wait = self._idle if result.next_at is None else (result.next_at - result.now).total_seconds()
         if (
@@ -147,13 +175,21 @@ class Poller:
         ):
             wait, result.outboxes = self._idle, []
         result.has_due_endpoints = wait <= 0
-        if result.has_due_endpoints or result.outboxes:
+        if result.has_due_endpoints:
             self._busy_at = now
         self._next_due_at, self._min_interval = now + wait, INTERVAL_PER_QUERY_SECOND * result.query_seconds
         interval = self._get_interval(is_full=is_full)
         longest = interval if now - self._busy_at < ACTIVE_PERIOD_SECONDS else self._idle
         self.next_poll_at = now + (interval if is_full else min(longest, max(interval, wait)))
         return result
+
+    def _can_skip_query(self, now: float) -> bool:
+        """Return whether the worker may fan out first and look for other work afterward."""
+        return (
+            self._skipped_polls < MAX_SKIPPED_POLLS
+            and tuple(current().OUTBOX_DATABASES) == (self._alias,)
+            and not self._is_standby(now)
+        )
 
     def poll_soon(self, *, is_full: bool) -> None:
         """Schedule an early poll after a change."""
@@ -164,7 +200,8 @@ class Poller:
 
         A second process would add load without being faster.
         """
-        self.next_poll_at = min(self._next_due_at, time.monotonic() + self._idle)
+        if not self._skipped_polls:  # Otherwise a wake-up may have announced other work.
+            self.next_poll_at = min(self._next_due_at, time.monotonic() + self._idle)
 
     def _get_interval(self, *, is_full: bool) -> float:
         return max(BUSY_POLL_SECONDS if is_full else ACTIVE_POLL_SECONDS, min(self._idle, self._min_interval))

@@ -28,15 +28,15 @@ _HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks
 IS NOT NULL"""
 PENDING_SQL = "dispatched_at IS NULL AND set_aside_at IS NULL"
 # Avoid EXISTS, which discards ORDER BY. The ORDER BY makes PostgreSQL use the index of pending entries
-# regardless of its statistics.
+# regardless of its statistics. The scan runs backward, because dead index entries collect at the start.
 HAS_PENDING_SQL = f"""(SELECT 1 FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
-ORDER BY tenant_id, id LIMIT 1) IS NOT NULL"""
+ORDER BY tenant_id DESC, id DESC LIMIT 1) IS NOT NULL"""
 # The `recorded_at` values of a sample of pending entries.
 PENDING_SAMPLE_SQL = f"""SELECT recorded_at FROM webhooks_app_outboxentry WHERE {PENDING_SQL}
 ORDER BY tenant_id, id LIMIT 100"""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False)
 class Entry:
     """An outbox row without its body. Timestamps are kept as text, because they are only copied."""
 

@@ -17,8 +17,11 @@ from ...core.stored_json import read_object, read_optional_strings, read_strings
 from ...db.transactions import Tx, logger, open_cursor
 from .entries import Entry
 
+# Many events have the same attributes, so they share one instance.
+_get_attributes = lru_cache(maxsize=1_024)(EventAttributes)
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True)
 class Item:
     """An event to fan out.
 
@@ -38,7 +41,7 @@ class Item:
     @classmethod
     def from_entry(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
         """Build the item for an outbox entry whose tenant belongs to `partner_id`."""
-        facts = EventAttributes(
+        attributes = _get_attributes(
             type=entry.type,
             tenant_id=entry.tenant_id,
             partner_id=partner_id,
@@ -47,7 +50,7 @@ class Item:
         )
         return cls(
             public_id=entry.event_id,
-            attributes=facts,
+            attributes=attributes,
             occurred_at=entry.occurred_at,
             recorded_at=entry.recorded_at,
             expires_at=entry.expires_at,
@@ -264,7 +267,7 @@ def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
 MAX_DELIVERIES = 5_000
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PlannedEvent:
     """An event's endpoints in this batch.
 
@@ -302,9 +305,12 @@ def interleave_tenants(items: Sequence[Item], tenants: Sequence[str | None]) -> 
 
 def plan_batch(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
     """Add events in order until the batch has `size` deliveries. The last event is split if necessary."""
-    planned = Plan()
+    planned, matches = Plan(), dict[EventAttributes, list[int]]()
     for item in items:
-        matching = [key for key in subscribers.find_matching(item.attributes) if key > item.after]
+        if (matching := matches.get(item.attributes)) is None:
+            matching = matches[item.attributes] = subscribers.find_matching(item.attributes)
+        if item.after:
+            matching = [key for key in matching if key > item.after]
         if subscribers.creations:
             matching = [key for key in matching if not subscribers.is_earlier(item, key)]
         included = tuple(matching[: size - planned.deliveries])

@@ -35,8 +35,11 @@ _INSERT = """INSERT INTO webhooks_app_delivery (endpoint_id, event_id, position,
 occurred_at, expires_at, started_at, state, due_at, attempts, step, deferrals, lapses, last_error, created_at)
 SELECT v.endpoint, e.id, v.ordinal, v.lane, v.priority, v.turn,
 e.occurred_at, e.expires_at, e.recorded_at, 'pending', %s, 0, 0, 0, 0, '', %s
-FROM {values} JOIN webhooks_app_event e ON e.public_id = v.event ORDER BY v.endpoint, e.id
+FROM {values} {join} ORDER BY v.endpoint, e.id
 ON CONFLICT (endpoint_id, event_id) DO NOTHING"""
+_JOIN = "JOIN webhooks_app_event e ON e.public_id = v.event"
+# This form makes PostgreSQL look up each event by index, regardless of its statistics.
+_LATERAL_JOIN = "CROSS JOIN LATERAL (SELECT * FROM webhooks_app_event WHERE public_id = v.event LIMIT 1) e"
 
 
 def write_events(tx: Tx, outbox_alias: str, events: Sequence[PlannedEvent], now: datetime) -> None:
@@ -67,7 +70,7 @@ def write_deliveries(
     shared, time = subscribers.shared, tx.dialect.adapt_datetime
     rows: list[Any] = []
     for each in events:
-        item, lanes = each.item, _get_lanes(each, subscribers.orderings)
+        item, lanes = each.item, _get_lanes(each, subscribers.orderings) if subscribers.orderings else {}
         # The round-robin key is a hash of the tenant ID. Tenants whose hashes collide share one turn.
         turn = crc32((item.attributes.tenant_id or "").encode()) >> 1
         for endpoint_id in each.endpoint_ids:
@@ -80,9 +83,10 @@ def write_deliveries(
         for position, row in enumerate(ordered, reserve_positions(tx.cursor, len(ordered))):
             row[_POSITION_INDEX] = position
     rows.sort(key=itemgetter(0))  # The order by endpoint must also hold across statements.
+    join = _LATERAL_JOIN if tx.dialect.supports_batch_queries else _JOIN
     for start in range(0, len(rows), ROWS_PER_STATEMENT):
         values, params = tx.dialect.values_table(_COLUMN_TYPES, rows[start : start + ROWS_PER_STATEMENT])
-        tx.execute(_INSERT.format(values=values), [time(now), time(now), *params])
+        tx.execute(_INSERT.format(values=values, join=join), [time(now), time(now), *params])
 
 
 def _get_lanes(event: PlannedEvent, orderings: Mapping[int, str]) -> dict[int, str | None]:

@@ -162,7 +162,7 @@ class _HealthUpdater:
     ) -> None:
         self.changes: list[HealthChange] = []
         self._state = state
-        self._gate = endpoint
+        self._endpoint = endpoint
         self._policy = endpoint.policy
         self._probing = probing
         self._now = now
@@ -173,10 +173,15 @@ class _HealthUpdater:
         state.window = adjust_concurrency(
             state.window,
             get_worst_responsiveness(attempt.pace for attempt in outcomes),
-            self._gate.max_in_flight,
+            self._endpoint.max_in_flight,
         )
         disabling = next((attempt for attempt in outcomes if attempt.outcome.disable), None)
+        is_healthy = False
         for attempt in outcomes:
+            is_success = attempt.outcome.health == "success" and attempt.outcome.hold_until is None
+            if is_success and is_healthy:
+                continue  # Another success would change nothing.
+            is_healthy = is_success and state.breaker == CLOSED
             # Outcomes after a change in this batch belong to the previous generation and are ignored.
             if state.generation == generation:
                 self._update_health(attempt)

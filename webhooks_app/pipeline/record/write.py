@@ -42,6 +42,7 @@ class Recorded:
 
     Attributes:
         events: operational events are waiting for fan-out.
+        has_poll_time: an endpoint must be polled again, now or later.
         has_more: more deliveries are already due.
         unrecorded: results that were skipped because their endpoints' state rows are locked.
         reported: the delivery IDs of the recorded probes.
@@ -52,6 +53,7 @@ class Recorded:
     ended: list[FailedDelivery] = field(default_factory=list)
     changes: list[HealthChange] = field(default_factory=list)
     events: bool = False
+    has_poll_time: bool = False
     has_more: bool = False
     unrecorded: list[SendResult] = field(default_factory=list)
     reported: set[int] = field(default_factory=set)
@@ -347,7 +349,9 @@ def _schedule_polls(
     for key, state in states.rows.items():
         release_claim(state, lease.token, freed[key])
         state.next_at = get_next_poll_time(replace(lease.endpoints[key], state=state), states.now)
-        recorded.has_more = recorded.has_more or (state.next_at is not None and state.next_at <= states.now)
+        if state.next_at is not None:
+            recorded.has_poll_time = True
+            recorded.has_more = recorded.has_more or state.next_at <= states.now
     states.save()
 
 

@@ -67,7 +67,9 @@ def connect(
     """
     options = budget.options
     budget.phase = sockets.DNS
-    addresses = addresses or guard.resolve_and_validate(target.host, options, timeout=budget.seconds_left())
+    addresses = list(addresses) or guard.resolve_and_validate(
+        target.host, options, timeout=budget.seconds_left()
+    )
     budget.phase = sockets.CONNECT
     until = min(monotonic() + budget.connect_timeout, budget.deadline)
     if options.proxy:

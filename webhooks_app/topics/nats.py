@@ -161,7 +161,8 @@ class _Reader:
 
     def _get_or_create_consumer(self, stream: str) -> ConsumerInfo:
         with suppress(NotFoundError):
-            return self._run(self._manager.consumer_info(stream, self._name))
+            existing: ConsumerInfo = self._run(self._manager.consumer_info(stream, self._name))
+            return existing
         return self._run(self._manager.add_consumer(stream, self._config))
 
     def read(self) -> list[Record]:

@@ -75,6 +75,8 @@ class _Options(TypedDict, total=False):
     external_id: str | int | UUID | None
     metadata: Mapping[str, str] | None
     identity_ids: Collection[Reference] | None
+    channels: Collection[str | int | UUID] | None
+    filter: Mapping[str, Any] | None
     policy: str
     policy_overrides: Mapping[str, Any] | None
     method: Literal["POST", "PUT", "PATCH"]

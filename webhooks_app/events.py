@@ -1,6 +1,6 @@
 """Public functions that record events in the outbox."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import nullcontext
 from datetime import UTC, datetime
 from functools import cache
@@ -40,6 +40,7 @@ def emit(
     occurred_at: datetime | None = None,
     expires_at: datetime | None = None,
     environment: str = "live",
+    channels: Collection[str | int | UUID] | None = None,
     using: str | None = None,
 ) -> EventRef:
     """Record an event. It is sent only if the surrounding transaction commits.
@@ -60,6 +61,7 @@ def emit(
         occurred_at: An aware datetime within the retention period and at most 1 hour ahead. Defaults to now.
         expires_at: An aware datetime after which no delivery attempt starts.
         environment: `live` or `test`.
+        channels: Up to 10 labels. An endpoint with channels receives the event only if one of them matches.
         using: The alias of the outbox database. Defaults to `WEBHOOKS["DATABASE"]`.
 
     Raises:
@@ -78,6 +80,7 @@ def emit(
         "occurred_at": occurred_at,
         "expires_at": expires_at,
         "environment": environment,
+        "channels": channels,
     }
     return record_drafts([prepare(values, using)], using)[0]
 
@@ -111,6 +114,7 @@ async def aemit(
     occurred_at: datetime | None = None,
     expires_at: datetime | None = None,
     environment: str = "live",
+    channels: Collection[str | int | UUID] | None = None,
     using: str | None = None,
 ) -> EventRef:
     """Record an event from async code, in a transaction of its own. The arguments are those of `emit()`.
@@ -130,6 +134,7 @@ async def aemit(
         occurred_at=occurred_at,
         expires_at=expires_at,
         environment=environment,
+        channels=channels,
         using=using,
     )
 

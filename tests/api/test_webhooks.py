@@ -41,6 +41,8 @@ def test_create_with_required_fields(mine: Api) -> None:
         "method": "POST",
         "events": ["order.*", "user.created"],
         "identity_ids": None,
+        "channels": None,
+        "filter": None,
         "dead_letter_to": None,
         "external_id": None,
         "metadata": {},

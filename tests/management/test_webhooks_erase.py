@@ -39,7 +39,10 @@ def test_job_claimed_by_another_worker(monkeypatch):
 
 def test_invalid_arguments_and_failed_job():
     for asked in ([], ["--yes"]):
-        assert run(COMMAND, *asked).fault == "Specify at least one of --tenant, --identity and --subject."
+        assert (
+            run(COMMAND, *asked).fault
+            == "Specify at least one of --tenant, --identity, --subject and --channel."
+        )
     assert "--tenant must have 1 to 128 characters" in run(COMMAND, "--tenant", "x" * 129).fault
     make_event()
     Event.objects.update(outbox_alias="gone")

@@ -31,6 +31,7 @@ class EventAdmin(ReadOnlyAdmin):
     fields = (
         ("public_id", "type", "subject"),
         ("tenant_id", "partner_id", "identity_id", "environment"),
+        "channels",
         ("owner", "sequence"),
         ("occurred_at", "recorded_at", "expires_at", "fanned_out_at"),
         ("original_link", "deliveries_link"),

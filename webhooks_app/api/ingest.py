@@ -175,7 +175,7 @@ def _calculate_storage_bytes(
 
 def _count_extra_label_bytes(item: Mapping[str, Any]) -> int:
     """Return the size of the event's labels in excess of `INCLUDED_LABEL_BYTES`."""
-    labels = "".join(str(item[name] or "") for name in ("type", "identity", "owner", "subject"))
+    labels = "".join(str(item[name] or "") for name in ("type", "identity", "owner", "subject", "channels"))
     return max(0, len(labels.encode("utf-8", "replace")) - INCLUDED_LABEL_BYTES)
 
 
@@ -198,6 +198,7 @@ def _build_event_facts(item: Mapping[str, Any], partner_id: str | None) -> Event
         tenant_id=item["tenant"],
         partner_id=partner_id,
         identity_id=item["identity"],
+        channels=tuple(item["channels"] or ()),
         environment=item["environment"],
     )
 
@@ -222,6 +223,7 @@ def _build_emit_arguments(
         "data": values["data"],
         "tenant": tenant_id,
         "identity": values.get("identity_id"),
+        "channels": values.get("channels"),
         "owner": (owner["kind"], owner["id"]) if owner else None,
         "subject": values.get("subject"),
         "event_id": _scope_event_id(actor, tenant_id, environment, values.get("event_id")),

@@ -101,6 +101,7 @@ class EventAttributes:
     environment: str
     about_endpoint_id: str = ""
     notify_tenant: bool = False
+    channels: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +113,7 @@ class Subscription:
         identity_ids: The identities to match. None matches all events, and an empty tuple matches none.
         chosen_by_partner: The partner that set the URL of a tenant's endpoint. That partner can read the
             requests, so only events that belong to the partner match.
+        channels: An event must have at least one of these channels. None matches all events.
     """
 
     scope: Scope
@@ -122,6 +124,7 @@ class Subscription:
     identity_ids: tuple[str, ...] | None
     endpoint_id: str = ""
     chosen_by_partner: str | None = None
+    channels: frozenset[str] | None = None
     _names: frozenset[str] = field(init=False, repr=False, compare=False)
     _prefixes: tuple[str, ...] = field(init=False, repr=False, compare=False)
     _identities: frozenset[str] | None = field(init=False, repr=False, compare=False)
@@ -145,6 +148,7 @@ def is_subscribed(sub: Subscription, event: EventAttributes) -> bool:
         sub.environment == event.environment
         and (event.type in sub._names or event.type.startswith(sub._prefixes))
         and _matches_identity(sub, event)
+        and (sub.channels is None or not sub.channels.isdisjoint(event.channels))
         and _is_in_scope(sub, event)
         and event.type not in NEVER_FANNED_OUT
         and (event.type not in OPERATIONAL_TYPES or _receives_operational_event(sub, event))

@@ -33,14 +33,20 @@ def render_content(
     from retries. `cache` shares the filtered versions of this event between endpoints. Raises ValueError if
     the stored body is not a valid envelope.
     """
-    rules = get_payload_rules(event_type, options, current())
-    if options.pinned is not None:
-        event = _convert_event(event, options.pinned.get(event_type), rules, cache)
-    else:
-        event = _get_filtered_event(event, rules, cache)
+    event = get_visible_event(event_type, event, options, cache)
     if options.format.startswith("cloudevents"):
         event = replace(event, schema_url=get_schema_url(event_type, event.metadata.get(SCHEMA_VERSION)))
     return render(event, options, get_format(options.format))
+
+
+def get_visible_event(
+    event_type: str, event: Event, options: FormatOptions, cache: dict[Rules, Event]
+) -> Event:
+    """Return the event with only the data that an endpoint may receive, in the version that it expects."""
+    rules = get_payload_rules(event_type, options, current())
+    if options.pinned is not None:
+        return _convert_event(event, options.pinned.get(event_type), rules, cache)
+    return _get_filtered_event(event, rules, cache)
 
 
 def _get_filtered_event(event: Event, rules: Rules, cache: dict[Rules, Event]) -> Event:

@@ -15,6 +15,7 @@ class Endpoint(TolerantJsonModel):
     normalizers = {
         "events": stored_json.read_strings,
         "identity_ids": stored_json.read_optional_strings,
+        "channels": stored_json.read_optional_strings,
         "policy_overrides": stored_json.read_object,
         "headers": stored_json.read_headers,
         "rate_limit": stored_json.read_rate,
@@ -62,6 +63,8 @@ class Endpoint(TolerantJsonModel):
     description = models.CharField(max_length=500, blank=True, default="")
     events = models.JSONField(default=list)
     identity_ids = models.JSONField(null=True, blank=True)
+    channels = models.JSONField(null=True, blank=True)
+    filter = models.JSONField(null=True, blank=True)
     policy = models.CharField(max_length=64, default="standard")
     policy_overrides = models.JSONField(default=dict, blank=True)
     headers = models.JSONField(default=list, blank=True, help_text="Secret values are stored encrypted.")

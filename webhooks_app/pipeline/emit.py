@@ -17,12 +17,14 @@ from django.db.models import Model
 
 from ..conf import Settings
 from ..core import envelope
+from ..core.channels import clean_channels, join_channels
 from ..core.ids import IdError, check_event_id, stringify_id
 from ..core.matching import EVENT_TYPE, EVENT_TYPE_RULE, RESERVED_TYPE_PREFIX
 from ..core.ordering import SUBJECT_KIND
 from ..core.strict_json import UnserializableValue
 from ..core.trimming import trim
 from ..core.untrusted import format_field_name
+from ..core.validation import InvalidValue
 from ..db.dialect import Dialect, get_column_types
 from ..db.transactions import Tx, open_cursor
 from ..event_types import add_schema_version, get_event_type
@@ -38,7 +40,7 @@ logger = logging.getLogger("webhooks_app.pipeline")
 _TYPES = get_column_types(
     OutboxEntry,
     """event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject, environment, body,
-    occurred_at, expires_at, failures, traceparent, attributes""",
+    occurred_at, expires_at, failures, traceparent, attributes, channels""",
 )
 _warned: set[str] = set()
 _django_default = DjangoJSONEncoder().default
@@ -73,6 +75,7 @@ class Draft:
     occurred_at: datetime
     expires_at: datetime | None
     environment: str
+    channels: str | None = None
     traceparent: str | None = None
     # A JSON object with the attributes that are not in the envelope.
     attributes: str | None = None
@@ -123,6 +126,7 @@ def _build_draft(values: Mapping[str, Any], days: RetentionLookup, now: datetime
         owner=_clean_owner(owner),
         owner_kinds=equivalent_kinds(owner._meta.model) if isinstance(owner, Model) else (),
         subject=_clean_reference("subject", values.get("subject")),
+        channels=_clean_channels(values.get("channels")),
         event_id=_clean_event_id(values.get("event_id")),
         occurred_at=_clean_occurred_at(values.get("occurred_at"), tenant_id, days, now),
         expires_at=_clean_expires_at(values.get("expires_at"), now),
@@ -157,6 +161,13 @@ def _clean_reference(name: str, value: object) -> str | None:
             *(name, value, trim(value)),
         )
     return value
+
+
+def _clean_channels(value: object) -> str | None:
+    try:
+        return join_channels(clean_channels(value))
+    except InvalidValue as error:
+        raise InvalidEvent(error.path, error.message) from None
 
 
 def _get_saved_pk(name: str, instance: Model) -> str:
@@ -280,7 +291,7 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
     """
     kind, owner_id = draft.owner_columns(settings)
     entries = OutboxEntry.objects.using(alias).filter(event_id=event_id, dispatched_at__isnull=True)
-    labels = ("tenant_id", "identity_id", "subject", "environment")
+    labels = ("tenant_id", "identity_id", "subject", "environment", "channels")
     entry = entries.defer("body").first()
     if entry is None or (entry.owner_kind, entry.owner_id) != (kind, owner_id):
         return False
@@ -294,8 +305,8 @@ def replace_data(alias: str, event_id: str, draft: Draft, settings: Settings) ->
 _INSERT_ONE = """WITH drawn AS (INSERT INTO webhooks_app_ownersequence AS o (tenant_id, kind, owner_id, last)
 VALUES (%s, %s, %s, 1) ON CONFLICT (tenant_id, kind, owner_id) DO UPDATE SET last = o.last + 1 RETURNING last)
 INSERT INTO webhooks_app_outboxentry (event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id,
-subject, environment, body, occurred_at, expires_at, failures, traceparent, attributes)
-SELECT %s, %s, %s, %s, last, %s, %s, %s, %s, %s || convert_to(last::text, 'UTF8') || %s, %s, %s, 0, %s, %s
+subject, environment, body, occurred_at, expires_at, failures, traceparent, attributes, channels)
+SELECT %s, %s, %s, %s, last, %s, %s, %s, %s, %s || convert_to(last::text, 'UTF8') || %s, %s, %s, 0, %s, %s, %s
 FROM drawn RETURNING sequence"""
 
 
@@ -303,14 +314,15 @@ def _append_one(tx: Tx, draft: Draft, counter: CounterKey, settings: Settings) -
     event_id = new_id("evt")
     before, after = serialize(event_id, draft, settings)
     labels = (draft.tenant_id, draft.identity_id, draft.subject, draft.environment)
-    rest = (
+    others = (
         draft.occurred_at,
         draft.expires_at,
         draft.traceparent,
         add_schema_version(draft.type, draft.attributes),
+        draft.channels,
     )
     owner = draft.owner_columns(settings)
-    tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *rest])
+    tx.execute(_INSERT_ONE, [*counter, event_id, draft.type, *owner, *labels, before, after, *others])
     (sequence,) = tx.fetchone()
     return EventRef(event_id, sequence, True)
 
@@ -442,6 +454,7 @@ def _build_row(
         0,
         draft.traceparent,
         add_schema_version(draft.type, draft.attributes),
+        draft.channels,
     )
 
 

@@ -15,6 +15,7 @@ _COPIED_FIELDS = (
     "tenant_id",
     "partner_id",
     "identity_id",
+    "channels",
     "owner_kind",
     "owner_id",
     "sequence",

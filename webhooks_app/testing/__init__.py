@@ -12,6 +12,7 @@ from django.db.models.functions import Now
 
 from .. import events
 from ..conf import Settings
+from ..core.channels import split_channels
 from ..models import OutboxEntry
 from ..pipeline.emit import Draft, EventRef, append_to_outbox
 
@@ -33,6 +34,7 @@ class CapturedEvent:
     environment: str
     occurred_at: datetime
     expires_at: datetime | None
+    channels: tuple[str, ...] = ()
 
 
 class CapturedEvents(Sequence[CapturedEvent]):
@@ -99,6 +101,7 @@ def _build_captured_event(row: OutboxEntry) -> CapturedEvent:
         environment=row.environment,
         occurred_at=row.occurred_at,
         expires_at=row.expires_at,
+        channels=split_channels(row.channels),
     )
 
 

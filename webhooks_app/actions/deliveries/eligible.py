@@ -1,23 +1,31 @@
 """Decide which stored events an endpoint can receive, based on its scope, its filters and event age."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import Any
 
 from django.db.models import Q, QuerySet
 
+from ...core.channels import split_channels
 from ...core.matching import EVERYTHING, NEVER_FANNED_OUT, EventAttributes, Subscription, is_subscribed
+from ...db.channels import has_any_channel
 from ...models import Endpoint, Event
+from ...pipeline.filters import load_filter
 from ...tenancy import Retention, load_retention
 from ..access.actor import WEBHOOKS_READ, Actor, require
 from ..access.visible import visible_endpoints
+from .filtering import evaluate_filter
 
+# A count reads at most this many payloads, and assumes that the other events pass the payload filter.
+MAX_COUNTED_PAYLOADS = 5_000
 # The columns needed to check and queue an event. The body is never loaded.
 EVENT_COLUMNS = (
     "type",
     "tenant_id",
     "partner_id",
     "identity_id",
+    "channels",
     "owner_kind",
     "owner_id",
     "subject",
@@ -57,6 +65,9 @@ class EligibleEvents:
         self.now = now
         self._subscription = build_subscription(endpoint)
         self._retention = periods or load_retention(alias)
+        self.payload_filter = load_filter(endpoint.filter, endpoint.formats)
+        # The results of `evaluate_filter()` so far.
+        self.filter_results: dict[int, bool | None] = {}
 
     @property
     def retention_cutoff(self) -> datetime:
@@ -73,6 +84,8 @@ class EligibleEvents:
         rows = self.select_in_scope().filter(environment=endpoint.environment)
         if endpoint.identity_ids is not None:
             rows = rows.filter(identity_id__in=endpoint.identity_ids)
+        if endpoint.channels is not None:
+            rows = rows.filter(has_any_channel(endpoint.channels))
         if self._partner_id is not None:
             rows = rows.filter(partner_id=self._partner_id)
         return rows.filter(_build_type_filter(endpoint.events)).exclude(type__in=NEVER_FANNED_OUT)
@@ -86,9 +99,33 @@ class EligibleEvents:
         return Event.objects.using(self._alias).filter(**scope_filter)
 
     def matches(self, event: Event) -> bool:
-        """Return whether the event matches the endpoint's scope and filters, regardless of its age."""
+        """Return whether the event matches the endpoint's scope and filters, regardless of its age.
+
+        The payload filter does not apply to an event whose payload has been removed.
+        """
         is_visible = self._partner_id in (None, event.partner_id)
-        return is_visible and is_subscribed(self._subscription, _build_event_facts(event))
+        if not is_visible or not is_subscribed(self._subscription, _build_event_facts(event)):
+            return False
+        self.prefetch([event.pk])
+        return not self.is_filtered_out(event.pk)
+
+    def prefetch(self, keys: Iterable[int]) -> None:
+        """Apply the payload filter to these events in bulk, so that `matches()` needs no query for each."""
+        if self.payload_filter is not None:
+            missing = [key for key in keys if key not in self.filter_results]
+            self.filter_results |= evaluate_filter(self._alias, self.payload_filter, missing)
+
+    def is_filtered_out(self, key: int) -> bool:
+        """Return whether the payload filter has rejected a prefetched event."""
+        return self.filter_results.get(key) is False
+
+    def exclude_filtered(self, rows: QuerySet[Any], column: str = "pk") -> QuerySet[Any]:
+        """Prepare rows for counting by excluding those whose event, in `column`, fails the payload filter."""
+        if self.payload_filter is None:
+            return rows
+        keys = list(rows.order_by("-occurred_at").values_list(column, flat=True)[:MAX_COUNTED_PAYLOADS])
+        self.prefetch(keys)
+        return rows.exclude(**{f"{column}__in": list(filter(self.is_filtered_out, keys))})
 
     def is_available(self, event: Event) -> bool:
         """Return whether the event is neither expired nor past its retention period."""
@@ -126,6 +163,7 @@ def build_subscription(endpoint: Endpoint) -> Subscription:
         identity_ids=None if identities is None else tuple(identities),
         endpoint_id=str(endpoint.pk),
         chosen_by_partner=endpoint.chosen_by_partner,
+        channels=None if endpoint.channels is None else frozenset(endpoint.channels),
     )
 
 
@@ -135,6 +173,7 @@ def _build_event_facts(event: Event) -> EventAttributes:
         tenant_id=event.tenant_id,
         partner_id=event.partner_id,
         identity_id=event.identity_id,
+        channels=split_channels(event.channels),
         environment=event.environment,
         about_endpoint_id=str(event.about_endpoint_id or ""),
         # An operational event has a tenant ID only if that tenant may be notified.
@@ -167,8 +206,8 @@ def match_event(actor: Actor, event: EventAttributes) -> list[Match]:
     """Report which of the actor's endpoints would receive an event.
 
     The result covers up to 1,000 endpoints of the event's tenant, its partner and the platform, oldest first.
-    The possible reasons are `scope`, `environment`, `event_type`, `identity` and `disabled`. A paused
-    endpoint counts as a match because it receives the event later.
+    The possible reasons are `scope`, `environment`, `event_type`, `identity`, `channel` and `disabled`. A
+    paused endpoint counts as a match because it receives the event later. Payload filters are not applied.
 
     Raise PermissionDenied if the actor lacks `webhooks:read`.
     """
@@ -201,8 +240,11 @@ def _apply_filters_in_turn(
     subscription: Subscription, event: EventAttributes
 ) -> Iterator[tuple[str, Subscription]]:
     """Apply the subscription's filters one at a time, yielding each filter's name and the result so far."""
-    everything = replace(subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None)
+    everything = replace(
+        subscription, environment=event.environment, events=(EVERYTHING,), identity_ids=None, channels=None
+    )
     yield "scope", everything
     yield "environment", replace(everything, environment=subscription.environment)
     yield "event_type", replace(everything, environment=subscription.environment, events=subscription.events)
-    yield "identity", subscription
+    yield "identity", replace(subscription, channels=None)
+    yield "channel", subscription

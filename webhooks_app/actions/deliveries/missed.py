@@ -98,6 +98,8 @@ def get_delivery_pk(event: Event) -> int | None:
 
 # These limit the events scanned per call, so that a call takes less than a second.
 CHUNK_SIZE, MAX_CHUNKS = 5_000, 10
+# The number of payloads that are read per chunk if the endpoint has a payload filter.
+FILTERED_CHUNK_SIZE = 500
 # A safe upper bound on how far `occurred_at` can be ahead of `recorded_at`.
 MAX_CLOCK_SKEW = timedelta(days=1)
 
@@ -207,22 +209,25 @@ class _Search:
         page: list[Event] = []
         for _ in range(MAX_CHUNKS):
             end, is_last = self._find_chunk_end(position)
-            remaining = limit - len(page)
-            found = list(self._select_range(self._missed, position, end)[:remaining])
-            page += [
-                event
-                for event in found
-                if self._eligible.is_retained(event) and self._eligible.matches(event)
-            ]
-            if len(found) == remaining:
+            size = FILTERED_CHUNK_SIZE if self._eligible.payload_filter else limit - len(page)
+            found = list(self._select_range(self._missed, position, end)[:size])
+            self._eligible.prefetch(event.pk for event in found)
+            page += filter(self._is_listed, found)
+            if len(page) >= limit:
+                return page[:limit], _Position.from_event(page[limit - 1])
+            if len(found) == size:
                 position = _Position.from_event(found[-1])
-                if len(page) == limit:
-                    break
             elif is_last:
                 return page, None
             else:
                 position = end
         return page, position
+
+    def _is_listed(self, event: Event) -> bool:
+        if not self._eligible.is_retained(event) or not self._eligible.matches(event):
+            return False
+        # Once the payload has been removed, only a delivery shows that the event passed the payload filter.
+        return self._eligible.filter_results.get(event.pk, True) or get_delivery_pk(event) is not None
 
     def _find_chunk_end(self, position: _Position | None) -> tuple[_Position | None, bool]:
         """Return the end of the next chunk (None at the end of the table), and whether it is the last chunk.

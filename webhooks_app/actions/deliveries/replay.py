@@ -76,6 +76,7 @@ def explain_skipped(
         public_id__in=[name for name in missing if EVENT_ID.fullmatch(name)]
     )
     events = {event.public_id: event for event in existing.defer("body")}
+    eligible.prefetch(event.pk for event in events.values())
     return [
         SkippedEvent(
             name,
@@ -252,6 +253,7 @@ def _prepare_events(
     now = transactions.db_now(alias)
     # Check again, because the endpoint may have changed since the search.
     eligible = EligibleEvents(alias, target, now, partner_id=get_partner_id(actor))
+    eligible.prefetch(event.pk for event in found)
     events = [event for event in found if eligible.accepts(event)]
     if (request.webhook_id or get_endpoint_policy(target).replay_id) != NEW:
         return _Selection(events, {event.pk: event.public_id for event in events}, are_copies=False)

@@ -18,6 +18,8 @@ from .eligible import EligibleEvents, has_payload
 
 MAX_IDS = 100
 MAX_EVENTS = 1_000
+# The maximum number of payloads that one request reads for a payload filter.
+MAX_FILTERED_EVENTS = 20_000
 SAME, NEW = "same", "new"
 
 # Delivery filters for the `status` argument. An event without a delivery matches none of them.
@@ -107,6 +109,14 @@ def select_events(
     rows = eligible.select_unexpired().filter(
         has_payload(), _build_request_filter(alias, request, source_id), replay_of__isnull=True
     )
+    if eligible.payload_filter is not None:
+        keys = list(rows.values_list("pk", flat=True)[: MAX_FILTERED_EVENTS + 1])
+        if len(keys) > MAX_FILTERED_EVENTS:
+            message = say(
+                "selects more than {limit} events; choose a narrower window", limit=MAX_FILTERED_EVENTS
+            )
+            raise InvalidRequest([("since", message)])
+        eligible.prefetch(keys)
     events: list[Event] = []
     for event in rows.order_by("id").defer("body").iterator(chunk_size=MAX_EVENTS + 1):
         if eligible.accepts(event):

@@ -5,6 +5,8 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from ... import conf
+from ...core.channels import clean_channels
+from ...core.filters import clean_filter
 from ...core.headers import CustomHeader, check_custom_headers, is_secret
 from ...core.ids import stringify_id
 from ...core.matching import FIFO, NONE, ORDERINGS, check_patterns
@@ -337,6 +339,8 @@ def clean_receipts(value: object) -> bool:
 FIELD_VALIDATORS: Mapping[str, Callable[[object], Any]] = {
     "events": clean_events,
     "identity_ids": clean_identity_ids,
+    "channels": clean_channels,
+    "filter": clean_filter,
     "description": clean_description,
     "external_id": clean_external_id,
     "metadata": clean_metadata,

@@ -242,7 +242,11 @@ def delete_endpoint(actor: Actor, endpoint: Endpoint, *, check: Check | None = N
             alias,
             current,
             now,
-            {"deleted_at": now, **dict.fromkeys(("authentication", "metadata", "sealed_url")), **cleared},
+            {
+                "deleted_at": now,
+                **dict.fromkeys(("authentication", "metadata", "sealed_url", "channels", "filter")),
+                **cleared,
+            },
         )
         Endpoint.objects.using(alias).filter(dead_letter_to=current.public_id).update(dead_letter_to=None)
         audit.record(actor, "webhook.deleted", current, now=now)

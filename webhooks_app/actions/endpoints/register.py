@@ -61,6 +61,8 @@ def register_endpoint(
     tenant_id: str | None = None,
     partner_id: str | None = None,
     identity_ids: Sequence[str] | None = None,
+    channels: Sequence[str] | None = None,
+    filter: Mapping[str, Any] | None = None,
     description: str | None = "",
     policy: str | None = None,
     policy_overrides: Mapping[str, Any] | None = None,
@@ -92,6 +94,8 @@ def register_endpoint(
     Args:
         events: Event types, patterns such as `order.*`, or `["*"]`. An empty list matches no events.
         identity_ids: Send only these identities' events. None matches all, and an empty list matches none.
+        channels: Send only events that have one of these channels. None or an empty list matches all.
+        filter: Send only events whose payload meets these conditions.
         policy: The retry policy. Defaults to DEFAULT_POLICY.
         policy_overrides: Values that replace those of the policy.
         secret: An existing secret or `whsk_` private key to import. By default, one is generated.
@@ -127,6 +131,8 @@ def register_endpoint(
     data: dict[str, Any] = {
         "events": events,
         "identity_ids": identity_ids,
+        "channels": channels,
+        "filter": filter,
         "description": description,
         "policy": policy or conf.current().DEFAULT_POLICY,
         "policy_overrides": policy_overrides,

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from ... import conf
 from ...core.envelope import format_timestamp
+from ...core.filters import format_filter
 from ...core.matching import find_uncovered_patterns
 from ...core.ssrf import Target
 from ...db import transactions
@@ -178,7 +179,9 @@ def update_endpoint(
         columns = {
             name: value
             for name, value in columns.items()
-            if value != getattr(current, name) or name in current.malformed_fields
+            if value != getattr(current, name)
+            or name in current.malformed_fields
+            or (name == "filter" and format_filter(value) != format_filter(current.filter))
         }
         if url_change is not None or columns.keys() & RECIPIENT_FIELDS:
             if not changes_recipient:  # Another request changed the endpoint after it was read.
@@ -275,9 +278,13 @@ def _find_exposed_patterns(before: Endpoint, columns: Mapping[str, Any]) -> Coll
     events = columns.get("events", before.events)
     if columns.keys() & {"payload_mode", "fields", "acknowledged_fields"} or columns.get(DEAD_LETTER_FIELD):
         return events  # type: ignore[no-any-return]
-    old_ids, new_ids = before.identity_ids, columns.get("identity_ids", before.identity_ids)
-    if old_ids is not None and (new_ids is None or not set(new_ids) <= set(old_ids)):
+    # Even a narrower payload filter reveals data, because the user can see which events match it.
+    if "filter" in columns:
         return events  # type: ignore[no-any-return]
+    for name in columns.keys() & {"identity_ids", "channels"}:
+        old, new = getattr(before, name), columns[name]
+        if old is not None and (new is None or not set(new) <= set(old)):
+            return events  # type: ignore[no-any-return]
     return find_uncovered_patterns(before.events, events)
 
 
@@ -325,7 +332,7 @@ def _check_names(changes: Mapping[str, Any], errors: ErrorCollector) -> None:
 
 def _build_audit_details(columns: Mapping[str, Any]) -> dict[str, Any]:
     """Return the changed field names for the audit log, with new values except for secrets and free text."""
-    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids", "metadata"}
+    hidden = {*RECIPIENT_FIELDS, "description", "identity_ids", "channels", "filter", "metadata"}
     values = {name: columns[name] for name in columns.keys() - hidden}
     if "headers" in columns:
         values["headers"] = fields.get_header_names(columns["headers"])

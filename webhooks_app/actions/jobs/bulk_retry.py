@@ -236,6 +236,8 @@ def _filter_eligible(alias: str, rows: Sequence[Delivery]) -> list[Delivery]:
     rules = {
         key: EligibleEvents(alias, endpoint, now, periods=periods) for key, endpoint in endpoints.items()
     }
+    for key, eligible in rules.items():
+        eligible.prefetch(row.event.pk for row in rows if row.endpoint_id == key)
     return [row for row in rows if row.endpoint_id in rules and rules[row.endpoint_id].accepts(row.event)]
 
 

@@ -101,7 +101,8 @@ def count_catch_up(actor: Actor, endpoint: Endpoint, *, since: datetime | None) 
     def count(rows: QuerySet[Event], since: datetime | None) -> int:
         events = rows.filter(_build_disabled_filter(endpoint, disabled_at))
         window = TimeRange.clamp_to_retention(eligible, since, None)
-        return jobs.count_rows(filter_missed(events, endpoint, window, states=CATCH_UP_STATES), "since")
+        events = filter_missed(events, endpoint, window, states=CATCH_UP_STATES)
+        return jobs.count_rows(eligible.exclude_filtered(events), "since")
 
     with limit_search(actor, "since"):
         missed, available = (
@@ -226,7 +227,7 @@ def _select_missed(
     scheduled = scheduled.filter(due_at__gt=eligible.now + MIN_RETRY_DELAY, occurred_at__gte=window.since)
     if window.until is not None:
         scheduled = scheduled.filter(occurred_at__lt=window.until)
-    return rows, scheduled
+    return eligible.exclude_filtered(rows), eligible.exclude_filtered(scheduled, "event_id")
 
 
 def _start_recovery(actor: Actor, selection: _Selection, **extra_params: str) -> Job:
@@ -285,8 +286,10 @@ class RecoverSteps:
             return list(found.only(*EVENT_COLUMNS).order_by("pk")[:limit])
 
         found = scan_key_ranges(read, lambda event: event.pk, after=job.cursor, last=last, limit=BATCH_SIZE)
-        accepted = [event for event in found.rows if eligible.accepts(event)]
-        return JobBatch(accepted, found.cursor, found.cursor >= last, len(found.rows) - len(accepted))
+        eligible.prefetch(event.pk for event in found.rows)
+        matching = [event for event in found.rows if not eligible.is_filtered_out(event.pk)]
+        accepted = [event for event in matching if eligible.accepts(event)]
+        return JobBatch(accepted, found.cursor, found.cursor >= last, len(matching) - len(accepted))
 
     def process_batch(self, tx: Tx, job: Job, batch: JobBatch, now: datetime) -> BatchResult:
         """Queue a batch. Stop the job if the endpoint is disabled, and skip the batch if it is deleted."""

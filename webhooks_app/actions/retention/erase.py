@@ -1,4 +1,4 @@
-"""Permanently erase the payloads of a tenant, identity or subject from all databases."""
+"""Permanently erase the payloads of a tenant, identity, subject or channel from all databases."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -8,6 +8,8 @@ from typing import NamedTuple
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet
 
 from ... import conf
+from ...core.channels import clean_channel
+from ...core.validation import InvalidValue
 from ...db.transactions import Tx
 from ...models import Delivery, Event, Job, RefusedRecord
 from ...models.search_key import match_exactly
@@ -26,6 +28,7 @@ from .erase_outbox import (
     count_undispatched,
     delete_from_outbox,
     erase_from_outboxes,
+    match_labels,
     read_latest_time,
     wait_for_fan_outs,
 )
@@ -39,7 +42,12 @@ POLL_INTERVAL_SECONDS = 1.0
 
 
 def erase(
-    actor: Actor, *, tenant_id: str | None = None, identity_id: str | None = None, subject: str | None = None
+    actor: Actor,
+    *,
+    tenant_id: str | None = None,
+    identity_id: str | None = None,
+    subject: str | None = None,
+    channel: str | None = None,
 ) -> Job:
     """Start a job that erases the payloads of events that match all the supplied criteria.
 
@@ -59,8 +67,10 @@ def erase(
         InvalidRequest: No criterion is set, or a value is invalid.
         PermissionDenied: The actor is not an operator.
     """
-    total = count_erasable(actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject)
-    labels = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject)
+    total = count_erasable(
+        actor, tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel
+    )
+    labels = _drop_unset(tenant_id=tenant_id, identity_id=identity_id, subject=subject, channel=channel)
     return jobs.create_job(
         actor,
         Job.Kind.ERASE,
@@ -82,10 +92,12 @@ def count_erasable(actor: Actor, **labels: str | None) -> int:
     for name in criteria:
         errors.check(_validate_label, name, criteria[name])
     if not criteria:
-        errors.add("tenant_id", "give at least one of tenant_id, identity_id and subject")
+        errors.add("tenant_id", "give at least one of tenant_id, identity_id, subject and channel")
     errors.raise_if_any()
     alias = conf.current().DATABASE
-    fanned_out = Event.objects.using(alias).filter(has_payload(), match_exactly(**criteria)).count()
+    fanned_out = (
+        Event.objects.using(alias).filter(has_payload(), match_labels(criteria, match_exactly)).count()
+    )
     return fanned_out + count_undispatched(criteria) + filter_inbound_events(alias, criteria).count()
 
 
@@ -95,6 +107,8 @@ def _drop_unset(**labels: str | None) -> dict[str, str]:
 
 def _validate_label(name: str, value: object) -> None:
     clean_text(name, value, at_most=MAX_LABEL_LENGTHS[name])
+    if name == "channel" and clean_channel(name, value) != value:
+        raise InvalidValue(name, "must not start or end with whitespace")
 
 
 class _EventRow(NamedTuple):
@@ -183,7 +197,9 @@ def _select_events(alias: str, progress: Progress) -> QuerySet[Event]:
     events = Event.objects.using(alias)
     later = events.filter(pk=OuterRef("replay_of"), recorded_at__gt=progress.before)
     copies = Q(replay_of__isnull=False) & ~Exists(later)
-    return events.filter(Q(recorded_at__lte=progress.before) | copies, match_exactly(**progress.labels))
+    return events.filter(
+        Q(recorded_at__lte=progress.before) | copies, match_labels(progress.labels, match_exactly)
+    )
 
 
 def _limit_batch(alias: str, events: Sequence[_EventRow]) -> Sequence[_EventRow]:

@@ -8,11 +8,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from django.db import DatabaseError, InterfaceError, transaction
-from django.db.models import Max
+from django.db.models import Max, Q
 from django.utils.connection import ConnectionDoesNotExist
 
 from ... import conf
 from ...db import transactions
+from ...db.channels import has_any_channel
 from ...db.locks import acquire_lock, get_fan_out_lock_name
 from ...db.transactions import Tx, run_transaction
 from ...models import Event, Job, OutboxEntry
@@ -21,7 +22,7 @@ from ..access import audit
 from ..access.actor import Actor, require_operator
 from ..jobs.rows import scan_key_ranges
 
-MAX_LABEL_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256}
+MAX_LABEL_LENGTHS: Final = {"tenant_id": 128, "identity_id": 128, "subject": 256, "channel": 128}
 # The length of the `Job.error` column.
 MAX_ERROR_LENGTH: Final = 200
 UNREACHABLE: Final = "outbox_unreachable"
@@ -33,7 +34,7 @@ class Progress:
     """The state of an erasure between batches.
 
     Attributes:
-        labels: The values of `tenant_id`, `identity_id` and `subject` to match.
+        labels: The values of `tenant_id`, `identity_id`, `subject` and `channel` to match.
         before: Events recorded after this time are not erased.
         outboxes: The cursor and highest primary key (None until queried) of each unfinished outbox.
         unreachable: The error name for each unreachable outbox.
@@ -125,18 +126,24 @@ class MatchingEntry(NamedTuple):
     is_pending: bool
 
 
+def match_labels(labels: Mapping[str, str], match_columns: Callable[..., Q] = Q) -> Q:
+    """Return a filter for the outbox entries or events that have all of an erasure's labels."""
+    condition = match_columns(**{name: value for name, value in labels.items() if name != "channel"})
+    return condition & has_any_channel([labels["channel"]]) if "channel" in labels else condition
+
+
 def read_matching_entries(
     tx: Tx, labels: Mapping[str, str], before: datetime, *, between: tuple[int, int], limit: int
 ) -> list[MatchingEntry]:
     """Return the matching entries recorded up to `before`, in primary key order.
 
     Args:
-        labels: At least one of `tenant_id`, `identity_id` and `subject`, with the value to match.
+        labels: At least one of `tenant_id`, `identity_id`, `subject` and `channel`, with the value to match.
         between: An (exclusive, inclusive) range of primary keys.
     """
     low, high = between
     entries = OutboxEntry.objects.using(tx.alias).filter(
-        pk__gt=low, pk__lte=high, recorded_at__lte=before, **labels
+        match_labels(labels), pk__gt=low, pk__lte=high, recorded_at__lte=before
     )
     rows = entries.order_by("pk").values_list("pk", "event_id", "dispatched_at")[:limit]
     return [MatchingEntry(pk, event_id, dispatched_at is None) for pk, event_id, dispatched_at in rows]
@@ -144,7 +151,9 @@ def read_matching_entries(
 
 def count_matching_entries(tx: Tx, labels: Mapping[str, str]) -> int:
     """Count the matching entries that are waiting for fan-out."""
-    return OutboxEntry.objects.using(tx.alias).filter(dispatched_at__isnull=True, **labels).count()
+    return (
+        OutboxEntry.objects.using(tx.alias).filter(match_labels(labels), dispatched_at__isnull=True).count()
+    )
 
 
 def read_max_pk(tx: Tx) -> int:

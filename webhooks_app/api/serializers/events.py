@@ -8,9 +8,11 @@ from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers
 
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
+from ...core.channels import split_channels
 from ...core.matching import EVENT_TYPE
 from ...models import AuditEntry as AuditRow
 from ...models import Event as EventRow
+from .channels import build_channels_field
 from .fields import Array, Choice, ExactText, Object, StrictSerializer, Text, TimeQuery, Timestamp
 from .filters import ActionFilter, EventTypeFilter
 
@@ -34,6 +36,7 @@ class EventCreate(StrictSerializer):
     identity_id = ExactText(
         max_length=128, help_text="A user or account within the tenant; webhooks can filter by it."
     )
+    channels = build_channels_field("Labels that webhooks can subscribe to.")
     owner = OwnerInput(help_text="The object the event belongs to. Its events are numbered consecutively.")
     subject = ExactText(max_length=256, help_text="What the event is about.")
     event_id = Text(
@@ -105,6 +108,7 @@ class Event(serializers.Serializer):
     tenant_id = serializers.CharField(allow_null=True)
     partner_id = serializers.CharField(allow_null=True)
     identity_id = serializers.CharField(allow_null=True)
+    channels = serializers.SerializerMethodField(help_text="Labels that webhooks can subscribe to.")
     owner = serializers.SerializerMethodField(help_text="The object that the event belongs to.")
     sequence = serializers.IntegerField(allow_null=True)
     subject = serializers.CharField(allow_null=True)
@@ -112,6 +116,10 @@ class Event(serializers.Serializer):
     occurred_at = Timestamp()
     recorded_at = Timestamp()
     expires_at = Timestamp(allow_null=True)
+
+    def get_channels(self, event: EventRow) -> list[str]:
+        """Return the channels as a list."""
+        return list(split_channels(event.channels))
 
     @extend_schema_field(Owner(allow_null=True))
     def get_owner(self, event: EventRow) -> dict[str, str | None] | None:

@@ -4,6 +4,7 @@ from rest_framework import serializers
 
 from ...actions.endpoints.fields import ENVIRONMENTS, MAX_ID_LENGTH
 from ...core.matching import EVENT_TYPE
+from .channels import build_channels_field
 from .fields import Choice, StrictSerializer, Text
 
 
@@ -16,6 +17,7 @@ class MatchRequest(StrictSerializer):
     identity_id = Text(
         max_length=MAX_ID_LENGTH, trim_whitespace=False, help_text="A user or account of the tenant."
     )
+    channels = build_channels_field("The event's channels.")
     environment = Choice(choices=ENVIRONMENTS, help_text="Default: the API key's environment.")
 
     def validate_type(self, value: str) -> str:
@@ -31,7 +33,7 @@ class Match(serializers.Serializer):
     webhook_id = serializers.CharField(source="endpoint.public_id")
     matches = serializers.SerializerMethodField(help_text="Whether the webhook would receive the event.")
     reason = serializers.ChoiceField(
-        choices=["scope", "environment", "event_type", "identity", "disabled"],
+        choices=["scope", "environment", "event_type", "identity", "channel", "disabled"],
         allow_null=True,
         help_text="Why the webhook does not match. Null if it matches.",
     )

@@ -27,6 +27,7 @@ from ...core.stored_json import read_object
 from ...destinations.extensions import get_formats, get_schemes
 from ...models import Endpoint, EndpointSecret, EndpointState
 from .authentication import MAX_URL_LENGTH, Authentication, AuthenticationShown
+from .channels import build_channels_field
 from .choices import ConfiguredChoice
 from .fields import (
     Array,
@@ -34,6 +35,7 @@ from .fields import (
     Choice,
     Integer,
     Number,
+    Object,
     PageQuery,
     StrictSerializer,
     Text,
@@ -98,6 +100,11 @@ class WebhookInput(StrictSerializer):
         example='["42"]',
         allow_null=True,
         help_text="Only send events of these identities. Null sends all, `[]` none.",
+    )
+    channels = build_channels_field("Only send events with one of these channels. Null or `[]` sends all.")
+    filter = Object(
+        allow_null=True,
+        help_text='Only send events that meet these conditions, such as `{"data.total": {"$gte": 100}}`.',
     )
     description = Text(
         max_length=MAX_DESCRIPTION_LENGTH,
@@ -309,6 +316,8 @@ class Webhook(serializers.Serializer):
     method = serializers.ChoiceField(choices=METHODS)
     events = serializers.ListField(child=serializers.CharField())
     identity_ids = serializers.ListField(child=serializers.CharField(), allow_null=True)
+    channels = serializers.ListField(child=serializers.CharField(), allow_null=True)
+    filter = Object(allow_null=True, help_text="The conditions that an event's payload must meet.")
     description = serializers.CharField(allow_blank=True)
     external_id = serializers.CharField(allow_null=True, help_text="The webhook's ID in another system.")
     metadata = serializers.SerializerMethodField(help_text="Key-value pairs for your own use.")

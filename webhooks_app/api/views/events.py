@@ -34,7 +34,7 @@ MAX_BATCH_BYTES: Final = 5 * 1024 * 1024
 # The columns that OutboxEntry and Event have in common.
 _SHARED_COLUMNS: Final = (
     *("type", "tenant_id", "identity_id", "owner_kind", "owner_id", "sequence", "subject"),
-    *("environment", "occurred_at", "recorded_at", "expires_at", "body"),
+    *("environment", "occurred_at", "recorded_at", "expires_at", "body", "channels"),
 )
 
 

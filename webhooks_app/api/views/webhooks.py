@@ -275,7 +275,7 @@ class WebhookViewSet(ApiViewSet):
         """Find the webhooks that match an event.
 
         Shows which webhooks would receive an event, and why others would not. Nothing is stored or sent.
-        Returns at most 1,000 webhooks.
+        Returns at most 1,000 webhooks. Payload filters are not applied.
         """
         values = self.validated_data()
         tenant_id = resolve_tenant(self.actor, values.get("tenant_id"))
@@ -284,6 +284,7 @@ class WebhookViewSet(ApiViewSet):
             tenant_id=tenant_id,
             partner_id=None if tenant_id is None else load_partner_id(conf.current().DATABASE, tenant_id),
             identity_id=values.get("identity_id"),
+            channels=tuple(values.get("channels") or ()),
             environment=resolve_environment(self.actor, values.get("environment")),
         )
         return self.respond({"data": match_event(self.actor, event)})
@@ -297,7 +298,9 @@ def _serialize_new_keys(keys: NewKeys) -> dict[str, Any]:
 
 def _estimate_size(endpoint: Endpoint) -> int:
     """Estimate the endpoint's size in a response from its lists, which can be long."""
-    return len(str((endpoint.identity_ids, endpoint.events, endpoint.headers, endpoint.metadata)))
+    return len(
+        str((endpoint.identity_ids, endpoint.events, endpoint.headers, endpoint.metadata, endpoint.filter))
+    )
 
 
 def compute_etag(endpoint: Endpoint) -> str:

@@ -1,4 +1,4 @@
-"""`webhooks_erase`: remove the payloads of a tenant, an identity or a subject."""
+"""`webhooks_erase`: remove the payloads of a tenant, an identity, a subject or a channel."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from ...exceptions import InvalidRequest
 from ..base import DatabaseCommand, run_job
 
 ACTOR = operator("command", "webhooks_erase")
-OPTIONS = {"tenant_id": "tenant", "identity_id": "identity", "subject": "subject"}
+OPTIONS = {"tenant_id": "tenant", "identity_id": "identity", "subject": "subject", "channel": "channel"}
 
 
 class Command(DatabaseCommand):
@@ -23,6 +23,7 @@ class Command(DatabaseCommand):
         parser.add_argument("--tenant", help="Match events with this tenant ID.")
         parser.add_argument("--identity", help="Match events with this identity ID.")
         parser.add_argument("--subject", help="Match events with this subject.")
+        parser.add_argument("--channel", help="Match events that have this channel.")
         parser.add_argument(
             "--yes", action="store_true", help="Erase the payloads. The default is a dry run."
         )
@@ -31,7 +32,7 @@ class Command(DatabaseCommand):
         """Count the matching events, or erase them and wait for the job to finish."""
         filters = {field: options[option] for field, option in OPTIONS.items()}
         if all(value is None for value in filters.values()):
-            raise CommandError("Specify at least one of --tenant, --identity and --subject.")
+            raise CommandError("Specify at least one of --tenant, --identity, --subject and --channel.")
         try:
             if not yes:
                 count = count_erasable(ACTOR, **filters)

@@ -46,6 +46,7 @@ from .match import (
     plan_batch,
     read_subscribers,
 )
+from .payload_filters import apply_filters
 from .subjects import number_subjects
 from .write import (
     ExistingEvent,
@@ -331,7 +332,8 @@ def _match_and_write(
 ) -> tuple[Plan, FanOutResult]:
     """Match the items, which are in round-robin order, and write their rows in outbox order."""
     subscribers = _load_subscribers(tx, outbox_alias, items, now, check_quota=check_quota)
-    planned = plan_batch(items, subscribers)
+    candidates = apply_filters(tx, outbox_alias, items, subscribers) if subscribers.filters else items
+    planned = plan_batch(candidates, subscribers)
     events = sorted(planned.events, key=lambda each: each.item.entry.id if each.item.entry else 0)
     events = number_subjects(tx, outbox_alias, events)
     write_events(tx, outbox_alias, events, now)

@@ -21,7 +21,8 @@ MAX_EVENTS = 500
 MAX_FAILURES = 3
 
 _COLUMNS = """id, event_id, type, owner_kind, owner_id, sequence, tenant_id, identity_id, subject,
-environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event}"""
+environment, {occurred}, {recorded}, {expires}, {transaction}, traceparent, {partner}, {has_event},
+channels"""
 # The Tenant and Event tables have rows only in the delivery database.
 _PARTNER = "(SELECT t.partner_id FROM webhooks_app_tenant t WHERE t.id = webhooks_app_outboxentry.tenant_id)"
 _HAS_EVENT = """(SELECT 1 FROM webhooks_app_event e WHERE e.public_id = webhooks_app_outboxentry.event_id)
@@ -57,6 +58,7 @@ class Entry:
     traceparent: str | None
     partner_id: str | None
     may_have_event: bool = True  # False if it is known that no Event row has the same event ID.
+    channels: str | None = None
 
 
 @cache

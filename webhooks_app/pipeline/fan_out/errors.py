@@ -96,6 +96,7 @@ def _build_control_entry(entry: Entry, now: str) -> Entry:
         sequence=None,
         identity_id=None,
         subject=None,
+        channels=None,
         occurred_at=now,
         recorded_at=now,
         expires_at=None,

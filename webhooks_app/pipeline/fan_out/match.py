@@ -12,9 +12,11 @@ from typing import Any, NamedTuple
 from django.db import DatabaseError, InterfaceError
 
 from ...conf import current
+from ...core.channels import split_channels
 from ...core.matching import NONE, EventAttributes, Subscription, is_subscribed
 from ...core.stored_json import read_object, read_optional_strings, read_strings
 from ...db.transactions import Tx, logger, open_cursor
+from ..filters import PayloadFilter, load_filter
 from .entries import Entry
 
 # Many events have the same attributes, so they share one instance.
@@ -26,7 +28,7 @@ class Item:
     """An event to fan out.
 
     `key` is the primary key of its Event row, if it has one. A partial fan-out resumes after the endpoint ID
-    `after`.
+    `after`. `filtered_out` contains the endpoints whose payload filter rejects the event.
     """
 
     public_id: str
@@ -37,6 +39,7 @@ class Item:
     entry: Entry | None = None
     key: int | None = None
     after: int = 0
+    filtered_out: Collection[int] = ()
 
     @classmethod
     def from_entry(cls, entry: Entry, partner_id: str | None, key: int | None, after: int) -> "Item":
@@ -47,6 +50,7 @@ class Item:
             partner_id=partner_id,
             identity_id=entry.identity_id,
             environment=entry.environment,
+            channels=split_channels(entry.channels),
         )
         return cls(
             public_id=entry.event_id,
@@ -110,7 +114,8 @@ def read_snapshots() -> dict[str, str]:
 MAX_CACHED_FILTER_LENGTH = 1_000
 
 _ENDPOINTS = """SELECT e.id, e.tenant_id, e.partner_id, e.environment, e.events, {identities},
-e.chosen_by_partner, e.ordering, e.created_at, CASE WHEN e.created_at > %s THEN e.snapshots END
+e.chosen_by_partner, e.ordering, e.created_at, CASE WHEN e.created_at > %s THEN e.snapshots END,
+e.channels, e."filter", CASE WHEN e."filter" IS NOT NULL THEN e.formats END
 FROM webhooks_app_endpoint e JOIN webhooks_app_endpointstate s ON s.endpoint_id = e.id
 WHERE e.deleted_at IS NULL AND s.enabled AND ({tenants} OR {partners}
 OR (e.tenant_id IS NULL AND e.partner_id IS NULL)) ORDER BY e.id"""
@@ -127,11 +132,14 @@ class _EndpointRow(NamedTuple):
     ordering: str
     created_at: Any
     snapshots: str | None
+    channels: str | None
+    filter: str | None
+    formats: str | None
 
 
 # The columns that define a subscription, which are also its cache key.
 _get_subscription_values = attrgetter(
-    "id", "tenant_id", "partner_id", "environment", "events", "identity_ids", "chosen_by_partner"
+    "id", "tenant_id", "partner_id", "environment", "events", "identity_ids", "chosen_by_partner", "channels"
 )
 
 
@@ -143,6 +151,7 @@ class Subscribers:
         orderings: the ordering mode of each ordered endpoint.
         chosen: the tenant and partner of each endpoint whose URL a partner chose.
         creations: the endpoints that are newer than some of the events.
+        filters: the payload filter of each endpoint that has one.
     """
 
     by_tenant: dict[str, list[tuple[int, Subscription]]]
@@ -151,6 +160,7 @@ class Subscribers:
     orderings: dict[int, str] = field(default_factory=dict)
     chosen: dict[int, tuple[str | None, str]] = field(default_factory=dict)
     creations: dict[int, EndpointCreation] = field(default_factory=dict)
+    filters: dict[int, PayloadFilter] = field(default_factory=dict)
 
     @property
     def shared(self) -> set[int]:
@@ -225,6 +235,8 @@ def _group_by_scope(rows: Iterable[_EndpointRow]) -> Subscribers:
     result = Subscribers({}, {}, [])
     for row in rows:
         entry = (row.id, _get_subscription(row))
+        if row.filter is not None and (payload_filter := _compile_filter(row.filter, row.formats)):
+            result.filters[row.id] = payload_filter
         if row.ordering != NONE:
             result.orderings[row.id] = row.ordering
         if row.chosen_by_partner is not None:
@@ -238,8 +250,13 @@ def _group_by_scope(rows: Iterable[_EndpointRow]) -> Subscribers:
     return result
 
 
+@lru_cache(maxsize=512)
+def _compile_filter(stored: str, formats: str | None) -> PayloadFilter | None:
+    return load_filter(loads(stored), loads(formats or "null"))
+
+
 def _get_subscription(row: _EndpointRow) -> Subscription:
-    size = len(row.events) + len(row.identity_ids or "")
+    size = len(row.events) + len(row.identity_ids or "") + len(row.channels or "")
     values = _get_subscription_values(row)
     return _compile_cached(values) if size <= MAX_CACHED_FILTER_LENGTH else _compile_subscription(values)
 
@@ -250,7 +267,8 @@ def _compile_cached(row: tuple[Any, ...]) -> Subscription:
 
 
 def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
-    endpoint_id, tenant_id, partner_id, environment, events, identity_ids, chosen_by_partner = row
+    endpoint_id, tenant_id, partner_id, environment, events, identity_ids, chosen_by_partner, channels = row
+    names = None if channels is None else read_optional_strings(loads(channels))
     identities = None if identity_ids is None else read_optional_strings(loads(identity_ids))
     return Subscription(
         scope="tenant" if tenant_id is not None else "partner" if partner_id is not None else "platform",
@@ -261,6 +279,7 @@ def _compile_subscription(row: tuple[Any, ...]) -> Subscription:
         identity_ids=None if identities is None else tuple(identities),
         endpoint_id=str(endpoint_id),
         chosen_by_partner=chosen_by_partner,
+        channels=None if names is None else frozenset(names),
     )
 
 
@@ -303,7 +322,7 @@ def interleave_tenants(items: Sequence[Item], tenants: Sequence[str | None]) -> 
     return [item for _, _, item in sorted(keyed, key=itemgetter(0, 1))]
 
 
-def plan_batch(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
+def plan_batch(items: Iterable[Item], subscribers: Subscribers, size: int = MAX_DELIVERIES) -> Plan:
     """Add events in order until the batch has `size` deliveries. The last event is split if necessary."""
     planned, matches = Plan(), dict[EventAttributes, list[int]]()
     for item in items:
@@ -311,6 +330,8 @@ def plan_batch(items: Sequence[Item], subscribers: Subscribers, size: int = MAX_
             matching = matches[item.attributes] = subscribers.find_matching(item.attributes)
         if item.after:
             matching = [key for key in matching if key > item.after]
+        if item.filtered_out:
+            matching = [key for key in matching if key not in item.filtered_out]
         if subscribers.creations:
             matching = [key for key in matching if not subscribers.is_earlier(item, key)]
         included = tuple(matching[: size - planned.deliveries])

@@ -199,7 +199,7 @@ _TYPES = get_column_types(
     Event,
     """public_id, type, tenant_id, partner_id, identity_id, owner_kind, owner_id, sequence, subject,
     environment, occurred_at, recorded_at, expires_at, outbox_alias, outbox_id, fanned_out_at,
-    fan_out_cursor""",
+    fan_out_cursor, channels""",
 )
 
 
@@ -226,6 +226,7 @@ def _build_event_row(dialect: Dialect, alias: str, row: tuple[Item, datetime | N
         entry.id,
         dialect.adapt_datetime(fanned_out_at),
         after,
+        entry.channels,
     )
 
 

@@ -1,0 +1,15 @@
+"""The request field for a list of channels."""
+
+from ...core.channels import MAX_CHANNEL_LENGTH, MAX_CHANNELS
+from .fields import Array, Text
+
+
+def build_channels_field(help_text: str) -> Array:
+    """Return a field for the channels of an event or an endpoint."""
+    return Array(
+        child=Text(max_length=MAX_CHANNEL_LENGTH, pattern="[^,]+"),
+        max_length=MAX_CHANNELS,
+        example='["project_7"]',
+        allow_null=True,
+        help_text=help_text,
+    )

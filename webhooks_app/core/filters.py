@@ -1,0 +1,160 @@
+"""Validate and compile payload filters, such as `{"data.total": {"$gte": 100}}`."""
+
+import json
+import operator
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from .filter_values import Values, to_key, to_number
+from .texts import say
+from .trimming import trim
+from .validation import InvalidValue
+
+Predicate = Callable[[Values], bool]
+Path = tuple[str, ...]
+
+MAX_BYTES: Final = 8_192
+MAX_DEPTH: Final = 10
+MAX_CONDITIONS: Final = 50
+MAX_LIST_LENGTH: Final = 100
+MAX_PATH_SEGMENTS: Final = 16
+MAX_NUMBER: Final = 10**100
+_COMPARISONS: Final = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
+_FIELD_OPERATORS: Final = ("$eq", "$ne", "$in", "$nin", *_COMPARISONS, "$startsWith", "$exists")
+
+
+def clean_filter(value: object) -> dict[str, Any] | None:
+    """Validate a filter and return the value to store. None and `{}` mean that there is no filter."""
+    if value is None or value == {}:
+        return None
+    compile_filter(value)
+    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=dict)
+    if len(text.encode()) > MAX_BYTES:
+        raise InvalidValue("filter", say("must have at most {limit} bytes", limit=MAX_BYTES))
+    return dict(json.loads(text))
+
+
+def format_filter(value: object) -> str:
+    """Return a filter as text for display or comparison. As dictionaries, `true` would equal `1`."""
+    return "" if value is None else json.dumps(value, ensure_ascii=False, indent=2, sort_keys=True)
+
+
+def compile_filter(value: object) -> Predicate:
+    """Return a function that tests an event. Raise InvalidValue with the location of the first error."""
+    return _Compiler().compile_object(value, (), "filter", 1)
+
+
+class _Compiler:
+    """Compiles one filter. `path` refers to a field of the event, and `location` to a part of the filter."""
+
+    def __init__(self) -> None:
+        self._conditions = 0
+
+    def compile_object(self, value: object, path: Path, location: str, depth: int) -> Predicate:
+        if not isinstance(value, Mapping) or not value:
+            raise InvalidValue(location, say("must be an object with at least one condition"))
+        if depth > MAX_DEPTH:
+            raise InvalidValue(location, say("must be nested at most {limit} levels deep", limit=MAX_DEPTH))
+        parts = []
+        for key, operand in value.items():
+            if not isinstance(key, str) or not key.isprintable() or len(key) > MAX_BYTES:
+                raise InvalidValue(location, say("must have only printable field names"))
+            pointer = key.replace("~", "~0").replace("/", "~1")
+            parts.append(self._compile_entry(key, operand, path, f"{location}/{pointer}", depth=depth + 1))
+        return _combine(parts, is_any=False)
+
+    def _compile_entry(self, key: str, operand: Any, path: Path, location: str, *, depth: int) -> Predicate:
+        if key == "$not":
+            inner = self.compile_object(operand, path, location, depth)
+            return lambda event: not inner(event)
+        if key in ("$and", "$or"):
+            parts = [
+                self.compile_object(item, path, f"{location}/{index}", depth)
+                for index, item in enumerate(_check_list(operand, location))
+            ]
+            return _combine(parts, is_any=key == "$or")
+        if not key.startswith("$"):
+            path = _check_path((*path, *key.split(".")), location)
+            if isinstance(operand, Mapping):
+                return self.compile_object(operand, path, location, depth)
+            key = "$eq"
+        if key not in _FIELD_OPERATORS or not path:
+            names = ", ".join((*(_FIELD_OPERATORS if path else ()), "$and", "$or", "$not"))
+            raise InvalidValue(location, say("must be a field or one of the operators {names}", names=names))
+        self._conditions += 1
+        if self._conditions > MAX_CONDITIONS:
+            raise InvalidValue(location, say("exceeds the limit of {limit} conditions", limit=MAX_CONDITIONS))
+        return _compile_condition(key, operand, path, location)
+
+
+def _combine(parts: Sequence[Predicate], *, is_any: bool) -> Predicate:
+    combine = any if is_any else all
+    return parts[0] if len(parts) == 1 else lambda event: combine(part(event) for part in parts)
+
+
+def _compile_condition(name: str, operand: Any, path: Path, location: str) -> Predicate:
+    if name == "$exists":
+        if not isinstance(operand, bool):
+            raise InvalidValue(location, say("must be true or false"))
+        return lambda event: event.find(path).exists is operand
+    if name == "$startsWith":
+        if not isinstance(operand, str):
+            raise InvalidValue(location, say("must be a string"))
+        _check_scalar(operand, location)
+        return lambda event: event.find(path).has_prefix(operand)
+    if name in _COMPARISONS:
+        return _compile_comparison(name, operand, path, location)
+    if name in ("$in", "$nin"):
+        items = enumerate(_check_list(operand, location))
+        keys = {to_key(_check_scalar(item, f"{location}/{index}")) for index, item in items}
+    else:
+        keys = {to_key(_check_scalar(operand, location))}
+    is_negated = name in ("$ne", "$nin")
+    return lambda event: keys.isdisjoint(event.find(path).scalars) is is_negated
+
+
+def _compile_comparison(name: str, operand: object, path: Path, location: str) -> Predicate:
+    if isinstance(operand, bool) or not isinstance(operand, str | int | float):
+        raise InvalidValue(location, say("must be a number or a string"))
+    number = to_number(_check_scalar(operand, location))
+    compare, index = _COMPARISONS[name], -1 if name in ("$gt", "$gte") else 0
+
+    def test(event: Values) -> bool:
+        values = event.find(path)
+        ordered: Sequence[Any] = values.strings if number is None else values.numbers
+        return bool(ordered and compare(ordered[index], operand if number is None else number))
+
+    return test
+
+
+def _check_path(path: Path, location: str) -> Path:
+    if path[0] != "data" and path not in (("type",), ("tenant_id",)):
+        raise InvalidValue(location, say("must be type, tenant_id or a path in data, such as data.total"))
+    if not all(name and name == trim(name) for name in path):
+        raise InvalidValue(location, say("must be field names separated by dots, without surrounding spaces"))
+    if len(path) > MAX_PATH_SEGMENTS:
+        raise InvalidValue(
+            location, say("must be nested at most {limit} levels deep", limit=MAX_PATH_SEGMENTS)
+        )
+    return path
+
+
+def _check_list(value: object, location: str) -> Sequence[Any]:
+    if not isinstance(value, list | tuple) or not 0 < len(value) <= MAX_LIST_LENGTH:
+        raise InvalidValue(location, say("must be a list of 1 to {limit} items", limit=MAX_LIST_LENGTH))
+    return value
+
+
+def _check_scalar(value: object, location: str) -> object:
+    if isinstance(value, str):
+        if "\x00" in value or value.encode(errors="replace").decode() != value:
+            raise InvalidValue(location, say("must not contain NUL characters or unpaired surrogates"))
+    elif isinstance(value, int | float):
+        if not -MAX_NUMBER < value < MAX_NUMBER:
+            raise InvalidValue(location, say("must be a finite number with at most 100 digits"))
+        if not isinstance(value, bool):  # The repr() of a subclass, such as IntegerChoices, is not a number.
+            return int(value) if isinstance(value, int) else float(value)
+    elif value is not None:
+        message = say("must be a string, a number, true, false or null; use $in for a list of values")
+        raise InvalidValue(location, message)
+    return value

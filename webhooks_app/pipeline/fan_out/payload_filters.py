@@ -1,0 +1,49 @@
+"""Apply payload filters during fan-out. Only the bodies of events that reach a filter are read."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
+from functools import cache
+from itertools import islice
+
+from ...core.formats import Event
+from ...db.transactions import Tx, open_cursor
+from ..filters import PAYLOADS_PER_QUERY, FilterInput
+from .match import Item, Subscribers
+
+_ENTRY_BODIES = "SELECT id, body, attributes FROM webhooks_app_outboxentry WHERE {}"
+_OPERATIONAL_BODIES = "SELECT id, body, NULL FROM webhooks_app_event WHERE body IS NOT NULL AND {}"
+
+
+def apply_filters(
+    tx: Tx, outbox_alias: str, items: Sequence[Item], subscribers: Subscribers
+) -> Iterator[Item]:
+    """Yield the items with `filtered_out` set. No more bodies are read once the caller's batch is full.
+
+    `outbox_alias` is empty for operational events.
+    """
+    filters = subscribers.filters
+    find_filtered = cache(lambda attributes: filters.keys() & subscribers.find_matching(attributes))
+    keys = (_get_key(item) for item in items if find_filtered(item.attributes))
+    bodies = _read_bodies(tx, outbox_alias, keys)
+    for item in items:
+        if endpoint_ids := find_filtered(item.attributes):
+            event = next(bodies)
+            item.filtered_out = {
+                key for key in endpoint_ids if event is None or not event.matches(filters[key])
+            }
+        yield item
+
+
+def _get_key(item: Item) -> int:
+    return item.entry.id if item.entry else item.key or 0
+
+
+def _read_bodies(tx: Tx, outbox_alias: str, keys: Iterator[int]) -> Iterator[FilterInput | None]:
+    """Yield the event for each key, or None if it has just been erased."""
+    while chunk := list(islice(keys, PAYLOADS_PER_QUERY)):
+        with nullcontext(tx) if outbox_alias in ("", tx.alias) else open_cursor(outbox_alias) as source:
+            condition, values = source.dialect.in_condition("id", sorted(chunk))
+            source.execute((_ENTRY_BODIES if outbox_alias else _OPERATIONAL_BODIES).format(condition), values)
+            found = {key: Event(bytes(body), attributes=extra) for key, body, extra in source.fetchall()}
+        for key in chunk:
+            yield FilterInput(found.pop(key)) if key in found else None

@@ -1,0 +1,78 @@
+"""Apply an endpoint's payload filter to events. Fan-out, replays, recovery and previews all use this."""
+
+import json
+import logging
+from dataclasses import dataclass
+
+from ..core.filter_values import Values
+from ..core.filters import Predicate, compile_filter
+from ..core.formats import ENVELOPE, Event, FormatOptions
+from ..core.stored_json import read_formats
+from ..core.validation import InvalidValue
+from ..core.versions import read_pinned_versions
+from ..destinations.payload import get_visible_event
+
+logger = logging.getLogger("webhooks_app.pipeline")
+
+# This limits the memory that payloads use while they are tested.
+PAYLOADS_PER_QUERY = 100
+
+
+@dataclass(frozen=True, slots=True)
+class PayloadFilter:
+    """A compiled filter and the options that determine which fields its endpoint receives."""
+
+    predicate: Predicate
+    options: FormatOptions
+
+
+def load_filter(stored: object, formats: object) -> PayloadFilter | None:
+    """Compile an endpoint's `filter` and `formats` columns. Return None if it has no filter."""
+    if stored is None or stored == {}:
+        return None
+    try:
+        predicate = compile_filter(stored)
+    except InvalidValue as error:
+        logger.warning("A stored payload filter is invalid and matches no events: %s", error)
+        return PayloadFilter(lambda _: False, ENVELOPE)
+    if not (history := read_formats(formats)):
+        return PayloadFilter(predicate, ENVELOPE)
+    current = history[0]
+    options = FormatOptions(
+        payload=current["payload_mode"],
+        fields=frozenset(current["fields"]),
+        acknowledged=frozenset(current["acknowledged_fields"]),
+        pinned=read_pinned_versions(current.get("api_version"), current.get("schema_versions")),
+    )
+    return PayloadFilter(predicate, options)
+
+
+class FilterInput:
+    """An event to test. Endpoints that receive the same fields share one parsed copy of its data."""
+
+    def __init__(self, event: Event) -> None:
+        self._event = event
+        self._views: dict[FormatOptions, Values | None] = {}
+
+    def matches(self, payload_filter: PayloadFilter) -> bool:
+        """Return whether the data that the endpoint would receive passes its filter.
+
+        If that data cannot be built, the event matches. Its delivery then reports the error and is retried,
+        so the event is not lost and other endpoints are not affected.
+        """
+        options = payload_filter.options
+        try:
+            view = self._views[options]
+        except KeyError:
+            view = self._views[options] = self._build_view(options)
+        return view is None or payload_filter.predicate(view)
+
+    def _build_view(self, options: FormatOptions) -> Values | None:
+        try:
+            event = get_visible_event(self._event.type, self._event, options, {})
+            return Values(
+                [{"type": event.type, "tenant_id": event.tenant_id, "data": json.loads(event.data)}]
+            )
+        except Exception as error:  # The project's converter or key service can raise anything.
+            logger.warning("A payload filter was skipped because of %s.", type(error).__name__)
+            return None

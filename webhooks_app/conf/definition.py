@@ -26,6 +26,7 @@ PORTAL_OPTIONS = (
     "format",
     "signing",
     "policy",
+    "filters",
 )
 URL_CHANGES = ("keep", "disable")
 URL_PROOFS = ("none", "challenge", "handshake")

@@ -157,8 +157,13 @@ def summarize_configuration(endpoint: Endpoint, now: datetime) -> dict[str, str]
     payload_format = (
         endpoint.format if endpoint.payload_mode == "thin" else f"{endpoint.format}, {endpoint.payload_mode}"
     )
+    filters = {
+        gettext("Channels"): ", ".join(map(isolate_bidi, endpoint.channels or ())),
+        gettext("Payload filter"): gettext("Only matching events are sent") if endpoint.filter else "",
+    }
     return {
         gettext("Subscribed events"): receives(endpoint.events),
+        **{label: text for label, text in filters.items() if text},
         gettext("Payload format"): payload_format,
         gettext("Signature scheme"): ", ".join(get_current_schemes(endpoint.secrets.all()))
         or texts.EMPTY_VALUE,

@@ -21,6 +21,7 @@ from .base import Section, SectionedForm, Values
 from .basics import MIN_TYPES_FOR_SEARCH, DestinationSection, EventsSection, group_event_choices
 from .credentials import CertificatesSection, LoginSection, RoleSection, get_public_credentials
 from .delivery import FormatSection, RateLimitSection, SigningSection
+from .filters import PREVIEW_PARAMETER, FiltersSection
 from .headers import HeadersSection, split_pasted_headers
 from .retries import RetriesSection
 
@@ -28,6 +29,7 @@ BASIC_SECTIONS: Final[Sequence[type[Section]]] = (DestinationSection, EventsSect
 ADVANCED_SECTIONS: Final[Sequence[type[Section]]] = (
     AuthenticationSection,
     HeadersSection,
+    FiltersSection,
     LoginSection,
     RoleSection,
     CertificatesSection,
@@ -95,6 +97,10 @@ class EndpointForm(SectionedForm):
     def has_login(self) -> bool:
         """Whether the form has credential fields for queues and brokers."""
         return "username" in self.fields
+
+    def is_valid(self) -> bool:
+        """Return whether the form can be saved. A request for the filter preview is never saved."""
+        return super().is_valid() and PREVIEW_PARAMETER not in self.data
 
     def values(self) -> Values:
         """Return the action's arguments. A new chat URL selects its format, unless the user chose one."""

@@ -1,0 +1,78 @@
+"""Show which recent events an endpoint would receive with settings that have not been saved."""
+
+from collections.abc import Mapping
+from copy import copy
+from typing import Any, Final, NamedTuple
+
+from ... import conf
+from ...db import transactions
+from ...models import Endpoint, Event
+from ..access.actor import WEBHOOKS_MANAGE, Actor, require
+from ..access.quotas import limit_search
+from ..access.visible import get_endpoint, get_forbidden_types, require_event_access
+from ..deliveries.eligible import EligibleEvents, get_partner_id, has_payload
+from .fields import FIELD_VALIDATORS, ErrorCollector
+from .formats import apply_format_history
+from .owner import resolve_owner
+
+MAX_EVENTS: Final = 20
+MAX_SCANNED_EVENTS: Final = 5_000
+_FIELDS: Final = (
+    "events",
+    "identity_ids",
+    "channels",
+    "filter",
+    "payload_mode",
+    "fields",
+    "acknowledged_fields",
+    "api_version",
+)
+
+
+class PreviewRow(NamedTuple):
+    """An event and whether the endpoint would receive it."""
+
+    event: Event
+    matches: bool
+
+
+def preview_filter(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> list[PreviewRow]:
+    """Test the newest events of the subscribed types, or of all types if none is selected.
+
+    `values` contains changes to `endpoint`, or the arguments for a new endpoint if that is None.
+    """
+    require(actor, WEBHOOKS_MANAGE)
+    require_event_access(actor, ())
+    alias, draft = conf.current().DATABASE, _build_draft(actor, endpoint, values)
+    unfiltered, now = copy(draft), transactions.db_now(alias)
+    unfiltered.channels = None
+    eligible, candidates = (
+        EligibleEvents(alias, each, now, partner_id=get_partner_id(actor)) for each in (draft, unfiltered)
+    )
+    order = ("-pk",) if draft.scope == "platform" else ("-occurred_at", "-pk")
+    recent = candidates.select_in_scope().filter(environment=draft.environment).order_by(*order)
+    rows = candidates.select_matching().filter(
+        has_payload(), pk__in=recent.values("pk")[:MAX_SCANNED_EVENTS], replay_of__isnull=True
+    )
+    rows = rows.exclude(type__in=get_forbidden_types(actor)).defer("body").order_by(*order)
+    with limit_search(actor, "filter"):
+        events = [event for event in rows[:MAX_EVENTS] if eligible.is_retained(event)]
+        eligible.prefetch(event.pk for event in events)
+    return [PreviewRow(event, eligible.matches(event)) for event in events]
+
+
+def _build_draft(actor: Actor, endpoint: Endpoint | None, values: Mapping[str, Any]) -> Endpoint:
+    errors = ErrorCollector()
+    if endpoint is None:
+        owner = errors.check(resolve_owner, actor, values.get("tenant_id"), values.get("partner_id"))
+        draft = Endpoint(
+            environment=actor.environment or values.get("environment") or "live", **(owner or {})
+        )
+    else:
+        draft = get_endpoint(actor, endpoint.public_id)
+    columns = {name: errors.check(FIELD_VALIDATORS[name], values[name]) for name in _FIELDS if name in values}
+    errors.raise_if_any()
+    for name, value in apply_format_history(columns, draft, since=0).items():
+        setattr(draft, name, value)
+    draft.events = draft.events or ["*"]
+    return draft

@@ -1,0 +1,109 @@
+"""The section for an endpoint's payload filter and channels, with a preview against recent events."""
+
+from typing import TYPE_CHECKING, Any, Final
+
+from django import forms
+from django.utils.text import capfirst
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from ...actions.endpoints.preview import preview_filter
+from ...core import strict_json
+from ...core.filters import clean_filter, format_filter
+from ...core.trimming import trim
+from ...core.validation import InvalidValue
+from ...exceptions import ActionError
+from ..texts import translated
+from .base import Data, Fields, Section, Values
+from .fields import LinesField, TextField
+
+if TYPE_CHECKING:
+    from .form import EndpointForm
+
+# A submission with this parameter shows the preview and saves nothing.
+PREVIEW_PARAMETER: Final = "preview_filter"
+EXAMPLE: Final = '{"data.total": {"$gte": 100}}'
+
+
+class _Filter(dict[str, Any]):
+    """A filter that compares as JSON, so that the form detects a change from `1` to `true`."""
+
+    def __ne__(self, other: object) -> bool:
+        return format_filter(self) != format_filter(other)
+
+
+class FilterField(TextField):
+    """A payload filter, entered as JSON."""
+
+    widget = forms.Textarea({"rows": 6, "dir": "ltr", "spellcheck": "false", "autocapitalize": "off"})
+
+    def to_python(self, value: Any) -> dict[str, Any] | None:
+        """Return the validated filter, or None for blank input."""
+        try:
+            cleaned = clean_filter(strict_json.loads(super().to_python(value) or "null"))
+        except InvalidValue as error:
+            location, message = error.path.partition("/")[2], translated(error.message)
+            raise forms.ValidationError(f"{location}: {message}" if location else capfirst(message)) from None
+        return None if cleaned is None else _Filter(cleaned)
+
+    def prepare_value(self, value: Any) -> str:
+        """Format a stored filter, and leave submitted text unchanged."""
+        return value if isinstance(value, str) else format_filter(value)
+
+
+class FiltersSection(Section):
+    """The payload filter and the channels."""
+
+    form: "EndpointForm"
+    title = gettext_lazy("Filters")
+    option = "filters"
+    template_name = "webhooks_app/forms/filters.html"
+
+    def get_fields(self) -> Fields:
+        """Return the fields."""
+        return {
+            "filter": FilterField(
+                _("Payload filter"),
+                _("Only events that meet these JSON conditions are sent. Leave blank to send all."),
+                placeholder=EXAMPLE,
+            ),
+            "channels": LinesField(
+                _("Channels"),
+                _("Enter one channel per line to receive only those channels. Leave blank to send all."),
+            ),
+        }
+
+    def apply(self, data: Data, values: Values) -> None:
+        """Set the filter and the channels, which can also be separated by commas."""
+        names = [trim(name) for line in data["channels"] for name in line.split(",") if trim(name)]
+        values.update(filter=data["filter"], channels=names or None)
+
+    @property
+    def summary(self) -> str:
+        """The labels of the filters that are set."""
+        return ", ".join(
+            str(field.label) for name, field in self.fields.items() if getattr(self.instance, name, None)
+        )
+
+    def preview(self) -> dict[str, Any] | None:
+        """Return the preview's template context, or None if the user has not requested it."""
+        form = self.form
+        if PREVIEW_PARAMETER not in form.data:
+            return None
+        if errors := [
+            error
+            for name in (*self.fields, "tenant_id", "partner_id", "all_tenants")
+            for error in form.errors.get(name, ())
+        ]:
+            return {"errors": errors}
+        # Other sections can be incomplete. For example, the user may not have entered a URL yet.
+        stored, values = form.stored_values(), form.stored_values()
+        for section in form.sections:
+            if section.is_submitted and form.errors.keys().isdisjoint(section.fields):
+                section.apply(form.cleaned_data, values)
+        changes = {name: value for name, value in values.items() if value != stored.get(name)}
+        try:
+            rows = preview_filter(form.actor, self.instance, changes)
+        except ActionError as error:
+            return {"errors": [capfirst(translated(error.message))]}
+        return {"rows": rows, "matched": sum(row.matches for row in rows)}

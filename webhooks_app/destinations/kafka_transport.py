@@ -1,7 +1,6 @@
 """Give kafka-python connections that follow the app's URL rules, proxy, TLS settings and size limits."""
 
 import concurrent.futures
-import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -98,7 +97,7 @@ class _RawSocket:
     def __init__(self, stream: GuardedSocket) -> None:
         self.fileno, self.close = stream.fileno, stream.close
         self.getpeername, self.getsockname = stream.getpeername, stream.getsockname
-        self.send = partial(socket.socket.send, stream)
+        self.send = stream.send_raw
 
     def shutdown(self, how: int) -> None:
         """Do nothing, because a shutdown in a forked child would end the parent's connection."""

@@ -156,6 +156,10 @@ class GuardedSocket(socket.socket):
             self.settimeout(self.budget.seconds_left())
         return super().send(data, flags)
 
+    def send_raw(self, data: Any) -> int:
+        """Write without TLS or a timeout, for a caller that encrypts the data and enforces the deadline."""
+        return super().send(data)
+
     def sendall(self, data: Any, flags: int = 0) -> None:
         """Write all data within the budget. The socket timeout applies to the whole call."""
         if self.budget is not None:

@@ -91,10 +91,14 @@ class _Reader:
 
     @suppress_library_logs()
     def lag(self) -> int | None:
-        self._refresh_partitions()
+        if self._fetched:
+            # The request could wait behind an idle fetch, so it is postponed until the buffer is empty.
+            self._cluster.cluster.request_update()
+        else:
+            self._refresh_partitions()
         states = self._consumer._subscription.assignment.values()
         lags = (max(0, state.highwater - state.position.offset) for state in states if state.highwater)
-        return sum(lags) + len(self._fetched)
+        return int(sum(lags)) + len(self._fetched)
 
     def _get_timeout_ms(self) -> float:
         return self._cluster.budget.seconds_left() * 1000

@@ -9,13 +9,13 @@ If a worker froze in the middle of one, no timeout would release its locks.
 """
 
 import select
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import cache
 from itertools import count
 from typing import Any
 from uuid import UUID
 
-from .dialect import set_local_sql
 from .drivers import is_psycopg3
 
 # The key in a connection's settings that allows prepared statements. They require a direct connection.
@@ -44,7 +44,17 @@ _PLANNER_SETTINGS = {
     "enable_mergejoin": "off",
     "jit": "off",
 }
-SET_PLANNER_SQL = set_local_sql(**_PLANNER_SETTINGS)
+# The lock protocol requires each statement to see everything that was committed before it started.
+_BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
+
+
+@cache
+def _set_local_sql(**settings: str) -> str:
+    """Return one statement that changes settings until the transaction ends."""
+    return "SELECT " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in settings.items())
+
+
+_SET_PLANNER_SQL = _set_local_sql(**_PLANNER_SETTINGS)
 _RESET_PLANNER_SQL = "SELECT " + ", ".join(f"set_config('{name}', NULL, true)" for name in _PLANNER_SETTINGS)
 
 
@@ -92,16 +102,16 @@ class BatchCursor:
         self._last = Result()
         self._is_planner_set = False
 
-    def begin(self, timeouts_sql: str) -> None:
-        """Queue the start of a transaction."""
-        settings_sql = f"{timeouts_sql},{SET_PLANNER_SQL.removeprefix('SELECT')}"
-        self._queue += [("BEGIN", (), _IGNORED), (settings_sql, (), _IGNORED)]
+    def begin(self, settings: Mapping[str, str]) -> None:
+        """Queue the start of a transaction with these PostgreSQL settings."""
+        settings_sql = _set_local_sql(**settings, **_PLANNER_SETTINGS)
+        self._queue += [(_BEGIN, (), _IGNORED), (settings_sql, (), _IGNORED)]
         self._is_planner_set = True
 
     def execute(self, statement: str, params: Sequence[Any] = ()) -> None:
         """Queue a single statement."""
         if not self._is_planner_set:
-            self._queue.append((SET_PLANNER_SQL, (), _IGNORED))
+            self._queue.append((_SET_PLANNER_SQL, (), _IGNORED))
             self._is_planner_set = True
         self._last = Result()
         self._queue.append((statement, params, self._last))
@@ -119,7 +129,7 @@ class BatchCursor:
     def query_after_commit(self, statement: str, params: Sequence[Any] = ()) -> Result:
         """Run a query after `commit()`, in the same round trip. If it fails, its rows remain None."""
         result = Result(is_optional=True)
-        self._after_commit += [(SET_PLANNER_SQL, (), Result(is_optional=True)), (statement, params, result)]
+        self._after_commit += [(_SET_PLANNER_SQL, (), Result(is_optional=True)), (statement, params, result)]
         return result
 
     def fetchall(self) -> list[Any]:
@@ -178,7 +188,7 @@ class _Session:
     def render(self, statement: str, params: Sequence[Any]) -> bytes:
         """Return the SQL that runs a statement."""
         literals = [self._quote(value) for value in params]
-        if self._can_prepare and statement not in ("BEGIN", "COMMIT"):
+        if self._can_prepare and statement not in (_BEGIN, "COMMIT"):
             arguments = b",".join(literals)
             has_fixed_plan = len(arguments) <= MAX_PREPARED_ARGUMENT_BYTES or statement.startswith("INSERT")
             if has_fixed_plan and (name := self._prepare(statement, params)):

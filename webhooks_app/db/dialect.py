@@ -6,7 +6,6 @@ pass parameters through `adapt_datetime()` and `adapt_uuid()`, and read datetime
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
-from functools import cache
 from json import dumps
 from typing import Any, Protocol
 from uuid import UUID
@@ -121,7 +120,7 @@ class Dialect(Protocol):
         """Return SQL that reads a timestamp as Unix time, which is much cheaper to parse than a datetime."""
 
     def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
-        """Return the statement that sets a transaction's timeouts, or "" if none are needed.
+        """Return the statements that set a transaction's timeouts, or "" if none are needed.
 
         If `durable` is false, the commit does not wait for the disk.
         """
@@ -208,7 +207,9 @@ class PostgreSQL:
         return f"extract(epoch FROM {column})::float8"
 
     def timeouts_sql(self, *, durable: bool, short_lock_timeout: bool = False) -> str:
-        return _get_timeouts_sql(SHORT_LOCK_TIMEOUT if short_lock_timeout else LOCK_TIMEOUT, durable=durable)
+        # Use SET LOCAL. Behind a transaction pooler, a session setting would leak to other clients.
+        settings = get_transaction_settings(durable=durable, short_lock_timeout=short_lock_timeout)
+        return "; ".join(f"SET LOCAL {name} = '{value}'" for name, value in settings.items())
 
     def statement_timeout_sql(self, seconds: float) -> str:
         return f"SET LOCAL statement_timeout = {round(seconds * 1000)}"
@@ -225,22 +226,14 @@ LOCK_TIMEOUT, SHORT_LOCK_TIMEOUT = "2s", "250ms"
 IDLE_TRANSACTION_TIMEOUT = "10s"
 
 
-def set_local_sql(**settings: str) -> str:
-    """Return one statement that changes PostgreSQL settings until the transaction ends.
-
-    Behind a transaction pooler, a session setting would leak to other clients.
-    """
-    return "SELECT " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in settings.items())
-
-
-@cache
-def _get_timeouts_sql(lock_timeout: str, *, durable: bool) -> str:
-    return set_local_sql(
-        lock_timeout=lock_timeout,
-        idle_in_transaction_session_timeout=IDLE_TRANSACTION_TIMEOUT,
-        statement_timeout="30s",
+def get_transaction_settings(*, durable: bool, short_lock_timeout: bool) -> dict[str, str]:
+    """Return the PostgreSQL settings for a short transaction."""
+    return {
+        "lock_timeout": SHORT_LOCK_TIMEOUT if short_lock_timeout else LOCK_TIMEOUT,
+        "idle_in_transaction_session_timeout": IDLE_TRANSACTION_TIMEOUT,
+        "statement_timeout": "30s",
         **({} if durable else {"synchronous_commit": "off"}),
-    )
+    }
 
 
 class SQLite:

@@ -3,7 +3,7 @@
 import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -12,9 +12,8 @@ from typing import Any, TypeAlias, TypeVar
 from django.db import InterfaceError, InternalError, OperationalError, connections, transaction
 from django.utils import timezone
 
-from ..conf import current
 from .batching import BatchCursor, Result, can_batch
-from .dialect import Dialect, Row, get_dialect
+from .dialect import Dialect, Row, get_dialect, get_transaction_settings
 from .drivers import execute_directly, sqlstate
 
 logger = logging.getLogger("webhooks_app.pipeline")
@@ -133,9 +132,6 @@ def run_transaction(
     The transaction is retried after a deadlock, serialization failure, lock timeout or lost connection, so
     `work` must read its state from the database each time.
 
-    On PostgreSQL, the transaction may be started without Django's knowledge. `work` can use ORM reads and
-    `QuerySet.update()`, but nothing that relies on `atomic()`, such as `delete()` or `select_for_update()`.
-
     Args:
         durable: Pass False for changes that are safe to lose in a database crash.
         skip_locked: Use a short lock timeout and then retry with `tx.skip_locked` set, so that one locked row
@@ -170,15 +166,22 @@ def _run_once(
     batched: bool = False,
 ) -> T:
     connection = connections[alias]
-    limits = get_dialect(connection).timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
-    if batched and can_batch(connection) and connection.get_autocommit():
-        with _batched_transaction(connection, limits) as cursor:
-            return work(Tx(alias, cursor, get_dialect(connection), skip_locked))
-    if limits and _can_bypass_atomic(connection):
-        with _raw_transaction(connection, limits), open_cursor(alias, skip_locked=skip_locked) as tx:
-            return work(tx)
+    dialect, is_outermost = get_dialect(connection), connection.get_autocommit()
+    if batched and is_outermost and can_batch(connection):
+        # `atomic()` sends nothing here, because the cursor sends BEGIN and COMMIT with other statements.
+        with transaction.atomic(using=alias):
+            cursor = BatchCursor(connection)
+            cursor.begin(get_transaction_settings(durable=durable, short_lock_timeout=short_lock_timeout))
+            with connection.execute_wrapper(cursor.flush_before):
+                result = work(Tx(alias, cursor, dialect, skip_locked))
+            connection.validate_no_broken_transaction()
+            cursor.commit()
+            return result
+    limits = dialect.timeouts_sql(durable=durable, short_lock_timeout=short_lock_timeout)
     with _atomic_with_own_limits(connection), open_cursor(alias, skip_locked=skip_locked) as tx:
-        if limits:
+        if limits and is_outermost:
+            execute_directly(connection, f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {limits}")
+        elif limits:
             tx.cursor.execute(limits)
         return work(tx)
 
@@ -200,44 +203,6 @@ def _atomic_with_own_limits(connection: Any) -> Iterator[None]:
             yield
             if not connection.needs_rollback:
                 cursor.execute(_RESTORE_LIMITS, previous)
-
-
-def _can_bypass_atomic(connection: Any) -> bool:
-    """Return whether `atomic()` can be skipped: no transaction is open and TENANCY is not set."""
-    return not connection.in_atomic_block and connection.get_autocommit() and current().TENANCY is None
-
-
-@contextmanager
-def _raw_transaction(connection: Any, limits: str) -> Iterator[None]:
-    """Run a transaction without `atomic()`, sending BEGIN and the timeouts in one round trip."""
-    execute_directly(connection, f"BEGIN; {limits}")
-    try:
-        yield
-    except BaseException:
-        with suppress(Exception):  # If the connection is lost, the server has already rolled back.
-            execute_directly(connection, "ROLLBACK")
-        raise
-    execute_directly(connection, "COMMIT")
-
-
-@contextmanager
-def _batched_transaction(connection: Any, limits: str) -> Iterator[BatchCursor]:
-    """Run a transaction that sends BEGIN with its first query, and COMMIT with its last changes."""
-    cursor = BatchCursor(connection)
-    cursor.begin(limits)
-    with connection.execute_wrapper(cursor.flush_before):
-        if current().TENANCY is not None:  # The project's code may rely on `atomic()`.
-            with transaction.atomic(using=connection.alias):
-                yield cursor
-                cursor.flush()
-            return
-        try:
-            yield cursor
-            cursor.commit()
-        except BaseException:
-            with suppress(Exception):  # If the connection is lost, the server has already rolled back.
-                connection.connection.rollback()
-            raise
 
 
 @contextmanager

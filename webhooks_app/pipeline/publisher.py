@@ -30,9 +30,9 @@ ALERT = "webhooks_app.alert"
 
 # Wake-ups that are less than this far apart form a stream. A worker keeps polling during a stream (see
 # `worker.polling`), so the interval between messages doubles from the minimum to the maximum.
-STREAM_GAP_SECONDS = 0.035
+STREAM_GAP_SECONDS = 0.06
 MIN_INTERVAL_SECONDS, MAX_INTERVAL_SECONDS = 0.0125, 0.4
-# Each emitting process sends up to about 30 wake-up messages per second, and each message counts as a task.
+# Each emitting process sends about 20 wake-up messages per second at most, and each counts as a task.
 MIN_TASKS_PER_CHILD = 1_000
 EXIT_TIMEOUT_SECONDS = 0.5
 # After a failure, the publisher thread retries. Without a thread, publishing pauses instead.

@@ -17,7 +17,6 @@ from ..destinations.base import Message, SentRequest, Steps
 from ..destinations.config import EndpointConfig
 from ..net.request import Request
 from . import tracing
-from .payloads import read_payloads as read_payloads
 from .work import ClaimedDelivery, Lease, Payload, SendResult, get_retention_deadline
 
 # A request starts only if the lease outlasts its timeout by this margin.

@@ -138,7 +138,7 @@ class Poller:
         self._expects_events = count > 1
         if count:
             # The margin allows for the varying time between a commit and its fan-out.
-            is_stream = count > 1 or now - self._events_at < STREAM_GAP_SECONDS + ACTIVE_POLL_SECONDS / 2
+            is_stream = count > 1 or now - self._events_at < STREAM_GAP_SECONDS + ACTIVE_POLL_SECONDS
             self._events_at = now
             if is_stream or now - self._woken_at > RECENT_WAKEUP_SECONDS:
                 self.record_activity()

@@ -13,6 +13,7 @@ __all__ = [
     "aemit",
     "aemit_many",
     "beat_schedule",
+    "connect_django_webhook_models",
     "connect_model",
     "create_endpoint",
     "create_portal_link",
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from .actions.access.actor import Actor
     from .beat import beat_schedule
     from .connect import connect_model
+    from .connect.django_webhook import connect_django_webhook_models
     from .core.secret_references import SecretReference
     from .endpoints import create_endpoint
     from .event_types import event_type
@@ -44,6 +46,7 @@ _LAZY = {
     "aemit": "events",
     "aemit_many": "events",
     "beat_schedule": "beat",
+    "connect_django_webhook_models": "connect.django_webhook",
     "connect_model": "connect",
     "create_endpoint": "endpoints",
     "create_portal_link": "portal_links",

@@ -46,10 +46,23 @@ def connect_model(
     Raises:
         ConfigurationError: An argument is invalid, or the model is already connected to different events.
     """
+    bind_model(model, events, serializer, values, related=related)
+
+
+def bind_model(
+    model: type[Model],
+    events: Mapping[str, str],
+    serializer: Callable[[Any], Any],
+    values: Mapping[str, Value],
+    *,
+    related: Sequence[str] = (),
+    many_to_many: bool = True,
+) -> None:
+    """Connect a model. `many_to_many` determines whether changes to such fields count as updates."""
     _validate(model, events, values)
     if model._meta.abstract:
         warnings.warn(
-            f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=2
+            f"{model.__name__} is abstract and emits nothing. Connect its subclasses.", stacklevel=3
         )
         return
     watches = relations.watches_for(model, related)
@@ -65,7 +78,8 @@ def connect_model(
     receivers.watch_model(binding)
     if binding.has_snapshots:
         receivers.watch_relations(binding, watches)
-        relations.watch_many_to_many(model, lambda found: receivers.watch_relations(binding, found))
+        if many_to_many:
+            relations.watch_many_to_many(model, lambda found: receivers.watch_relations(binding, found))
 
 
 def _validate(model: type[Model], events: Mapping[str, str], values: Mapping[str, Value]) -> None:

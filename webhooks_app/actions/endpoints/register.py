@@ -1,6 +1,6 @@
 """Validate and create an endpoint with its first signing keys."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -88,6 +88,8 @@ def register_endpoint(
     api_version: str | None = None,
     enabled: bool = True,
     existing_secrets: Sequence[str] | None = None,
+    check_siblings: bool = True,
+    before_commit: Callable[[Endpoint], None] = lambda endpoint: None,
 ) -> RegistrationResult:
     """Create an endpoint for a tenant or partner. The default owner is the actor's own scope.
 
@@ -119,6 +121,9 @@ def register_endpoint(
         api_version: `latest` pins the current payload versions. A snapshot is pinned automatically.
         enabled: Whether the endpoint receives events immediately.
         existing_secrets: Instead of `secret`, all secrets from another system, oldest first. It can be empty.
+        check_siblings: Whether to enforce MAX_ENDPOINTS and find duplicate URLs. Both scan the owner's
+            endpoints, so a bulk import does them itself.
+        before_commit: Called with the saved endpoint, inside its transaction.
 
     Raises:
         InvalidRequest: A field is invalid, or `earliest` matches over a million events (reported as `from`).
@@ -210,9 +215,11 @@ def register_endpoint(
             key_material=key_material,
             older_keys=older_keys,
             enabled=enabled,
+            check_siblings=check_siblings,
         )
         if total is not None:
             replay_from_earliest(actor, endpoint, total=total)
+        before_commit(endpoint)
     return replace(created, warnings=(*warnings, *chat.get_chat_warnings(url, endpoint.format)))
 
 
@@ -256,12 +263,14 @@ def _save_endpoint(
     key_material: keys.KeyMaterial,
     older_keys: Sequence[Key],
     enabled: bool,
+    check_siblings: bool,
 ) -> RegistrationResult:
     alias = conf.current().DATABASE
     with transaction.atomic(using=alias):
         owners.reserve_external_id(endpoint, endpoint.external_id)
-        _check_limit(alias, actor, endpoint)
-        same_url = _find_duplicate_urls(alias, endpoint, target)
+        if check_siblings:
+            _check_limit(alias, actor, endpoint)
+        same_url = _find_duplicate_urls(alias, endpoint, target) if check_siblings else ()
         now = endpoint.created_at = endpoint.updated_at = transactions.db_now(alias)
         endpoint.save(using=alias, force_insert=True)
         EndpointState.objects.using(alias).create(

@@ -1,0 +1,69 @@
+"""A project switches from the real django-webhook package and back, and its receivers do not change."""
+
+import hmac
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.migrations.databases import made
+
+from .host import CommandFailed, Host, locked_versions
+from .receiver import Receiver, receiving
+
+pytestmark = [pytest.mark.hosts, pytest.mark.once]
+
+TOKENS = {"/signed": ["the-first-token", "zweites Geheimnis ü"], "/unsigned": [], "/inactive": []}
+CREATE_WEBHOOKS = """
+for path, tokens in {tokens!r}.items():
+    webhook = Webhook.objects.create(url={url!r} + path, active=path != "/inactive")
+    webhook.topics.set(WebhookTopic.objects.filter(name__endswith="" if tokens else "/delete"))
+    for token in tokens:
+        webhook.secrets.create(token=token)
+"""
+CHANGE_CONTRACT = """
+contract = Contract.objects.create(pk=1, details={"z": [1e-7, 2**60], "a": None})
+contract.related.add(contract)
+contract.parent = contract
+contract.save()
+contract.delete()
+"""
+
+
+def take_verified_requests(receiver: Receiver) -> list[tuple[str, bytes, str, str]]:
+    """Require every signature to match, like django-webhook's sample receiver."""
+    requests = []
+    while receiver.requests:
+        path, body, headers = receiver.requests.pop()
+        content = f"{headers['Django-Webhook-Request-Timestamp']}:".encode() + body
+        signatures = [hmac.digest(token.encode(), content, "sha256").hex() for token in TOKENS[path]]
+        assert headers["Django-Webhook-Signature-v1"] == ",".join(signatures)
+        content_type = next(value for name, value in headers.items() if name.lower() == "content-type")
+        requests.append((path, body, headers["Django-Webhook-UUID"], content_type))
+    return sorted(requests)
+
+
+def test_cutover_and_rollback(wheel: Path, postgres_url: str, stack: ExitStack):
+    receiver = stack.enter_context(receiving())
+    host = Host(
+        "switching", stack, SENDER="django_webhook", DATABASE_URL=stack.enter_context(made(postgres_url))
+    )
+    host.install(wheel, "django-webhook==0.0.15", extras=["postgres"], pins=locked_versions())
+    host.manage("migrate", "--run-syncdb")
+    host.shell(CREATE_WEBHOOKS.format(tokens=TOKENS, url=receiver.url) + CHANGE_CONTRACT)
+    original = take_verified_requests(receiver)
+    assert [path for path, *_ in original] == ["/signed"] * 3 + ["/unsigned"]
+
+    with pytest.raises(CommandFailed, match="would arrive twice"):
+        host.manage("check", SENDER="django_webhook webhooks_app")
+
+    host.environment["SENDER"] = "webhooks_app"
+    host.manage("migrate")
+    assert "Imported: 3." in host.manage("webhooks_import", "django-webhook")
+    assert "Already imported: 3." in host.manage("webhooks_import", "django-webhook")
+    host.shell(CHANGE_CONTRACT)
+    assert take_verified_requests(receiver) == original
+
+    host.environment["SENDER"] = "django_webhook"
+    host.shell(CHANGE_CONTRACT)
+    assert take_verified_requests(receiver) == original

@@ -1,0 +1,189 @@
+"""Importing CSV and JSON files, and the rules that apply to every source."""
+
+import csv
+import io
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.db.models.signals import post_save
+
+from tests.management.calling import Ran, run
+from webhooks_app import endpoints, event_type, event_types
+from webhooks_app.models import AuditEntry, Endpoint, EndpointState
+
+pytestmark = pytest.mark.django_db
+
+CSV, JSON = (Path(__file__).with_name(f"endpoints.{kind}").read_text("utf-8") for kind in ("csv", "json"))
+SECRETS = ("shared-secret", "query-secret", "MfKQ9r8G")
+HEADER, ROWS = CSV.split("\n", 1)
+
+
+@pytest.fixture
+def load(tmp_path: Path) -> Any:
+    def run_import(content: str | bytes, *arguments: str, source: str = "csv") -> Ran:
+        path = tmp_path / "endpoints"
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        result = run("webhooks_import", source, str(path), *arguments, verbosity=2)
+        assert not [secret for secret in SECRETS if secret in repr(result)]
+        return result
+
+    return run_import
+
+
+def delimited(delimiter: str) -> str:
+    output = io.StringIO()
+    csv.writer(output, delimiter=delimiter).writerows(csv.reader(io.StringIO(CSV)))
+    return output.getvalue()
+
+
+def assert_sample_was_imported() -> None:
+    assert [
+        (row.external_id, row.tenant_id, row.events, row.state.enabled, row.description, row.metadata)
+        for row in endpoints.list()
+    ] == [
+        ("1", "acme", ["order.paid", "order.shipped"], True, "Café, München", {"team": "billing"}),
+        ("2", "0042", ["*"], False, "", None),
+    ]
+    assert [row.secrets.get().scheme for row in endpoints.list()] == ["sha256", "v1"]
+
+
+VARIANTS = {
+    "csv clean": CSV,
+    "csv byte order mark": delimited(";").encode("utf-8-sig"),
+    "csv separator hint": "sep=;\r\n" + delimited(";"),
+    "csv tabs": delimited("\t").encode("utf-16"),
+    "csv windows": CSV.encode("cp1252"),
+    "csv macintosh": CSV.replace("\n", "\r"),
+    "csv headings": HEADER.title().replace("_", " ") + "\n" + ROWS.replace("false", " FALSE\xa0"),
+    "csv title": f"Webhooks; by URL,,\n\n{HEADER}\n,,,\n{ROWS}\n{HEADER}\n",
+    "csv empty columns": "".join(f",{line},,\n" for line in CSV.splitlines()),
+    "json clean": JSON,
+    "json powershell": JSON.encode("utf-16"),
+    "json wrapped": f'{{"data": {JSON}}}'.replace("event_types", "eventTypes"),
+    "json lines": "\n".join(map(json.dumps, json.loads(JSON))),
+}
+
+
+@pytest.mark.parametrize("name", VARIANTS)
+def test_file_variants(load: Any, name: str):
+    result = load(VARIANTS[name], source=name.split()[0])
+    assert result.code == 0, result
+    assert "Processing endpoint 1 of 2" in result.err
+    assert_sample_was_imported()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
+    [
+        (",acme,", ",,", "tenant: is required"),
+        (",acme,", ",1.23E+15,", "tenant: is a rounded number"),
+        (",acme,", ",ac\0me,", "NUL"),
+        ("https://a", "http://a", "url:"),
+        ("a.customer.com", "user:query-secret/@a.customer.com", "url:"),
+        ('"order.paid, order.shipped"', "", "event_types: is required"),
+        ('"order.paid, order.shipped"', "a,b", "no column heading"),
+        ("the-first-shared-secret-of-acme", "", "--generate-secrets"),
+        ("the-first-shared-secret-of-acme", "#NAME?", "formula error"),
+        ("the-first", "ü", "--encoding"),
+        ("sha256", "", "signing: is required"),
+        ("sha256", "sha256 v1a", "signing: must list only"),
+        ("true", "", "enabled: must be true or false"),
+        ('""team""', "team", "metadata: must be valid JSON"),
+    ],
+)
+def test_invalid_row_is_listed_and_others_are_imported(load: Any, old: str, new: str, reason: str):
+    result = load(CSV.replace(old, new).encode("cp1252"))
+    assert result.code == 1
+    assert result.out.startswith("Not imported: line 2")
+    assert reason in result.out.splitlines()[0]
+    assert Endpoint.objects.get().external_id == "2"
+
+
+@pytest.mark.parametrize(
+    ("source", "content", "reason"),
+    [
+        ("csv", "", "empty"),
+        ("csv", ROWS, "no header row"),
+        ("csv", b"PK\x03\x04", "workbook"),
+        ("csv", CSV + '3,"acme\n', "Line 4 is not valid CSV"),
+        ("csv", CSV.replace("enabled", "deleted"), "unknown columns: deleted"),
+        ("json", JSON[:-9], "not valid JSON"),
+        ("json", '{"tenant": "a", "tenant": "b"}', 'two values for "tenant"'),
+    ],
+    ids=list(range(7)),
+)
+def test_malformed_file_imports_nothing(load: Any, source: str, content: str, reason: str):
+    assert reason in load(content, source=source).fault
+    assert not Endpoint.objects.exists()
+
+
+def test_dry_run_predicts_limits_and_duplicates(load: Any, network: Any):
+    network(MAX_ENDPOINTS=2)
+    content = "url,events,notes\n" + "".join(f"https://{host}.customer.com,*,x\n" for host in "aabc")
+    for arguments, count in ((["--dry-run"], 0), ([], 2), ([], 2)):
+        result = load(content, "--platform", "--generate-secrets", "--ignore-unknown", *arguments)
+        assert "line 3 (a.customer.com): it duplicates line 2" in result.out
+        assert "line 5 (c.customer.com): its owner has reached the limit of 2" in result.out
+        assert Endpoint.objects.count() == AuditEntry.objects.count() == count
+
+
+def test_interrupted_import_continues(load: Any):
+    def interrupt(instance: EndpointState, **_: Any) -> None:
+        if instance.endpoint.external_id == "2":
+            raise KeyboardInterrupt
+
+    post_save.connect(interrupt, EndpointState)
+    try:
+        assert load(CSV).code == 130
+    finally:
+        post_save.disconnect(interrupt, EndpointState)
+    assert "Imported: 1. Already imported: 1." in load(CSV).out
+    assert_sample_was_imported()
+
+
+def test_second_run_keeps_edits_and_deletions(load: Any):
+    load(CSV)
+    first, second = endpoints.list()
+    endpoints.update(first, event_types=["invoice.*"])
+    endpoints.delete(second)
+    assert "list of event types differs" in load(CSV).out
+    assert endpoints.list().get().events == ["invoice.*"]
+    load(CSV, "--restore-deleted")
+    assert endpoints.list().count() == 2
+
+
+def test_endpoints_that_need_url_proof_are_listed(load: Any, network: Any):
+    network(URL_PROOF="challenge")
+    for _ in range(2):
+        assert load(CSV).out.startswith("Disabled until fixed: line 2")
+
+
+def test_personal_fields_require_an_option(load: Any, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(event_types, "_types", {})
+    event_type("order.paid", description="An order was paid.", personal=["email"])
+    assert "Personal fields are not sent" in load(CSV, "--dry-run").out
+    load(CSV, "--include-personal-fields")
+    assert [row.acknowledged_fields for row in endpoints.list()] == [["order.paid:email"]] * 2
+
+
+@pytest.mark.django_db(databases=["second"])
+def test_separate_database(load: Any, network: Any):
+    network(DATABASE="second", OUTBOX_DATABASES=["second"])
+    assert [load(CSV, *arguments).code for arguments in (["--dry-run"], [], [])] == [0, 0, 0]
+    assert_sample_was_imported()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("csv", "Name the file"),
+        ("csv missing.csv", "Cannot read missing.csv"),
+        ("django-webhook", "has no table django_webhook_webhook"),
+        ("django-webhook --database old", "not in DATABASES"),
+        ("django-webhook --format raw", "--format cannot be used"),
+    ],
+)
+def test_invalid_arguments(arguments: str, reason: str):
+    assert reason in run("webhooks_import", *arguments.split()).fault

@@ -1,0 +1,140 @@
+"""Importing from a mock of Svix's API."""
+
+import json
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from svix.api import Svix, SvixOptions
+from svix.webhooks import Webhook
+
+from tests.hosts.receiver import receiving
+from tests.management.calling import Ran, run
+from tests.pipeline.driving import tick
+from webhooks_app import emit, endpoints
+from webhooks_app.importing import svix_client
+
+from .svix_mock import SECRET, TOKEN, SvixMock
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def svix(monkeypatch: pytest.MonkeyPatch) -> Iterator[SvixMock]:
+    monkeypatch.setenv("SVIX_AUTH_TOKEN", TOKEN)
+    monkeypatch.setenv("no_proxy", "*")
+    with SvixMock() as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture(autouse=True)
+def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    recorded: list[float] = []
+    monkeypatch.setattr(svix_client, "sleep", recorded.append)
+    return recorded
+
+
+def load(svix: SvixMock, *arguments: str) -> Ran:
+    result = run("webhooks_import", "svix", "--svix-url", svix.url, *arguments, verbosity=2)
+    assert not [secret for secret in (TOKEN, SECRET[6:], "p%40ss") if secret in repr(result)]
+    return result
+
+
+def test_official_client_can_read_the_mock(svix: SvixMock):
+    svix.add_endpoint(svix.add_application(uid="acme"), eventTypes=["a.b"], throttleRate=5)
+    client = Svix(TOKEN, SvixOptions(server_url=svix.url))
+    (application,) = client.application.list().data
+    (endpoint,) = client.endpoint.list(application.id).data
+    assert (application.uid, endpoint.event_types, endpoint.throttle_rate) == ("acme", ["a.b"], 5)
+    assert client.endpoint.get_secret(application.id, endpoint.id).key == SECRET
+    assert client.endpoint.get_headers(application.id, endpoint.id).sensitive == []
+
+
+def test_receiver_verifies_with_only_svix_headers(svix: SvixMock, network: Any):
+    network(DEV_RECEIVERS=True, QUEUE="inline")
+    with receiving() as receiver:
+        url = receiver.url.replace("//", "//user:p%40ss@")
+        path = svix.add_endpoint(svix.add_application(uid="acme"), url=url, channels=["eu"])
+        svix.routes[f"{path}/headers"]["headers"] = {"X-Team": "billing"}
+        assert load(svix).code == 0
+        emit("order.paid", {"id": 1}, tenant="acme", channels=["us", "eu"])
+        emit("order.paid", {"id": 2}, tenant="acme", channels=["us"])
+        emit("order.paid", {"id": 3}, tenant="other", channels=["eu"])
+        tick()
+    ((_, body, headers),) = receiver.requests
+    Webhook(SECRET).verify(body, {name: value for name, value in headers.items() if name.startswith("svix-")})
+    assert json.loads(body) == {"id": 1}
+    assert (headers["Authorization"], headers["X-Team"]) == ("Basic dXNlcjpwQHNz", "billing")
+
+
+@pytest.mark.parametrize(("types", "rate"), [("eventTypes", "throttleRate"), ("filterTypes", "rateLimit")])
+def test_current_and_earlier_field_names(svix: SvixMock, types: str, rate: str):
+    application = svix.add_application(**{rate: 9})
+    fields = {types: ["user.signed-up"], rate: 5}
+    path = svix.add_endpoint(application, uid="main", metadata={"a": "b"}, disabled=True, **fields)
+    assert load(svix).code == 0
+    row = endpoints.list().get()
+    assert path == f"/app/{row.tenant_id}/endpoint/{row.external_id}"
+    assert (row.events, row.rate_limit["per_second"], row.state.enabled) == (["user.signed-up"], 5, False)
+    assert row.metadata == {"a": "b", "svix_uid": "main"}
+
+
+def test_pagination_rate_limits_and_outage(svix: SvixMock, delays: list[float]):
+    applications = [svix.add_application() for _ in range(3)]
+    paths = [svix.add_endpoint(application) for application in applications for _ in range(3)]
+    svix.failures = {"/app": [(429, {"Retry-After": "17"}), (429, {})], f"{paths[4]}/secret": [(503, {})] * 8}
+    assert "Run the command again" in load(svix).fault
+    assert delays == [17, 2, 1, 2, 4, 8, 16, 32, 60]
+    assert "Imported: 5. Already imported: 4." in load(svix).out
+    assert endpoints.list().count() == 9
+    assert svix.requests.count(f"{paths[0]}/secret") == 1
+
+
+@pytest.mark.parametrize(
+    ("route", "body", "reason", "states"),
+    [
+        ("headers", {"headers": {}, "sensitive": ["x-api-key"]}, "header x-api-key", [False]),
+        ("transformation", {"enabled": True}, "a transformation", [False]),
+        ("oauth-config", {"enabled": True}, "OAuth", [False]),
+        ("mtls-config", {"enabled": True}, "client certificate", [False]),
+        ("secret", {"key": "whpk_" + "A" * 43 + "="}, "Ed25519", []),
+        ("secret", None, "404", []),
+    ],
+)
+def test_every_run_lists_what_is_missing(svix: SvixMock, route: str, body: Any, reason: str, states: Any):
+    svix.routes[f"{svix.add_endpoint(svix.add_application())}/{route}"] = body
+    for arguments in (["--dry-run"], [], []):
+        result = load(svix, *arguments)
+        assert result.code == 1
+        assert reason in result.out
+    assert [row.state.enabled for row in endpoints.list()] == states
+
+
+def test_advanced_destinations_are_listed(svix: SvixMock):
+    svix.routes[f"{svix.add_application()}/destination"] = [{"id": "sink_1"}]
+    assert "sink_1: Svix's advanced destinations" in load(svix).out
+
+
+def test_tenant_from_metadata(svix: SvixMock):
+    for metadata in ({"org": "7"}, {}):
+        svix.add_endpoint(svix.add_application(metadata=metadata))
+    assert "has no metadata.org" in load(svix, "--tenant-from", "metadata.org").out
+    assert endpoints.list().get().tenant_id == "7"
+
+
+@pytest.mark.parametrize("token", ["", "wrong", f"{TOKEN}\nx"])
+def test_invalid_token(svix: SvixMock, monkeypatch: pytest.MonkeyPatch, token: str):
+    monkeypatch.setenv("SVIX_AUTH_TOKEN", token)
+    assert "SVIX_AUTH_TOKEN" in load(svix).fault
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [("<html>", "does not match"), ({"data": [], "done": False, "iterator": "a"}, "twice")],
+)
+def test_unexpected_response(svix: SvixMock, body: Any, reason: str):
+    svix.routes["/app"] = body
+    assert reason in load(svix).fault

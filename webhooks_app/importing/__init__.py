@@ -1,0 +1,1 @@
+"""Import endpoints from Svix, django-webhook and files."""

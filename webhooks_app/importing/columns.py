@@ -1,0 +1,115 @@
+"""Convert the names and values in a CSV row or JSON object to the arguments of `register_endpoint()`."""
+
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from ..core.trimming import trim
+from .records import Record
+
+_BOOLEANS: Final = {
+    **dict.fromkeys(("true", "t", "yes", "y", "on", "1", "wahr", "vrai", "verdadero"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "off", "0", "falsch", "faux", "falso"), False),
+}
+
+
+def _parse_text(value: object) -> str:
+    if isinstance(value, bool) or not isinstance(value, str | int):
+        raise ValueError("must be a string")
+    return str(value)
+
+
+def _parse_boolean(value: object) -> bool:
+    result = _BOOLEANS.get(trim(str(value)).lower())
+    if result is None:
+        raise ValueError("must be true or false")
+    return result
+
+
+def _parse_json(value: object) -> Any:
+    try:
+        return json.loads(value) if isinstance(value, str) else value
+    except (ValueError, RecursionError):
+        raise ValueError("must be valid JSON") from None
+
+
+def _parse_list(value: object, separators: str = r"[,;|\r\n]") -> list[str]:
+    if isinstance(value, str) and not value.startswith("["):
+        # PostgreSQL exports an array as {a,b}.
+        text = value[1:-1] if value.startswith("{") and value.endswith("}") else value
+        value = [item for part in re.split(separators, text) if (item := trim(part).strip('"'))]
+    items = _parse_json(value)
+    if not isinstance(items, list):
+        raise ValueError("must be a list")
+    return list(dict.fromkeys(map(_parse_text, items)))
+
+
+def _parse_names(value: object) -> list[str]:
+    """Parse a list of names that cannot contain spaces, such as event types."""
+    return _parse_list(value, r"[,;|\s]")
+
+
+def _parse_headers(value: object) -> list[dict[str, Any]]:
+    headers = _parse_json(value)
+    if isinstance(headers, dict):
+        return [{"name": name, "value": each} for name, each in headers.items()]
+    if not isinstance(headers, list) or not all(isinstance(each, dict) for each in headers):
+        raise ValueError('must be an object such as {"X-Team": "billing"}')
+    return headers
+
+
+def _parse_secrets(value: object) -> list[str]:
+    secrets = _parse_json(value)
+    if not isinstance(secrets, list):
+        raise ValueError("must be a JSON list")
+    return [_parse_text(each) for each in secrets]
+
+
+_PARSERS: Final[Mapping[str, Callable[[object], Any]]] = {
+    **dict.fromkeys(("url", "external_id", "tenant_id", "partner_id", "secret", "description"), _parse_text),
+    **dict.fromkeys(("format", "policy", "method", "environment", "ordering"), _parse_text),
+    **dict.fromkeys(("metadata", "rate_limit", "policy_overrides", "authentication"), _parse_json),
+    **dict.fromkeys(("events", "signing"), _parse_names),
+    **dict.fromkeys(("channels", "identity_ids"), _parse_list),
+    **dict.fromkeys(("enabled", "disabled"), _parse_boolean),
+    "headers": _parse_headers,
+    "existing_secrets": _parse_secrets,
+}
+_NAMES: Final = {
+    **{name.replace("_", ""): name for name in _PARSERS},
+    **dict.fromkeys(("endpointurl", "targeturl", "webhookurl"), "url"),
+    **dict.fromkeys(("eventtypes", "topics"), "events"),
+    **dict.fromkeys(("active", "isactive"), "enabled"),
+    "id": "external_id",
+    "tenant": "tenant_id",
+    "partner": "partner_id",
+    "secrets": "existing_secrets",
+}
+
+
+def find_field(heading: str) -> str | None:
+    """Return the field for a heading, ignoring case, spaces and punctuation."""
+    return _NAMES.get(re.sub(r"[\W_]", "", heading).lower())
+
+
+def build_record(location: str, cells: Iterable[tuple[str, object]]) -> Record:
+    """Parse pairs of a heading and a value. Unknown headings and empty values are skipped."""
+    record = Record(location)
+    for heading, value in cells:
+        name = find_field(heading)
+        # A blank in an `enabled` column could mean either state, so it is reported.
+        if name is None or (value in (None, "") and name != "enabled"):
+            continue
+        try:
+            parsed = _PARSERS[name](value)
+        except ValueError as error:
+            record.errors.append(f"{heading}: {error}")
+            continue
+        if name == "disabled":
+            name, parsed = "enabled", not parsed
+        elif name == "secret" and not parsed.startswith("whsk_"):
+            name, parsed = "existing_secrets", [parsed]
+        if record.fields.setdefault(name, parsed) != parsed:
+            record.errors.append(f"{heading}: contradicts another column")
+    return record

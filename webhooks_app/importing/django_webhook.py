@@ -1,0 +1,62 @@
+"""Read the tables of django-webhook. The package itself does not have to be installed."""
+
+from collections import defaultdict
+from typing import Any, Final
+from uuid import UUID
+
+from django.db import connections
+
+from ..core.matching import MAX_PATTERNS
+from .records import Record, SourceError
+
+_TABLE: Final = "django_webhook_webhook"
+_WEBHOOKS: Final = f"SELECT id, uuid, url, active FROM {_TABLE} ORDER BY id"
+_TOKENS: Final = "SELECT webhook_id, token FROM django_webhook_webhooksecret ORDER BY id"
+_TOPICS: Final = """SELECT link.webhook_id, topic.name FROM django_webhook_webhook_topics link
+JOIN django_webhook_webhooktopic topic ON topic.id = link.webhooktopic_id ORDER BY topic.name"""
+
+
+def read_django_webhook(alias: str) -> list[Record]:
+    """Return the webhooks in the database `alias`."""
+    if alias not in connections:
+        raise SourceError(f'The database "{alias}" is not in DATABASES.')
+    if _TABLE not in connections[alias].introspection.table_names():
+        raise SourceError(f'The database "{alias}" has no table {_TABLE}. Select another with --database.')
+    with connections[alias].cursor() as cursor:
+        cursor.execute(_WEBHOOKS)
+        webhooks = cursor.fetchall()
+        tokens, topics = _group_by_webhook(cursor, _TOKENS), _group_by_webhook(cursor, _TOPICS)
+    return [
+        Record(
+            f"webhook {pk}",
+            {
+                "external_id": str(UUID(str(uuid))),
+                "url": url,
+                "enabled": bool(active),
+                "events": _build_patterns(topics[pk]),
+                "existing_secrets": tokens[pk],
+                "signing": ["django-webhook"],
+                "format": "django-webhook",
+            },
+        )
+        for pk, uuid, url, active in webhooks
+    ]
+
+
+def _group_by_webhook(cursor: Any, query: str) -> defaultdict[int, list[str]]:
+    cursor.execute(query)
+    groups = defaultdict(list)
+    for webhook_id, value in cursor.fetchall():
+        groups[webhook_id].append(value)
+    return groups
+
+
+def _build_patterns(topics: list[str]) -> list[str]:
+    """If there are too many topics for one endpoint, replace all three topics of a model with a prefix."""
+    patterns = set(topics)
+    if len(topics) > MAX_PATTERNS:
+        for label in {topic.partition("/")[0] for topic in topics}:
+            complete = {f"{label}/{action}" for action in ("create", "update", "delete")}
+            if complete <= patterns:
+                patterns = (patterns - complete) | {f"{label}/*"}
+    return sorted(patterns)

@@ -1,0 +1,231 @@
+"""Create endpoints from records, each in its own transaction. External IDs make the import repeatable."""
+
+import base64
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote_to_bytes
+
+from django.db import transaction
+from django.views.decorators.debug import sensitive_variables
+
+from .. import conf
+from ..actions.access.actor import operator
+from ..actions.endpoints import fields as checks
+from ..actions.endpoints.keys import clean_signing
+from ..actions.endpoints.register import register_endpoint
+from ..actions.endpoints.update import update_endpoint
+from ..core.signing.keys import SECRET
+from ..core.trimming import trim
+from ..core.validation import InvalidValue
+from ..destinations.extensions import group_by_key_type
+from ..event_types import match_event_types
+from ..exceptions import ActionError
+from ..models import Endpoint, EndpointState
+from .records import Record
+
+_ACTOR: Final = operator("command", "webhooks_import")
+_URL_WITH_LOGIN: Final = re.compile(r"(https?://)([^/?#\\]+)@(.*)", re.IGNORECASE)
+_UNVERIFIED: Final = "URL_PROOF requires a successful test of its URL"
+
+
+class Status(Enum):
+    """What happened to a record. An incomplete endpoint exists, but is disabled until it is fixed."""
+
+    IMPORTED = auto()
+    EXISTING = auto()
+    INCOMPLETE = auto()
+    FAILED = auto()
+
+
+class Outcome(NamedTuple):
+    """The result for one record. `endpoint_id` is empty if no endpoint is stored."""
+
+    status: Status
+    reasons: Sequence[str] = ()
+    endpoint_id: str = ""
+
+
+class Owner(NamedTuple):
+    """The scope within which external IDs are unique and MAX_ENDPOINTS applies."""
+
+    tenant_id: str | None
+    partner_id: str | None
+    environment: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportOptions:
+    """The options of `webhooks_import`. `defaults` holds the values of fields that a record omits."""
+
+    defaults: Mapping[str, Any] = field(default_factory=dict)
+    dry_run: bool = False
+    platform: bool = False
+    generate_secrets: bool = False
+    include_personal_fields: bool = False
+    restore_deleted: bool = False
+
+
+class Importer:
+    """Imports the records of one run."""
+
+    def __init__(self, options: ImportOptions) -> None:
+        self._options = options
+        self._alias = conf.current().DATABASE
+        self._locations: dict[tuple[Owner, str], str] = {}
+        # The existing endpoints are read once, so that the time per record does not grow with their number.
+        self._counts: Counter[Owner] = Counter()
+        self._urls: set[tuple[Owner, str]] = set()
+        self._existing: dict[tuple[Owner, str | None], int] = {}
+        self._deleted: set[tuple[Owner, str | None]] = set()
+        for row in Endpoint.objects.using(self._alias).values_list(
+            "id", "tenant_id", "partner_id", "environment", "external_id", "url", "deleted_at", named=True
+        ):
+            owner = Owner(row.tenant_id, row.partner_id, row.environment)
+            if row.deleted_at:
+                self._deleted.add((owner, row.external_id))
+            else:
+                self._existing[owner, row.external_id] = row.id
+                self._count_endpoint(owner, row.url)
+
+    def _count_endpoint(self, owner: Owner, url: str) -> None:
+        self._counts[owner] += 1
+        self._urls.add((owner, url))
+
+    @sensitive_variables()
+    def import_record(self, record: Record) -> Outcome:
+        """Import a record unless it exists, and add any warnings to it. This can raise SourceError."""
+        if record.errors:
+            return Outcome(Status.FAILED, record.errors)
+        try:
+            return self._import(record)
+        except InvalidValue as error:
+            return Outcome(Status.FAILED, [f"{error.path}: {error.message}"])
+        except ActionError as error:
+            return Outcome(Status.FAILED, [error.told.rstrip(".")])
+
+    def _import(self, record: Record) -> Outcome:
+        fields = record.fields = {"enabled": True, **self._options.defaults, **record.fields}
+        self._check_required(fields)
+        fields["url"], authorization = _split_login(trim(fields["url"]))
+        fields["external_id"] = trim(fields.get("external_id", "")) or _derive_external_id(fields["url"])
+        owner = Owner(fields.get("tenant_id"), fields.get("partner_id"), trim(fields["environment"]))
+        key = owner, fields["external_id"]
+        if key in self._locations:
+            reason = f"it duplicates {self._locations[key]}; to import both, give this one its own ID"
+            return Outcome(Status.FAILED, [reason])
+        self._locations[key] = record.location
+        if key in self._existing:
+            return self._compare(record, self._existing[key])
+        if key in self._deleted and not self._options.restore_deleted:
+            return Outcome(Status.EXISTING, ["it was deleted after its import; see --restore-deleted"])
+        if self._counts[owner] >= (limit := conf.current().MAX_ENDPOINTS):
+            return Outcome(
+                Status.FAILED, [f"its owner has reached the limit of {limit}; raise MAX_ENDPOINTS"]
+            )
+        if record.load_details:
+            record.load_details(record)
+        if record.errors:
+            return Outcome(Status.FAILED, record.errors)
+        _add_authorization(fields, authorization)
+        outcome = self._create(record)
+        if (owner, fields["url"]) in self._urls:
+            record.warnings.append("The owner has another endpoint with this URL. Events may arrive twice.")
+        self._count_endpoint(owner, fields["url"])
+        return outcome
+
+    def _check_required(self, fields: Mapping[str, Any]) -> None:
+        errors = checks.ErrorCollector()
+        if not isinstance(fields.get("url"), str):
+            errors.add("url", "is required")
+        if "events" not in fields:
+            errors.add("event_types", "is required; use * for all types")
+        if not (fields.get("tenant_id") or fields.get("partner_id") or self._options.platform):
+            errors.add("tenant", "is required, unless you pass --platform to send it every tenant's events")
+        errors.raise_if_any()
+
+    def _choose_signing(self, fields: Mapping[str, Any]) -> Sequence[str]:
+        """Return the signature schemes. Raise InvalidValue if the receiver's scheme or key is unknown."""
+        secrets, has_private_key = fields.get("existing_secrets"), "secret" in fields
+        if secrets is None and not has_private_key and not self._options.generate_secrets:
+            raise InvalidValue("secret", "is required; if the receiver has none, pass --generate-secrets")
+        if "signing" not in fields and not all(each.startswith("whsec_") for each in secrets or ()):
+            raise InvalidValue("signing", "is required for a plain-text secret; add the column or --signing")
+        schemes = clean_signing(fields.get("signing", ["v1a" if has_private_key else "v1"]))
+        # A new key pair would be unknown to the receiver, and a dry run would leave it in the key service.
+        key_types = group_by_key_type(schemes)
+        if len(key_types) > 1 or (SECRET not in key_types and not has_private_key):
+            raise InvalidValue("signing", "must list only schemes that use the imported secret or key")
+        return schemes
+
+    def _create(self, record: Record) -> Outcome:
+        fields = record.fields
+        changes = {
+            "signing": self._choose_signing(fields),
+            "enabled": fields["enabled"] and not record.missing,
+        }
+
+        def finish(endpoint: Endpoint) -> None:
+            self._handle_personal_fields(record, endpoint)
+            if self._options.dry_run:
+                transaction.set_rollback(True, using=self._alias)
+
+        created = register_endpoint(_ACTOR, **fields | changes, check_siblings=False, before_commit=finish)
+        record.warnings += created.warnings
+        if fields["enabled"] and conf.current().URL_PROOF != "none":
+            record.missing.append(_UNVERIFIED)
+        endpoint_id = "" if self._options.dry_run else created.endpoint.public_id
+        return Outcome(Status.INCOMPLETE if record.missing else Status.IMPORTED, record.missing, endpoint_id)
+
+    def _handle_personal_fields(self, record: Record, endpoint: Endpoint) -> None:
+        paths = [
+            f"{each.name}:{path}" for each in match_event_types(endpoint.events) for path in each.personal
+        ]
+        if paths and self._options.include_personal_fields:
+            update_endpoint(_ACTOR, endpoint, {"payload_mode": "fat", "acknowledged_fields": paths})
+        elif paths:
+            record.warnings.append("Personal fields are not sent. See --include-personal-fields.")
+
+    def _compare(self, record: Record, pk: int) -> Outcome:
+        """Report on an imported endpoint. It is not overwritten, because its owner may have edited it."""
+        endpoint = Endpoint.objects.using(self._alias).select_related("state").get(pk=pk)
+        fields, state = record.fields, endpoint.state
+        if fields["enabled"] and not state.enabled:
+            if record.load_details:
+                record.load_details(record)
+            if state.disabled_reason == EndpointState.DisabledReason.UNVERIFIED:
+                record.missing.append(_UNVERIFIED)
+            if record.missing:
+                return Outcome(Status.INCOMPLETE, record.missing, endpoint.public_id)
+        differences = {
+            "URL": not endpoint.sealed_url and endpoint.url != fields["url"],
+            "list of event types": set(endpoint.events) != set(map(trim, fields["events"])),
+            "enabled state": state.enabled != fields["enabled"],
+        }
+        reasons = [f"its {name} differs from the source" for name, differs in differences.items() if differs]
+        return Outcome(Status.EXISTING, reasons, endpoint.public_id)
+
+
+def _derive_external_id(url: str) -> str:
+    return "url:" + sha256(url.encode(errors="surrogatepass")).hexdigest()[:32]
+
+
+def _split_login(url: str) -> tuple[str, str | None]:
+    """Return the URL without `user:password@`, and the equivalent Authorization header."""
+    match = _URL_WITH_LOGIN.fullmatch(url)
+    if match is None or not url.isprintable():
+        return url, None
+    scheme, login, remainder = match.groups()
+    credentials = unquote_to_bytes(login if ":" in login else f"{login}:")
+    return scheme + remainder, f"Basic {base64.b64encode(credentials).decode()}"
+
+
+def _add_authorization(fields: dict[str, Any], value: str | None) -> None:
+    """Add the header for a URL's login. As in Svix, an explicit header takes precedence."""
+    headers = fields.get("headers", [])
+    if value and all(str(each.get("name")).lower() != "authorization" for each in headers):
+        fields["headers"] = [*headers, {"name": "Authorization", "value": value}]

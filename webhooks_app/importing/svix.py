@@ -1,0 +1,112 @@
+"""Read the endpoints of all Svix applications. Each application corresponds to a tenant."""
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import quote
+
+from ..actions.endpoints.fields import MAX_DESCRIPTION_LENGTH
+from .records import Record
+from .svix_client import RequestRejected, SvixClient
+
+# Only Svix's hosted service has these routes. It marks the last two as internal.
+_HOSTED_FEATURES: Final = {
+    "transformation": "a transformation",
+    "oauth-config": "OAuth",
+    "mtls-config": "a client certificate",
+}
+
+
+def read_svix(client: SvixClient, tenant_from: str) -> Iterator[Record]:
+    """Yield all endpoints. `tenant_from` is `uid`, `id` or `metadata.KEY`."""
+    for application in client.paginate("/app"):
+        path, endpoint_ids = f"/app/{quote(application['id'], safe='')}", set()
+        try:
+            for endpoint in client.paginate(f"{path}/endpoint"):
+                endpoint_ids.add(endpoint["id"])
+                record = _build_record(application, endpoint, tenant_from)
+                endpoint_path = f"{path}/endpoint/{quote(endpoint['id'], safe='')}"
+                record.load_details = partial(_load_details, client, endpoint_path)
+                yield record
+        except RequestRejected as error:
+            if error.status == HTTPStatus.UNAUTHORIZED:
+                raise
+            reason = f"Svix responded with {error.status} to the request for this application's endpoints"
+            yield Record(application["id"], errors=[reason])
+        for other_id in sorted(_list_destination_ids(client, path) - endpoint_ids):
+            reason = "Svix's advanced destinations, such as FIFO and polling endpoints, cannot be imported"
+            yield Record(f"{application['id']}/{other_id}", errors=[reason])
+
+
+def _list_destination_ids(client: SvixClient, path: str) -> set[str]:
+    try:
+        return {each["id"] for each in client.paginate(f"{path}/destination")}
+    except RequestRejected:  # This is an internal route of the hosted service.
+        return set()
+
+
+def _build_record(application: Mapping[str, Any], endpoint: Mapping[str, Any], tenant_from: str) -> Record:
+    description = endpoint.get("description") or ""
+    rate = min(filter(None, map(_get_rate, (application, endpoint))), default=None)
+    uid = {"svix_uid": endpoint["uid"]} if endpoint.get("uid") else {}
+    fields = {
+        "external_id": endpoint["id"],
+        "tenant_id": _get_tenant_id(application, tenant_from),
+        "url": endpoint.get("url"),
+        # Earlier versions of the API use the name `filterTypes`.
+        "events": endpoint.get("eventTypes") or endpoint.get("filterTypes") or ["*"],
+        "channels": endpoint.get("channels"),
+        "description": description[:MAX_DESCRIPTION_LENGTH],
+        "metadata": uid | (endpoint.get("metadata") or {}),
+        "enabled": not endpoint.get("disabled"),
+        "rate_limit": {"per_second": rate} if rate else None,
+        "signing": ["svix"],
+        "format": "raw",
+    }
+    record = Record(f"{application['id']}/{endpoint['id']}", fields)
+    if not fields["tenant_id"]:
+        record.errors.append(f"the application has no {tenant_from} to use as the tenant ID")
+    if len(description) > MAX_DESCRIPTION_LENGTH:
+        record.warnings.append(f"The description was shortened to {MAX_DESCRIPTION_LENGTH} characters.")
+    if _get_rate(application):
+        record.warnings.append("The application's rate limit now applies to each endpoint separately.")
+    return record
+
+
+def _get_rate(item: Mapping[str, Any]) -> int | None:
+    return item.get("throttleRate") or item.get("rateLimit")
+
+
+def _get_tenant_id(application: Mapping[str, Any], tenant_from: str) -> Any:
+    if tenant_from.startswith("metadata."):
+        return (application.get("metadata") or {}).get(tenant_from.removeprefix("metadata."))
+    return application.get(tenant_from) or application["id"]
+
+
+def _load_details(client: SvixClient, path: str, record: Record) -> None:
+    try:
+        key = client.get(f"{path}/secret", key=str)["key"]
+        headers = client.get(f"{path}/headers", headers=dict, sensitive=list)
+    except RequestRejected as error:
+        if error.status == HTTPStatus.UNAUTHORIZED:
+            raise
+        record.errors.append(f"Svix responded with {error.status} to the request for its secret or headers")
+        return
+    if key.startswith("whpk_"):
+        record.errors.append("it is signed with an Ed25519 private key, which Svix does not export")
+        return
+    record.fields["existing_secrets"] = ["whsec_" + key.removeprefix("whsec_")]
+    record.fields["headers"] = [{"name": name, "value": value} for name, value in headers["headers"].items()]
+    record.missing += [
+        f"Svix does not export the value of the header {name}" for name in headers["sensitive"]
+    ]
+    for route, feature in _HOSTED_FEATURES.items():
+        try:
+            if client.get(f"{path}/{route}").get("enabled"):
+                record.missing.append(f"it uses {feature}, which cannot be imported")
+        except RequestRejected as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                record.warnings.append(
+                    f"Check whether the endpoint uses {feature}. Svix responded with {error.status}."
+                )
